@@ -100,7 +100,7 @@ prices: setup
 
 # Users see the dollars of the list that ships, so hosted prices older than 90 days are no release.
 release: setup
-	@$(BIN)/python -c 'import datetime, sys; from coe.files import read_prices; \
+	@$(BIN)/python -c 'import datetime, sys; from coe.storage.files import read_prices; \
 	day = max(api.date for api in read_prices("coe/cost/prices.json").apis); \
 	age = (datetime.datetime.now(datetime.UTC).date() - datetime.date.fromisoformat(day)).days; \
 	sys.exit(f"coe/cost/prices.json: the newest hosted price is {age} days old; run: make prices" if age > 90 else 0)'

@@ -25,8 +25,8 @@ import numpy as np
 from starlette.requests import Request
 
 from benchmarks.figures import publish
+from coe.cluster.labels import SERVE_ENV
 from coe.router.queries import MemberReply
-from coe.serving.labels import SERVE_ENV
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 

@@ -51,7 +51,7 @@ from coe.types import Cascade, Front, IntArray, Tier
 from coe.types.tables import PredictionTable
 
 LOSSES_PT = (0.0, 0.2, 0.5, 1.0)
-MOST_CELLS = 2e10
+MAX_CELLS = 2e10
 """Sixteen models, with every tier, on 50,000 items."""
 DELTA = 0.05
 NEARLY_NOTHING = 1e-4
@@ -61,7 +61,7 @@ MARGIN = 1.645
 SPLITS = {"calibration": 0.35, "certification": 0.4, "test": 0.25}
 SPEED = "img_per_s_rtx4090_amp"
 GATES = Path(tempfile.mkdtemp(prefix="coe-gates-"))
-MOST_LISTED = 7
+MAX_LISTED = 7
 """Models among which FrugalGPT-style lists are built: those on the front of single models, dearest first."""
 
 
@@ -197,8 +197,8 @@ def learned(data: Data, temperatures: dict[str, float]) -> tuple[Cascade, ...]:
 def _ours(table: PredictionTable) -> Space:
     """Three tiers, carried and not. Answers without probabilities are cheap to search, so stages and pairs in the middle too."""
     if table.probs is not None:
-        return Space(tiers=3, rules=("score",), most_cells=MOST_CELLS)
-    return Space(tiers=3, dispatch=("parallel", "staged"), middle_members=2, most_cells=MOST_CELLS)
+        return Space(tiers=3, rules=("score",), most_cells=MAX_CELLS)
+    return Space(tiers=3, dispatch=("parallel", "staged"), middle_members=2, most_cells=MAX_CELLS)
 
 
 @dataclass(frozen=True)
@@ -263,7 +263,7 @@ class Bench:
             told(f"{self.data.name}: neural gates")
             found["idk-neural"] = neural_pairs(table, costs, self._useful(8), table.members)
         told(f"{self.data.name}: learned scorers over lists")
-        found["frugalgpt-style"] = scored_lists(table, costs, self._useful(MOST_LISTED))
+        found["frugalgpt-style"] = scored_lists(table, costs, self._useful(MAX_LISTED))
         alone = [self._single_on(m) for m in table.members]
         for name in found:  # every method may also fall back on one model
             found[name] = [*found[name], *alone]

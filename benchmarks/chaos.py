@@ -40,8 +40,8 @@ from benchmarks.chaos_world import (
 )
 from benchmarks.figures import publish
 from benchmarks.slow_link import NoLink
+from coe.cluster.labels import SERVE_ENV
 from coe.deploy import local_cluster
-from coe.serving.labels import SERVE_ENV
 from coe.types import Plan
 
 

@@ -27,9 +27,9 @@ import coe
 from benchmarks.chaos_load import Served, Target, load, measured, not_run
 from benchmarks.hosts import DISK, Host, Lab, expect, hosts, serve_unit
 from benchmarks.slow_link import NoLink
-from coe.deploy.systemd import HEAD_UNIT, WORKER_UNIT
-from coe.files import read, read_predictions
+from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.project.starter import write_starter
+from coe.storage.files import read, read_predictions
 from coe.types import Plan
 
 HEAD, REDIS, CLIENT = "10.0.0.1", "10.0.0.9", "10.0.0.8"

@@ -18,11 +18,11 @@ import numpy as np
 
 from benchmarks.chaos_load import Served, Target, come_first
 from benchmarks.slow_link import NoLink, SlowLink, slow_link
-from coe import files
 from coe.deploy import local_cluster
 from coe.deploy.connection import connect
 from coe.deploy.local_cluster import ClusterState
 from coe.planner.optimize import place
+from coe.storage import files
 from coe.types import (
     BatchTiming,
     Cascade,

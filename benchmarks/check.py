@@ -26,7 +26,7 @@ from sklearn.svm import SVC
 from sklearn.tree import DecisionTreeClassifier
 
 from benchmarks.figures import publish
-from coe.members.data import read_data
+from coe.data.dataset import read_data
 
 LEARNT = 6_000
 MODELS = {

@@ -30,10 +30,10 @@ from openai import OpenAI
 
 from benchmarks.gateway_speed import running
 from coe.deploy.local_cluster import free_port
+from coe.gateway.accounting.retention import states_in
 from coe.gateway.config import GatewayConfig, read_config
-from coe.gateway.retention import states_in
 from coe.gateway.routes.state import RouteState
-from coe.http_client import ConnectionLost, HttpConnectionPool
+from coe.web.http_client import ConnectionLost, HttpConnectionPool
 from tests.gateway.gateway_case import ANSWERS, SUM, config, ledger
 from tests.gateway.provider_case import Provider
 from tests.gateway.provider_case import running as in_thread

@@ -36,8 +36,8 @@ import httpx
 import yaml
 
 from coe.deploy.local_cluster import free_port
-from coe.http_client import HttpConnectionPool
-from coe.load import closed_loop, request_bytes
+from coe.web.http_client import HttpConnectionPool
+from coe.web.load import closed_loop, request_bytes
 
 CLIENTS = (1, 32, 128)
 ROUNDS = 3

@@ -1,4 +1,4 @@
-"""The processor time of one HTTP request, for its client: `coe.http_client` beside aiohttp and httpx.
+"""The processor time of one HTTP request, for its client: `coe.web.http_client` beside aiohttp and httpx.
 
     python -m benchmarks.http_client [--seconds 2] [--json OUT]
 
@@ -20,7 +20,7 @@ import httpx
 
 from benchmarks.figures import publish
 from coe.deploy.local_cluster import free_port
-from coe.http_client import HttpConnectionPool
+from coe.web.http_client import HttpConnectionPool
 
 BODY = b'{"items": [1, 2, 3]}'
 REPLY = b'HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 27\r\n\r\n{"answer": "yes", "tier":1}'
@@ -40,14 +40,14 @@ def main() -> None:
     server = multiprocessing.Process(target=lambda: asyncio.run(serve(port)), daemon=True)
     server.start()
     time.sleep(0.5)
-    ways = {"coe.http_client": by_us, "aiohttp": by_aiohttp, "httpx": by_httpx}
+    ways = {"coe.web.http_client": by_us, "aiohttp": by_aiohttp, "httpx": by_httpx}
     rows = []
     for at_once in (1, 32):
         taken: dict[str, list[float]] = {name: [] for name in ways}
         for _ in range(TURNS):
             for name, way in ways.items():
                 taken[name].append(asyncio.run(way(f"http://127.0.0.1:{port}", at_once, args.seconds)))
-        own = median(taken["coe.http_client"])
+        own = median(taken["coe.web.http_client"])
         rows += [
             {"client": name, "at once": at_once, "CPU us": median(each), "over coe's": median(each) / own}
             for name, each in taken.items()

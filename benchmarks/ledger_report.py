@@ -27,8 +27,8 @@ import numpy as np
 
 from benchmarks.figures import publish
 from benchmarks.serving import MEMBERS, plan_of
-from coe import files
 from coe.ledger import Ledger, LedgerLimits
+from coe.storage import files
 from coe.types import Plan
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
 from coe.types.tables import PredictionTable

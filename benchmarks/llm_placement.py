@@ -26,17 +26,17 @@ from benchmarks.melange import melange_usd_per_hour
 from coe.cli.console import quiet_solver
 from coe.cli.request_traces import read_trace
 from coe.cost import machines
-from coe.cost.server_queue import Lengths, most_per_s
 from coe.errors import Infeasible
-from coe.files import read_text
 from coe.gateway.routes.proof import CHECKED
-from coe.planner.server_options import OwnModel, options_of
-from coe.planner.server_routes import RouteLoad, ServedRoutes
-from coe.planner.servers import Demand, place_servers
-from coe.project.server_plan import command_of
-from coe.project.server_traffic import read_lengths, spread
+from coe.project.servers.plan import command_of
+from coe.project.servers.traffic import read_lengths, spread
+from coe.servers.planning.options import OwnModel, options_of
+from coe.servers.planning.placement import Demand, place_servers
+from coe.servers.planning.queueing import Lengths, most_per_s
+from coe.servers.planning.routes import RouteLoad, ServedRoutes
+from coe.servers.planning.simulation import run_servers
 from coe.simulator.arrivals import summary
-from coe.simulator.server_run import run_servers
+from coe.storage.files import read_text
 from coe.types import BoolArray, Workload
 from coe.types.servers import ServedModel
 

@@ -19,8 +19,8 @@ import numpy as np
 
 from benchmarks.figures import publish, save
 from coe.cost.accelerators import accelerator
-from coe.cost.model_size import BYTES_OF_BITS, ModelSize, bits_in
-from coe.cost.server_speed import ERROR_FACTORS, ServerSpeed, estimated, fitted
+from coe.servers.planning.model_size import BYTES_OF_BITS, ModelSize, bits_in
+from coe.servers.planning.speed import ERROR_FACTORS, ServerSpeed, estimated, fitted
 from coe.types.servers import USABLE_MEMORY, SpeedRun
 
 MODELS = {

@@ -22,8 +22,8 @@ import numpy as np
 
 from benchmarks.figures import publish
 from benchmarks.serving import NUMBERS, PAYLOAD, URL, plan_of, requests_of, running
-from coe.load import open_loop
-from coe.serving.labels import SERVE_ENV
+from coe.cluster.labels import SERVE_ENV
+from coe.web.load import open_loop
 
 SECONDS_PER_ITEM = 0.01
 CAPACITY_PER_S = 1 / SECONDS_PER_ITEM

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from html import escape
 
-from coe.project.check import when_it_counts
+from coe.project.classifiers.check import when_it_counts
 from coe.report.drawing import TIERS, palette_css
 from coe.report.money import Monthly, dollars
 from coe.types import Plan

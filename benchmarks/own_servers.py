@@ -25,21 +25,21 @@ import psutil
 from openai import OpenAI
 
 import coe
-from coe import files
 from coe.cost import machines
 from coe.deploy import local_cluster, service
 from coe.deploy.connection import connected
 from coe.deploy.server_status import ServerWatch
 from coe.errors import Unavailable
-from coe.project import gateway
-from coe.project.chat_bench import made_up
-from coe.project.routes_deployment import HEAD_HERE
+from coe.project.gateway import routes as gateway
+from coe.project.gateway.bench import made_up
+from coe.project.gateway.deployment import HEAD_HERE
 from coe.servers.status import ServerStatus
+from coe.storage import files
 from coe.types import Fleet, FleetNode
 
 MACHINE, NAME = "aws/c7i.xlarge", "failures"
 PATIENCE_S, AFTER_S = 600.0, 10.0
-MOST_UNBILLED_S = 30.0
+MAX_UNBILLED_S = 30.0
 """The most by which the bill may differ from the clock: a gateway starts and ends some seconds apart from its servers."""
 
 
@@ -187,7 +187,7 @@ def run(trial: Trial, per_s: float, usd_per_hour: float) -> bool:
     failed = [error for phase in trial.phases for error in phase.failed]
     print(f"\nBilled: {billed_s:.0f} s of two machines; by the clock: {clock_s:.0f} s.", *failed, sep="\n")
     print(gateway.in_words(report))
-    return not failed and abs(billed_s - clock_s) < MOST_UNBILLED_S
+    return not failed and abs(billed_s - clock_s) < MAX_UNBILLED_S
 
 
 def main() -> int:

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import coe
 from benchmarks.overview import overview
-from coe import files
 from coe.project.service import LEDGER
 from coe.report.money import monthly
+from coe.storage import files
 
 
 def main() -> None:

@@ -36,7 +36,7 @@ TYPES = {"dict": "object", "float": "number", "tuple": "array"}
 """Python's names of types in recorded tools -> those of JSON schema."""
 HIDES_TOKENS = ("o1-", "openai/o1-", "fid")
 """Models that bill reasoning or retrieved passages which the records do not count."""
-MOST_MISSING = 0.05
+MAX_MISSING = 0.05
 """A model that was not run on more of the items than that is left out."""
 
 
@@ -158,7 +158,7 @@ def _read(path: Path) -> Recorded:
         given = answers.get(name, [""])
         out = _numbers(tokens.get(name, [""] * len(given)), row.get("mean_completion_tokens"))
         into = _numbers(prompts.get(name, asked), row.get("mean_prompt_tokens"))
-        if out is None or into is None or given.count("") > MOST_MISSING * len(given):
+        if out is None or into is None or given.count("") > MAX_MISSING * len(given):
             continue
         if name in right:
             is_right = [value == "1" for value in right[name]]

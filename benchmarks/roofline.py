@@ -26,10 +26,10 @@ import numpy as np
 
 from benchmarks.figures import publish
 from coe.cost.accelerators import find
-from coe.cost.roofline import MeasuredBatch, WorkPerItem, left_out_errors, peak_of
 from coe.errors import InvalidInput
-from coe.members.sources.options import ProfileOptions
-from coe.members.sources.timm import rows_of, work_of
+from coe.profiling.importers.options import ProfileOptions
+from coe.profiling.importers.timm import rows_of, work_of
+from coe.profiling.roofline import MeasuredBatch, WorkPerItem, left_out_errors, peak_of
 
 AMORTISED = 64
 """MLPerf does not publish batch sizes; weights are counted as if read once per so many items."""

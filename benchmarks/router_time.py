@@ -43,18 +43,19 @@ from starlette.types import Receive, Scope, Send
 
 from benchmarks import serving
 from benchmarks.figures import publish
-from benchmarks.serving_apps import MOST_PER_BATCH, first_tier
-from coe.load import closed_loop
+from benchmarks.serving_apps import MAX_PER_BATCH, first_tier
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
+from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.number_arrays import loads, prepare
 from coe.serving.http.protocol import Service
-from coe.serving.http.short_path import ServeProtocol, ShortPath
 from coe.serving.http.web import application
-from coe.serving.http.web_server import ALLOCATIONS
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
 from coe.types import Access, Placement, Plan
+from coe.web.load import closed_loop
+from coe.web.short_path import ShortPath
+from coe.web.web_server import ALLOCATIONS
 
 HERE = "127.0.0.1"
 CLIENTS = 64
@@ -114,7 +115,7 @@ def main() -> None:
 class RouterSetup:
     """Routers behind one proxy."""
 
-    batch_size: int = MOST_PER_BATCH
+    batch_size: int = MAX_PER_BATCH
     body: str = serving.PAYLOAD
     without: str = ""
     """A part that the libraries replace."""
@@ -259,11 +260,11 @@ def _router(pipe: Connection, members: dict[str, Address], setup: RouterSetup, c
         service = Service(plan, Access(), active.ask, lambda: active.is_alive, list, active.totals)
         listener = socket.create_server((HERE, 0))
         api = application(service, submit=None if without else active.submit)
-        ServeProtocol.routes = api.direct_routes
+        DirectProtocol.routes = api.direct_routes
         if without == ROUTES:
             api.fast_routes = lambda _path: None
-        api.entry = ServeProtocol.short_path = ShortPath(api.entry, api.direct_routes)
-        config = uvicorn.Config(api, http=ServeProtocol, log_level="critical", access_log=False, lifespan="off")
+        api.entry = DirectProtocol.short_path = ShortPath(api.entry, api.direct_routes)
+        config = uvicorn.Config(api, http=DirectProtocol, log_level="critical", access_log=False, lifespan="off")
         pipe.send(listener.getsockname()[1])
         await asyncio.gather(uvicorn.Server(config).serve(sockets=[listener]), _hold_to(setup.share))
 

@@ -41,11 +41,11 @@ from benchmarks.router_time import HERE, RouterSetup, in_turns, proxy, started
 from coe.cost import capacity
 from coe.router.balancing import Balancer
 from coe.router.queries import MemberReply
-from coe.serving.open_files import allow_open_files
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
+from coe.web.open_files import allow_open_files
 
 Row = dict[str, Any]
 SHARE = 0.2

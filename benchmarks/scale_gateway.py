@@ -30,19 +30,19 @@ import yaml
 from benchmarks.figures import publish
 from benchmarks.gateway_speed import ASK, PROSE, Row, cpu_s, memory_mib, running
 from coe.deploy.local_cluster import free_port
-from coe.gateway import sharing
+from coe.gateway.accounting.retention import states_in
 from coe.gateway.capacity import most_requests
-from coe.gateway.retention import states_in
-from coe.gateway.routes.money import MOST_CLIENTS
+from coe.gateway.replication import sharing
+from coe.gateway.replication.store import FolderStore
+from coe.gateway.routes.money import MAX_CLIENTS
 from coe.gateway.routes.route import route_from
 from coe.gateway.routes.routing import Observation
 from coe.gateway.routes.state import RouteState, as_shared
 from coe.gateway.service import SHARED_EVERY_S
-from coe.gateway.store import FolderStore
-from coe.load import closed_loop, request_bytes
 from coe.project.folder import ProjectFolder
-from coe.project.gateway import gateway_config
-from coe.serving.open_files import allow_open_files
+from coe.project.gateway.routes import gateway_config
+from coe.web.load import closed_loop, request_bytes
+from coe.web.open_files import allow_open_files
 
 PART, FEW = 12_500, 5_000
 """Streams of each pair of a provider and a client; and those through HAProxy, which has one process."""
@@ -126,11 +126,11 @@ def teams() -> Row:
     """The memory and the stored bytes of one team's month."""
     state = RouteState(ROUTE)
     tracemalloc.start()
-    for number in range(MOST_CLIENTS):
+    for number in range(MAX_CLIENTS):
         state.pay_forwarded(0.01, 0.0, None, f"shop · team {number}")
     in_memory = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
-    return {"what": "a team", "bytes": in_memory // MOST_CLIENTS, "bytes stored": len(state.dump()) // MOST_CLIENTS}
+    return {"what": "a team", "bytes": in_memory // MAX_CLIENTS, "bytes stored": len(state.dump()) // MAX_CLIENTS}
 
 
 def _answer(state: RouteState, chance: float) -> None:
@@ -157,7 +157,7 @@ class _SlowMotion(FolderStore):
 
 def _one_of_many(folder: Path, most_routine: int, start_s: float) -> tuple[int, float, float]:
     """One process's work: (its requests, its longest time without a turn, its processor time for turns)."""
-    sharing.MOST_ROUTINE = most_routine
+    sharing.MAX_ROUTINE = most_routine
     shared = sharing.Sharing(_SlowMotion(folder), folder)
     state = as_shared(text := shared.latest(STATE), ROUTE, 0.0, 0.0)
     shared.share(STATE, state, lambda text: as_shared(text, ROUTE, 0.0, 0.0), text)
@@ -220,7 +220,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if "teams" in args.only:
             rows.append(teams())
         if "sharing" in args.only:
-            rows.append(shared_state("sharing sums", sharing.MOST_ROUTINE, folder()))
+            rows.append(shared_state("sharing sums", sharing.MAX_ROUTINE, folder()))
             rows.append(shared_state("sharing each request", sys.maxsize, folder()))
     publish("scale_gateway", rows, args.json)
 

@@ -46,7 +46,7 @@ PROMISE_S = 1.0
 WINDOW_S, RECOVERED = 2.0, 0.95
 SECONDS = {"first": 0.004, "second": 0.004, "last": 0.1}
 """Per query of a replica."""
-MOST_REPLICAS = 8
+MAX_REPLICAS = 8
 DAY = "2026-11-01"
 
 
@@ -74,7 +74,7 @@ def main() -> None:
 def _scaling(policy: Literal["ongoing", "reach"]) -> Scaling:
     return Scaling(
         policy=policy,
-        max_replicas=MOST_REPLICAS,
+        max_replicas=MAX_REPLICAS,
         interval_s=0.5,
         look_back_s=5.0,
         upscale_delay_s=2.0,
@@ -140,7 +140,7 @@ def _fleet() -> Fleet:
     slow = router.model_copy(
         update={"node_type": "slow", "accelerator": "slow", "accelerators_per_node": 2, "accelerator_memory_gib": 16}
     )
-    fast = slow.model_copy(update={"node_type": "fast", "accelerator": "fast", "accelerators_per_node": MOST_REPLICAS})
+    fast = slow.model_copy(update={"node_type": "fast", "accelerator": "fast", "accelerators_per_node": MAX_REPLICAS})
     return Fleet(name="scaling", nodes=tuple(FleetNode(offer=o, count=1, cpu_share=1.0) for o in (router, slow, fast)))
 
 

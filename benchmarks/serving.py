@@ -34,11 +34,10 @@ from typing import Any
 import numpy as np
 
 from benchmarks.figures import publish
-from benchmarks.serving_apps import CLASSES, ESCALATED, MOST_PER_BATCH
+from benchmarks.serving_apps import CLASSES, ESCALATED, MAX_PER_BATCH
+from coe.cluster.labels import SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.connection import connect
-from coe.load import Load, closed_loop, open_loop, request_bytes
-from coe.serving.labels import SERVE_ENV
 from coe.types import (
     BatchTiming,
     Cascade,
@@ -56,6 +55,7 @@ from coe.types import (
 )
 from coe.types.pool import Column
 from coe.types.tables import PredictionTable
+from coe.web.load import Load, closed_loop, open_loop, request_bytes
 
 MEMBERS = ("first", "second", "third")
 OPTIONS = {"first": 0, "second": 1, "third": 2, "last": 0}
@@ -150,7 +150,7 @@ def _tables(serve: Callable[..., Any], clients: list[int], seconds: float) -> li
     with ExitStack() as serving:
         targets = {}
         for name, inputs in items.items():
-            plan = plan_of(len(names), batch_size=MOST_PER_BATCH, columns=COLUMNS if name == "records" else ())
+            plan = plan_of(len(names), batch_size=MAX_PER_BATCH, columns=COLUMNS if name == "records" else ())
             serving.enter_context(serve(partial(_service, plan), name))
             bodies = [json.dumps({"items": [{"input": row}]}).encode() for row in inputs]
             targets[name] = Target(name, [request_bytes(f"/{name}/predict", body) for body in bodies])
@@ -184,7 +184,7 @@ def _apps(numbers: int) -> dict[str, Callable[[], Any]]:
 
     return {
         # the first, since it needs a whole node
-        "coe": lambda: _service(plan_of(numbers, batch_size=MOST_PER_BATCH)),
+        "coe": lambda: _service(plan_of(numbers, batch_size=MAX_PER_BATCH)),
         "echo": serving_apps.echo,
         "reader": serving_apps.reader,
         "relay": serving_apps.relay,
@@ -252,7 +252,7 @@ def predictions() -> PredictionTable:
 
 def profiles() -> Profiles:
     """Timings of members that do nothing."""
-    timings = tuple(BatchTiming(batch_size=b, latency_p50_s=1e-5, latency_p99_s=2e-5) for b in (1, 32, MOST_PER_BATCH))
+    timings = tuple(BatchTiming(batch_size=b, latency_p50_s=1e-5, latency_p99_s=2e-5) for b in (1, 32, MAX_PER_BATCH))
     return Profiles(
         profiles=tuple(
             Profile(

@@ -19,14 +19,14 @@ from typing import Any
 import numpy as np
 
 from benchmarks.figures import publish
-from coe import files
-from coe.bench import drive
 from coe.cascade.evaluate import route
-from coe.members.data import read_data
+from coe.data.dataset import read_data
+from coe.project.classifiers.bench import drive
 from coe.simulator.compiled_run import run_compiled_load
 from coe.simulator.figures import Simulated
 from coe.simulator.network import QueryLoad
 from coe.simulator.router_run import run_routers
+from coe.storage import files
 from coe.types import Plan, Profiles, Scenario
 from coe.types.records import Bench
 from coe.types.tables import PredictionTable

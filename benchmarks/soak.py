@@ -32,12 +32,12 @@ from benchmarks.figures import publish
 from benchmarks.serving import NUMBERS, PAYLOAD, fleet, plan_of, requests_of
 from benchmarks.soak_plot import draw
 from benchmarks.soak_watch import KINDS, Sample, Watcher, second_half, slope_of
+from coe.cluster.labels import SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.connection import connect
 from coe.ledger import LedgerLimits, read_ledger
-from coe.load import Load, open_loop
-from coe.serving.labels import SERVE_ENV
 from coe.types.records import Answer
+from coe.web.load import Load, open_loop
 
 SECONDS_PER_ITEM = 0.005
 LATENCY_S = 0.5
@@ -45,7 +45,7 @@ BATCH_SIZE = 8
 WARM_UP_S = 5.0
 SETTLE_S = 2.0
 """The proxy takes over a new application a moment after Serve calls it ready."""
-LEAST_S = 300.0
+MIN_S = 300.0
 """From here on growth is judged."""
 REFUSED = 0.01
 """Share of queries that may be refused, since other work on the machine slows members."""
@@ -88,7 +88,7 @@ def main() -> int:
         with watcher:
             load = _load(service.port, args.rate, seconds)
     rows = [_row(kind, watcher.samples, args.rate, args.bound) for kind in KINDS]
-    is_judged = seconds >= LEAST_S
+    is_judged = seconds >= MIN_S
     faults = [f"{row['process']} grows" for row in rows if row["grows"] and is_judged]
     faults += _piles(watcher.samples) + _missing(service, warm, load)
     publish("soak", rows, args.json)

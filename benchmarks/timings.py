@@ -29,9 +29,9 @@ import yaml
 import coe
 from benchmarks.figures import publish
 from benchmarks.timing_projects import PROJECTS
-from coe.bench import drive
 from coe.cost.capacity import service_s
 from coe.ledger import read_ledger
+from coe.project.classifiers.bench import drive
 from coe.project.service import LEDGER
 from coe.types import Plan
 from coe.types.records import Answer, BatchRun

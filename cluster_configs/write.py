@@ -12,8 +12,8 @@ import tempfile
 from pathlib import Path
 
 import coe
-from coe import files
 from coe.project.deployment import write_cluster_files
+from coe.storage import files
 from coe.types import BearerTokens
 
 HERE = Path(__file__).parent

@@ -37,17 +37,17 @@ if TYPE_CHECKING:
     from coe.cascade.search import search
     from coe.classifier import CascadeClassifier
     from coe.cost.machines import offers as machines
+    from coe.data.dataset import DataSet, read_data
     from coe.errors import CoeError, Infeasible, InvalidInput, Unavailable
-    from coe.files import read_any as read
-    from coe.files import write
-    from coe.members.data import DataSet, read_data
-    from coe.members.estimate import estimated_profiles
     from coe.members.predict import predict, predictions
+    from coe.profiling.estimate import estimated_profiles
     from coe.project.project import Project
     from coe.project.project import open_project as open
     from coe.report.money import monthly
     from coe.simulator.planning import plan
     from coe.simulator.trial import simulate
+    from coe.storage.files import read_any as read
+    from coe.storage.files import write
     from coe.types import Cascade, Costs, Front, Member, Plan, Pool, Prices, Profiles, Tier, Workload
     from coe.types.tables import PredictionTable
 
@@ -56,7 +56,7 @@ _HOME = {
     "CascadeClassifier": "coe.classifier",
     "CoeError": "coe.errors",
     "Costs": "coe.types",
-    "DataSet": "coe.members.data",
+    "DataSet": "coe.data.dataset",
     "Front": "coe.types",
     "Infeasible": "coe.errors",
     "InvalidInput": "coe.errors",
@@ -72,19 +72,19 @@ _HOME = {
     "Workload": "coe.types",
     "certify": "coe.cascade.certify",
     "decide": "coe.cascade.decide",
-    "estimated_profiles": "coe.members.estimate",
+    "estimated_profiles": "coe.profiling.estimate",
     "machines": "coe.cost.machines:offers",
     "monthly": "coe.report.money",
     "open": "coe.project.project:open_project",
     "plan": "coe.simulator.planning",
     "predict": "coe.members.predict",
     "predictions": "coe.members.predict",
-    "read": "coe.files:read_any",
-    "read_data": "coe.members.data",
+    "read": "coe.storage.files:read_any",
+    "read_data": "coe.data.dataset",
     "route": "coe.cascade.evaluate",
     "search": "coe.cascade.search",
     "simulate": "coe.simulator.trial",
-    "write": "coe.files",
+    "write": "coe.storage.files",
 }
 """Public name -> its module, with the name there where it is another one."""
 

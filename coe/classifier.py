@@ -26,23 +26,23 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.sparse import issparse
 
-from coe import files
 from coe.cascade.certify import certify
 from coe.cascade.counts import PairedCounts, labels_enough
 from coe.cascade.decide import decide
 from coe.cascade.probabilities import prepared
 from coe.cascade.search import search
+from coe.data.dataset import content_hashes, drawn_splits
+from coe.data.groups import group_names
+from coe.data.labels import listed, one_each, spelled, spread
+from coe.data.saving import as_file, trees_as_file
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.data import content_hashes, drawn_splits
-from coe.members.groups import group_names
-from coe.members.labels import listed, one_each, spelled, spread
-from coe.members.measure import measure
 from coe.members.predict import answered
-from coe.members.saving import as_file, trees_as_file
-from coe.permissions import private_folder
+from coe.profiling.measure import measure
 from coe.project.cache import ProjectCache
+from coe.project.classifiers.results import LOOKS
 from coe.project.file import FILE, ProjectFile, read_project
-from coe.project.results import LOOKS
+from coe.storage import files
+from coe.storage.permissions import private_folder
 from coe.types import BEST, Cascade, Certificate, Costs, IntArray, Looks, Probabilities, Tier
 from coe.types.tables import CountedOnce, Outputs, PredictionTable, group_caps
 
@@ -56,7 +56,7 @@ try:
     from threadpoolctl import threadpool_limits
 
     from coe.members.prefit import cloned, is_prefit, unfrozen
-    from coe.members.sklearn_runner import last_step, save_estimator, saving_with_categories, scores_and_answers
+    from coe.members.runners.sklearn_runner import last_step, save_estimator, saving_with_categories, scores_and_answers
 except ImportError as error:
     raise Unavailable(
         f"CascadeClassifier needs scikit-learn and skops ({error}): pip install scikit-learn skops"
@@ -72,7 +72,7 @@ HELD_BACK = "held-back"
 """The file of the rows that no estimator was trained on, without its ending."""
 PARTS = ("steps", "estimator", "estimators")
 """Parameters of estimators that are made of others."""
-MOST_TIMED = 1_000
+MAX_TIMED = 1_000
 _timed: dict[tuple[str, str], float] = {}
 """The latest estimators that were timed, by their settings and their scores on the rows timed."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.\-]*")
@@ -570,7 +570,7 @@ def _seconds_per_row(estimator: Any, batch: Any) -> float:
             (timing,) = measure(
                 call, lambda _size: batch, [BATCH], clock=time.process_time, min_runs=10, max_s=0.2, warm_up_runs=1
             )
-        if len(_timed) >= MOST_TIMED:
+        if len(_timed) >= MAX_TIMED:
             _timed.clear()
         seconds = _timed[key] = timing.latency_p50_s / BATCH
     return seconds

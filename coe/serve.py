@@ -25,7 +25,7 @@ from coe.deploy.connection import connect, start_here
 from coe.deploy.image import PROJECT, PROJECT_URI
 from coe.deploy.local_cluster import default_address
 from coe.deploy.node_groups import FOLDER, TOKENS, TOKENS_THERE
-from coe.deploy.package import MOST_BYTES, upload
+from coe.deploy.package import MAX_BYTES, upload
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.serving.app import CascadeArgs, build
 from coe.serving.scaling_policy import ROUTER
@@ -56,7 +56,7 @@ class PlannedArgs(CascadeArgs):
 def app(args: ProjectArgs) -> Application:
     """The application of a project: its cascade is certified, placed, and matched with the nodes of the cluster."""
     from coe.cli.consent import ask_first
-    from coe.project.application import application
+    from coe.project.classifiers.application import application
     from coe.project.project import Project
 
     with _one_line_errors():
@@ -86,8 +86,8 @@ def _with_models(args: PlannedArgs, written: Path) -> CascadeArgs:
     folder = _found([str(written), FOLDER, written.name, "."], PROJECT, "args.folder")
     if folder == Path(FOLDER):  # `ray up` and the image put it on every node
         uri = PROJECT_URI
-    elif sum(path.stat().st_size for path in (folder / PROJECT).rglob("*")) > MOST_BYTES:
-        rule = f"must be at most {MOST_BYTES // 2**20} MiB to travel through Ray"
+    elif sum(path.stat().st_size for path in (folder / PROJECT).rglob("*")) > MAX_BYTES:
+        rule = f"must be at most {MAX_BYTES // 2**20} MiB to travel through Ray"
         raise InvalidInput(Problem(str(folder / PROJECT), rule, remedy=f"copy {folder} to {FOLDER} on every node"))
     else:
         uri = upload(folder / PROJECT)

@@ -24,7 +24,7 @@ import coe
 from coe.cli.main import VERBS, app
 from coe.gateway.config import LanguageModel
 from coe.gateway.routes.route import Route
-from coe.members import forms
+from coe.members import shorthand
 from coe.project.file import ProjectFile
 from coe.types.servers import ServedModel
 
@@ -44,10 +44,10 @@ def reference() -> str:
         "5 the labels do not support the accuracy claim · 130 interrupted.\n",
         "## Keys of coe.yaml\n",
         *_keys(ProjectFile, ""),
-        "### models\n\n```yaml\n" + _indented(forms.__doc__ or "") + "```\n",
+        "### models\n\n```yaml\n" + _indented(shorthand.__doc__ or "") + "```\n",
         _table(
             ("kind", "keys beside the model"),
-            ((kind, ", ".join(f"`{key}`" for key in (*keys, "options"))) for kind, keys in forms.OPTIONS.items()),
+            ((kind, ", ".join(f"`{key}`" for key in (*keys, "options"))) for kind, keys in shorthand.OPTIONS.items()),
         ),
         "### models of a project with routes\n",
         _fields(LanguageModel),

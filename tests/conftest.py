@@ -1,6 +1,6 @@
 """Common fixtures: golden files, renewed with `pytest --golden-renew`, longer timeouts on a slow machine, and the order of tests.
 
-`coe/planner/` is tested in `tests/planner/`, and so on; `coe/files.py`, a module of the top level, in `tests/test_files.py`.
+`coe/planner/` is tested in `tests/planner/`, and so on.
 """
 
 from __future__ import annotations

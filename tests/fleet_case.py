@@ -6,8 +6,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from coe import files
 from coe.deploy.node_groups import ClusterSetup
+from coe.storage import files
 from coe.types import (
     CascadeStats,
     CostLine,

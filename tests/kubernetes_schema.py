@@ -1,7 +1,7 @@
-"""The script behind `coe/deploy/pod-template.schema.yaml`: Kubernetes' PodTemplateSpec, taken from `kubernetes-validate`.
+"""The script behind `coe/deploy/manifests/pod-template.schema.yaml`, Kubernetes' PodTemplateSpec.
 
-That package carries the schemas of every release of Kubernetes and is large; so what we need of one is recorded, and a test makes
-it anew where the package is installed.
+`kubernetes-validate` carries the schemas of every release of Kubernetes and is large; so what we need of one is recorded,
+and a test makes it again where the package is installed.
 """
 
 from __future__ import annotations

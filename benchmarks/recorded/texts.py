@@ -15,8 +15,8 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.data.dataset import content_hashes
 from coe.errors import InvalidInput, Problem
-from coe.members.data import content_hashes
 from coe.members.recorded.common import (
     PredictionOptions,
     Recorded,

@@ -9,11 +9,11 @@ import numpy as np
 from scipy.special import ndtr, ndtri
 
 from coe.cascade.counts import PairedCounts, class_shows, of_class, reference_answers
-from coe.cascade.sweep import Needs
+from coe.cascade.sweep import RecallTargets
 from coe.types import Cascade, Claim, FrontPoint
 from coe.types.tables import PredictionTable
 
-_MOST_STEPS = 20
+_MAX_STEPS = 20
 """Points of a path that certification tests."""
 _SURE, _LIKELY = 7.0, 1.0
 """Standard errors from breaking a promise: a test passes surely, or perhaps."""
@@ -21,11 +21,13 @@ _LUCK = 1.0
 """Standard errors by which the best of billions of cascades look safer than they are."""
 _SCATTER = 2**0.5
 """The deviation of a cascade's safety on other rows from that on the rows searched, each of which has an error of 1."""
-_MOST_TESTS = 12
+_MAX_TESTS = 12
 """Candidates that certification tests: they share its delta."""
 
 
-def needs_of(sample: PredictionTable, reference: str, limits: Mapping[str, float], delta: float) -> Needs | None:
+def needs_of(
+    sample: PredictionTable, reference: str, limits: Mapping[str, float], delta: float
+) -> RecallTargets | None:
     """The rows to find of each class so that a cascade may be certified within its limits; None without any.
 
     At the first level just so many are lost against the reference that the certificate's test would pass on this sample. Then
@@ -41,7 +43,7 @@ def needs_of(sample: PredictionTable, reference: str, limits: Mapping[str, float
         c = sample.classes.index(name)
         most = _most_lost(int(rows[c]), epsilon, delta)
         least[:, c] = found[c] - np.array([most, most // 2, 0])
-    return Needs(sample.labels, np.unique(least, axis=0))
+    return RecallTargets(sample.labels, np.unique(least, axis=0))
 
 
 def _most_lost(rows: int, epsilon: float, delta: float) -> int:
@@ -74,7 +76,7 @@ def in_test_order(
     for point in sorted(cheaper, key=lambda p: -safe[id(p)]):
         if safe[id(point)] > 0 and (not order or point.cost_per_1k < order[-1].cost_per_1k):
             order.append(point)
-    at = {*spread(len(order), _MOST_TESTS), *(i for i, p in enumerate(order) if p is chosen)}
+    at = {*spread(len(order), _MAX_TESTS), *(i for i, p in enumerate(order) if p is chosen)}
     return tuple(order[i] for i in sorted(at))
 
 
@@ -99,7 +101,7 @@ def along(
     if start >= end:
         return ()
     found: list[FrontPoint] = []
-    for number in reversed(spread(end - start, _MOST_STEPS)):  # each one dearer than those behind it, and safer
+    for number in reversed(spread(end - start, _MAX_STEPS)):  # each one dearer than those behind it, and safer
         point = at(start + number)
         is_better = not found or (
             point.cost_per_1k > found[-1].cost_per_1k

@@ -30,7 +30,7 @@ from coe.types import MISSING_VOTE, Claim, FloatArray, FrontPoint, IntArray
 from coe.types.cascades import ClassLoss, GroupLosses, StratumLoss
 from coe.types.tables import PredictionTable
 
-_MOST_LABELS = 1_000_000
+_MAX_LABELS = 1_000_000
 
 
 def p_value(observed: int, items: int, epsilon: float) -> float:
@@ -304,8 +304,8 @@ def labels_enough(observed: PairedCounts, epsilon: float, level: float) -> int |
         return None
     if observed.groups is not None:
         times = observed.times_enough(epsilon, level)
-        return math.ceil(times * observed.items) if times * observed.groups.number <= _MOST_LABELS else None
+        return math.ceil(times * observed.items) if times * observed.groups.number <= _MAX_LABELS else None
     least = math.ceil(math.log(level) / math.log1p(-epsilon))  # without any loss
-    sizes = np.geomspace(least, max(least, _MOST_LABELS), 400).astype(int).tolist()
+    sizes = np.geomspace(least, max(least, _MAX_LABELS), 400).astype(int).tolist()
     at = bisect_left(sizes, True, key=enough)
     return sizes[at] if at < len(sizes) else None

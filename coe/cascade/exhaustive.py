@@ -27,7 +27,7 @@ from coe.cascade.sweep import (
     Bits,
     Head,
     Kept,
-    Needs,
+    RecallTargets,
     gates_between,
     right_by_score,
     right_by_vote,
@@ -41,12 +41,12 @@ from coe.errors import InvalidInput, Problem
 from coe.types import BoolArray, Cascade, Claim, FloatArray, FrontPoint, IntArray, Tier
 from coe.types.tables import PredictionTable
 
-_MOST_UNION_BYTES = 600_000_000
+_MAX_UNION_BYTES = 600_000_000
 _STRICTER = (0.97, 0.9)
 """Parts of the answers of a first tier that stricter gates keep."""
 _CHUNK = 64
 """First tiers whose unions with last tiers are held in memory at once, where holding all would take too much."""
-_MOST_POINTS = 250
+_MAX_POINTS = 250
 """A front with more points than this is thinned evenly."""
 
 
@@ -101,7 +101,7 @@ class Work:
     known: Bits
     limits: Mapping[str, float]
     """Class -> the most that may be lost of it, where that was promised."""
-    needs: Needs | None
+    needs: RecallTargets | None
 
     @classmethod
     def of(
@@ -286,7 +286,7 @@ class Work:
         heads = [tuple(index[m] for m in t.members) for t in firsts]
         sizes = range(2, self.space.first_members + self.space.last_members + 1)
         unions = sum(math.comb(len(self.ranked), size) for size in sizes) if True in self.space.carry else 0
-        step = len(firsts) if unions * len(self.sample) <= _MOST_UNION_BYTES else _CHUNK
+        step = len(firsts) if unions * len(self.sample) <= _MAX_UNION_BYTES else _CHUNK
         for start in range(0, len(firsts), max(step, 1)):
             numbers = range(start, min(start + step, len(firsts)))
             rows: dict[tuple[int, ...], int] = {}
@@ -348,7 +348,7 @@ class Work:
             others += [(own, own.front()) for own in map(levels.level, range(len(levels.cost)))]
 
         def cascades(b: Best, counts: IntArray) -> Iterator[Cascade]:
-            for c in counts[spread(len(counts), _MOST_POINTS)]:
+            for c in counts[spread(len(counts), _MAX_POINTS)]:
                 yield self._cascade(tiers_of((int(b.head[c]), int(b.tail[c]), int(b.gate[c]))))
 
         return [

@@ -23,7 +23,7 @@ COLUMNS = 24
 _RIDGE = 10.0
 """Rows by which weights are drawn to even ones."""
 _CLOSE = 1e-3
-_MOST_STEPS = 10
+_MAX_STEPS = 10
 
 
 @dataclass(frozen=True)
@@ -127,7 +127,7 @@ def likelihood(logs: Logs) -> Likelihood:
     """The likelihood around the best weights of all members, by Newton's method."""
     every = range(len(logs.given))
     weights = np.full(len(every), 1 / len(every))
-    for _ in range(_MOST_STEPS):
+    for _ in range(_MAX_STEPS):
         gradient, hessian = logs.curvature(every, weights)
         around = Likelihood(hessian @ weights - gradient, hessian)
         before, weights = weights, around.least(every)

@@ -25,9 +25,9 @@ from coe.cascade.pool import pool
 from coe.cascade.probabilities import given_to, need_probabilities, rest, unlisted
 from coe.cascade.similarity import similarity
 from coe.cascade.votes import Ballots, Rule, Scored
-from coe.plugins import import_path, resolve
 from coe.types import MISSING_VOTE, BoolArray, FloatArray, IntArray, Tier
 from coe.types.tables import Outputs
+from coe.utils.plugins import import_path, resolve
 
 __all__ = ["MAKERS", "RULES", "Rule", "Scored", "rule", "rule_of"]
 

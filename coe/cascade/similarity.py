@@ -14,9 +14,9 @@ import snowballstemmer
 
 from coe.cascade.votes import Rule, Scored
 from coe.errors import InvalidInput, Problem
-from coe.plugins import import_path
 from coe.types import ABSTAINED, MISSING_VOTE, FloatArray
 from coe.types.tables import Outputs
+from coe.utils.plugins import import_path
 
 Similarity = Callable[[str, str], float]
 """The similarity of two texts: between 0 and 1, symmetric, 1 for equal texts."""

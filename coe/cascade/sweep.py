@@ -3,7 +3,7 @@
 A *head* is a first tier with its items sorted by falling score; a *tail* says, for each item that the head defers, whether the
 answer is right and what it costs. Accepting the first c items of the sorted head and deferring the rest is one configuration. The
 kernel visits every one and keeps, for every number of right answers (and, separately, of losses against a reference), the
-cheapest found; so the front is exact. With `Needs` it also keeps the cheapest among those that find enough of every class.
+cheapest found; so the front is exact. With `RecallTargets` it also keeps the cheapest among those that find enough of every class.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ import numba
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.compiled import compiled
 from coe.types import FloatArray, IntArray
 from coe.types.tables import PredictionTable
+from coe.utils.compiled import compiled
 
 Bits = NDArray[np.uint8]
 
@@ -78,7 +78,7 @@ class Head:
 
 
 @dataclass(frozen=True)
-class Needs:
+class RecallTargets:
     """The rows that have to be found of each class, at several levels of strictness.
 
     labels: (items,) class index.    least: (levels, classes), the fewest rows to find.
@@ -97,7 +97,7 @@ class Needs:
 
 @dataclass(frozen=True)
 class Best:
-    """The cheapest configuration for every count 0..items; cost is infinite where none was found. With `Needs` there is a row of
+    """The cheapest configuration for every count 0..items; cost is infinite where none was found. With `RecallTargets` there is a row of
     counts for each level.
 
     cost: mean cost per item.    head, tail, gate: numbers of the head, the tail and the gate of that head.
@@ -147,7 +147,7 @@ class Kept:
     """The cheapest configurations that a sweep has found so far.
 
     by_right: for every number of right answers.    by_lost: for every number of losses; None where nobody asks for them.
-    by_level: as `by_right`, among those that meet `Needs`, at each level; None without needs.
+    by_level: as `by_right`, among those that meet `RecallTargets`, at each level; None without needs.
     """
 
     by_right: Best
@@ -174,7 +174,7 @@ def sweep(
     cost: FloatArray,
     known: Bits,
     best: Kept,
-    needs: Needs | None = None,
+    needs: RecallTargets | None = None,
 ) -> int:
     """Visit every gate of head `number` before every tail, keep the cheapest in `best`, and count them.
 

@@ -21,8 +21,8 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 
-from coe import files
 from coe.errors import InvalidInput, Problem
+from coe.storage import files
 
 
 @dataclass

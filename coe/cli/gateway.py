@@ -31,12 +31,12 @@ def gateway(
     """
     from coe.gateway.capacity import most_requests
     from coe.gateway.process import serve
-    from coe.project.access_notes import access_notes
     from coe.project.file import FILE
     from coe.project.folder import ProjectFolder
-    from coe.project.gateway import standalone_config
-    from coe.project.prompts import who_gets_prompts
-    from coe.serving.open_files import allow_open_files
+    from coe.project.gateway.access_notes import access_notes
+    from coe.project.gateway.prompts import who_gets_prompts
+    from coe.project.gateway.routes import standalone_config
+    from coe.web.open_files import allow_open_files
 
     ask_first(folder, yes=yes)
     project = ProjectFolder(folder)

@@ -21,7 +21,7 @@ KEYS = {"1": "first", "2": "second", " ": "neither", "\r": "neither", "\n": "nei
 """The key that is pressed -> which reply is better."""
 NARROWEST, WIDEST = 60, 160
 """Columns of the terminal between which both replies stand side by side."""
-MOST_LINES = 30
+MAX_LINES = 30
 """Lines that are shown of a request or a reply."""
 
 PersonJudge = Callable[[Mapping[str, Any], Mapping[str, Any], Mapping[str, Any]], Judgement]
@@ -65,7 +65,7 @@ def _lines(text: str, width: int) -> list[str]:
     """A text in lines of this width, without what could control the terminal."""
     printable = ("".join(c if c.isprintable() else " " for c in line) for line in text.splitlines())
     lines = [part for line in printable for part in textwrap.wrap(line, width) or [""]]
-    return lines if len(lines) <= MOST_LINES else [*lines[: MOST_LINES - 1], "..."]
+    return lines if len(lines) <= MAX_LINES else [*lines[: MAX_LINES - 1], "..."]
 
 
 def _key() -> str:

@@ -22,19 +22,19 @@ from coe.errors import CoeError, InvalidInput
 from coe.releases import goes_by_files
 
 VERBS = {
-    "init": ("coe.cli.verbs:init", "Write a coe.yaml that runs, with data and models to try."),
-    "check": ("coe.cli.verbs:check", "Does it pay? Dollars per month, without a cluster."),
-    "up": ("coe.cli.verbs:up", "Bring all up to date, deploy it, and print the address."),
-    "report": ("coe.cli.verbs:report", "What it cost, and what it would have cost."),
-    "plan": ("coe.cli.verbs:plan", "Which model runs on which machine, and why; what if things change."),
-    "simulate": ("coe.cli.verbs:simulate", "The plan under a trace, a rush or failures."),
-    "bench": ("coe.cli.verbs:bench", "Put load on a running service."),
+    "init": ("coe.cli.commands:init", "Write a coe.yaml that runs, with data and models to try."),
+    "check": ("coe.cli.commands:check", "Does it pay? Dollars per month, without a cluster."),
+    "up": ("coe.cli.commands:up", "Bring all up to date, deploy it, and print the address."),
+    "report": ("coe.cli.commands:report", "What it cost, and what it would have cost."),
+    "plan": ("coe.cli.commands:plan", "Which model runs on which machine, and why; what if things change."),
+    "simulate": ("coe.cli.commands:simulate", "The plan under a trace, a rush or failures."),
+    "bench": ("coe.cli.commands:bench", "Put load on a running service."),
     "import": ("coe.cli.imports:app", "Read logs, recorded answers, prices and timings of others."),
     "doctor": ("coe.cli.doctor:doctor", "What this machine or cluster has, and what it lacks."),
     "gateway": ("coe.cli.gateway:gateway", "Serve routes between language models, without a cluster."),
     "token": ("coe.cli.tokens:app", "Make, list and revoke the tokens of clients."),
-    "forget": ("coe.cli.verbs:forget", "Delete what a gateway keeps under a client's name."),
-    "down": ("coe.cli.verbs:down", "End what `up` began."),
+    "forget": ("coe.cli.commands:forget", "Delete what a gateway keeps under a client's name."),
+    "down": ("coe.cli.commands:down", "End what `up` began."),
 }
 """Name -> module and function, and a one-line description."""
 
@@ -123,7 +123,7 @@ def run(arguments: list[str]) -> int:
     """Run the command line; the exit code."""
     try:
         if goes_by_files(arguments):
-            code = import_module("coe.releases.verbs").run(arguments)
+            code = import_module("coe.cli.legacy").run(arguments)
         else:
             code = app(arguments, standalone_mode=False)
         sys.stdout.flush()  # here, since a reader that has gone is no error

@@ -15,10 +15,10 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from coe import files
 from coe.cli.console import place, say, settings, today, wrote
 from coe.cli.import_options import Day, Many, Skip, Source, our_names, tell
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.storage import files
 from coe.types import ApiPrice, Offer
 from coe.types.hardware import age_days
 

@@ -20,8 +20,8 @@ Regions = Annotated[
 
 def plan_regions(folder: Path, regions: str, write: Path | None, *, as_json: bool) -> None:
     """Print the plan of each region and their sum, or write the cluster files of each into a folder of its own."""
-    from coe.project.regions import over_regions
-    from coe.project.results import ProjectResults
+    from coe.project.classifiers.regions import over_regions
+    from coe.project.classifiers.results import ProjectResults
     from coe.report.money import dollars, monthly
 
     with steps() as progress:

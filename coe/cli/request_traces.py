@@ -11,12 +11,12 @@ from typing import Annotated
 import numpy as np
 import typer
 
-from coe import files
 from coe.cli.console import Out, place, wrote
 from coe.errors import InvalidInput, Problem
+from coe.storage import files
 from coe.types import FloatArray
 
-MOST_PROBLEMS = 20
+MAX_PROBLEMS = 20
 
 
 class Unit(StrEnum):
@@ -49,8 +49,8 @@ def lengths(
     """
     import yaml
 
-    from coe.cost.lengths import length_classes
     from coe.cost.sources.table import rows
+    from coe.servers.planning.lengths import length_classes
     from coe.types import Workload
 
     problems: list[Problem] = []
@@ -128,7 +128,7 @@ def read_trace(
             times.append(line.number(time_column, least=-1e18) / (1000 if unit is Unit.ms else 1))
         if item_column:
             names.append(line.text(item_column))
-        if len(problems) >= MOST_PROBLEMS:
+        if len(problems) >= MAX_PROBLEMS:
             break
     if problems:
         raise InvalidInput(problems)

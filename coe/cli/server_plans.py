@@ -7,19 +7,19 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
 
-from coe import files
 from coe.cli.console import quiet_solver, say, show, steps, wrote
 from coe.cli.request_traces import read_trace
 from coe.cost.machines import is_here
-from coe.cost.server_queue import Lengths
 from coe.errors import GateExceeded, Infeasible, InvalidInput, Problem
-from coe.planner.server_forecast import Forecast, basis_of, forecast
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.project import Project
-from coe.project.server_plan import served_models, served_routes
-from coe.project.server_traffic import read_lengths
-from coe.report.server_forecast import difference_text, plan_text, verdict_text
+from coe.project.servers.plan import served_models, served_routes
+from coe.project.servers.traffic import read_lengths
+from coe.servers.planning.forecast import Forecast, basis_of, forecast
+from coe.servers.planning.queueing import Lengths
+from coe.servers.planning.report import difference_text, plan_text, verdict_text
+from coe.storage import files
 
 SIMULATED_REQUESTS, SIMULATED_S = 10_000, 600.0
 """A simulation has at least so many requests and seconds, unless told otherwise."""
@@ -52,7 +52,7 @@ def plan(
     """Print the plan, or compare it, or write its cluster files."""
     _need_promise(project)
     if measure is not None:
-        from coe.project.server_measuring import measure_servers  # imports Ray
+        from coe.project.servers.measuring import measure_servers  # imports Ray
 
         with quiet_solver():
             measure_servers(project, measure, say)
@@ -89,8 +89,8 @@ def simulate(
     project: ProjectFolder, rate_per_s: float | None, trace: Path | None, seconds: float | None, *, as_json: bool
 ) -> None:
     """Print the plans' latencies and dollars on a virtual clock. Raises `GateExceeded` where they miss the promise."""
+    from coe.servers.planning.simulation import check_requests, run_servers, runs_text, verdict_of
     from coe.simulator.arrivals import poisson, replay, stream
-    from coe.simulator.server_run import check_requests, run_servers, runs_text, verdict_of
 
     _need_promise(project)
     routes, lengths = served_routes(project), None

@@ -15,7 +15,6 @@ import numpy as np
 import uvicorn
 
 from coe.router.queries import Unanswered
-from coe.serving.clock import now_s
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.live_totals import LiveTotals
@@ -23,15 +22,16 @@ from coe.simulator.arrivals import poisson, stream
 from coe.simulator.trial import Trial
 from coe.types import Access
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
+from coe.web.clock import now_s
 
 PORT = 8000
 SIMULATED = "simulated"
 """The router's name, which the page shows."""
 PIECE_S = 10.0
 """Seconds that are simulated at a time."""
-LEAST_S = 0.05
+MIN_S = 0.05
 """The shortest wait between records."""
-MOST_PIECES, MOST_QUERIES = 360, 60_000
+MAX_PIECES, MAX_QUERIES = 360, 60_000
 """The most pieces, and about the most queries, of the time before the page was opened."""
 
 
@@ -40,7 +40,7 @@ class SimulatedService:
 
     def __init__(self, trial: Trial, rate_per_s: float, progress: Callable[[int, int], None] | None = None) -> None:
         self._trial, self._rate_per_s = trial, rate_per_s
-        pieces = max(1, min(MOST_PIECES, int(MOST_QUERIES / (rate_per_s * PIECE_S))))
+        pieces = max(1, min(MAX_PIECES, int(MAX_QUERIES / (rate_per_s * PIECE_S))))
         self._until_s = now_s()
         self._at_s: float | None = self._until_s - pieces * PIECE_S
         """The simulated present while that lies behind; None from then on."""
@@ -77,14 +77,14 @@ class SimulatedService:
 
         def piece(number: int) -> asyncio.Future[list[tuple[float, Record]]]:
             start_s = self._until_s + number * PIECE_S
-            return asyncio.ensure_future(asyncio.to_thread(lambda: list(self._piece(MOST_PIECES + number, start_s))))
+            return asyncio.ensure_future(asyncio.to_thread(lambda: list(self._piece(MAX_PIECES + number, start_s))))
 
         coming = piece(0)
         for number in itertools.count(1):
             present, coming = await coming, piece(number)
             for at_s, record in present:
                 if (wait_s := at_s - now_s()) > 0:
-                    await asyncio.sleep(max(LEAST_S, wait_s))
+                    await asyncio.sleep(max(MIN_S, wait_s))
                 self.totals.record(record)
 
 

@@ -28,7 +28,7 @@ CloudExport = Annotated[
 
 def print_statement(folder: Path, month: str | None, exports: Sequence[Path], *, focus: bool, as_json: bool) -> None:
     """Print a project's statement as a table, as FOCUS or as JSON."""
-    from coe.project.results import ProjectResults
+    from coe.project.classifiers.results import ProjectResults
     from coe.project.statement import statement
     from coe.report.focus import focus_csv
     from coe.report.text import render_statement

@@ -7,10 +7,10 @@ from typing import Annotated, Literal
 
 import typer
 
-from coe import files
 from coe.cli.console import say, with_common_flags, wrote
 from coe.cli.main import OPTIONS
 from coe.errors import InvalidInput, Problem
+from coe.storage import files
 from coe.types import BearerTokens
 
 app = typer.Typer(
@@ -50,7 +50,7 @@ def new(
     from pydantic import ValidationError
 
     from coe.project.file import FILE, read_project
-    from coe.serving.http.access import hashed, new_token
+    from coe.web.access import hashed, new_token
 
     token = new_token()
     try:

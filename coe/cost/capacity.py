@@ -20,7 +20,7 @@ Quantile = Literal["p50", "p99"]
 IN_FLIGHT_PER_REPLICA = 2
 """Calls in flight per replica: one is computed while the next one waits at the replica."""
 
-MOST_ON_THE_WAY = 30
+MAX_ON_THE_WAY = 30
 """The most extra batches per replica in flight over a link: each costs the router time, however slow the link is."""
 
 HALVINGS = 30
@@ -97,7 +97,7 @@ def in_flight(placement: Placement, replicas: int, round_trip_s: float = 0.0) ->
     replicas work on other calls while one is on its way, so more are allowed.
     """
     on_the_way = math.ceil(round_trip_s / placement.full_s) if round_trip_s and placement.full_s else 0
-    return (placement.calls_at_once or IN_FLIGHT_PER_REPLICA + min(on_the_way, MOST_ON_THE_WAY)) * max(1, replicas)
+    return (placement.calls_at_once or IN_FLIGHT_PER_REPLICA + min(on_the_way, MAX_ON_THE_WAY)) * max(1, replicas)
 
 
 def at_work(placement: Placement, replicas: int, round_trip_s: float | None = None) -> int:

@@ -19,7 +19,7 @@ from typing import ClassVar, Literal
 from coe.cost import accelerators
 from coe.cost.machines import laptop
 from coe.types import BatchTiming, Offer, Profile
-from coe.types.base import GrownNoun
+from coe.types.base import ExtendedModel
 
 T4_CORES = 50.0
 """The number of cores that equal a T4 in fp32, from timm's figures for ResNet-50. An RTX 3090 takes 3,219 images per second in
@@ -51,7 +51,7 @@ class Speed:
     """The truth should be within this factor of the estimate in nine of ten cases."""
 
 
-class CoreTimes(GrownNoun):
+class CoreTimes(ExtendedModel):
     """Timings of one member on one core of this machine."""
 
     kind: Literal["timings"] = "timings"

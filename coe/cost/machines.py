@@ -23,10 +23,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from coe import files
 from coe.cost import accelerators
 from coe.cost.rentals import checked, cpu_name
 from coe.errors import InvalidInput, Problem
+from coe.storage import files
 from coe.types import Fleet, Offer, Prices
 from coe.types.base import NAME
 

@@ -16,9 +16,9 @@ from typing import Literal, TypeVar
 from pydantic import ValidationError
 
 from coe.errors import InvalidInput, Problem
-from coe.types import Noun, Offer
+from coe.types import FrozenModel, Offer
 
-N = TypeVar("N", bound=Noun)
+N = TypeVar("N", bound=FrozenModel)
 
 Market = Literal["on_demand", "spot", "reserved", "owned", "serverless", "simulated"]
 

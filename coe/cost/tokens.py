@@ -15,7 +15,7 @@ from coe.types import FloatArray, TokenPrice
 from coe.types.hardware import PerToken
 
 PER_MILLION = 1_000_000
-MOST_TOKENS = 2**53
+MAX_TOKENS = 2**53
 """The largest count of one call that is read; larger ones are mistakes, and no float holds them."""
 TIME_OUTS = frozenset({408, 504, 524})
 """HTTP statuses of a time-out between client and model: the model may still have answered, and its provider may bill that."""
@@ -200,7 +200,7 @@ def _count(usage: Mapping[str, Any], *keys: str) -> int | None:
         value = usage.get(key)
         if value is not None:
             is_number = isinstance(value, int | float) and not isinstance(value, bool)
-            if not is_number or not 0 <= value <= MOST_TOKENS or value != int(value):
+            if not is_number or not 0 <= value <= MAX_TOKENS or value != int(value):
                 raise ValueError(f"usage.{key} must be a count, got {value!r}")
             return int(value)
     return None

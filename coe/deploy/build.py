@@ -20,9 +20,10 @@ import ray
 from ray.serve.schema import ServeDeploySchema
 
 import coe
-from coe.deploy.cluster_files import NAMES, cluster_files, code_uri, comment, first_line
+from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options
 from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI
-from coe.deploy.kuberay import check_ray_service
+from coe.deploy.manifests.cluster_files import NAMES, cluster_files, code_uri, comment, first_line
+from coe.deploy.manifests.kuberay import check_ray_service
 from coe.deploy.node_groups import (
     FOLDER,
     LOOPBACKS,
@@ -35,13 +36,12 @@ from coe.deploy.node_groups import (
     gate_files,
 )
 from coe.errors import InvalidInput, Problem
-from coe.files import to_yaml, write_atomically, write_text
 from coe.members.base import check_unchanged
 from coe.planner.diff import reasons_to_redeploy
 from coe.router.audits import AuditSampler
-from coe.serving.http.v2_messages import SERVICER
-from coe.serving.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options
+from coe.serving.http.v2.messages import SERVICER
 from coe.serving.scaling_policy import ROUTER, application_policy
+from coe.storage.files import to_yaml, write_atomically, write_text
 from coe.types import Access, Audits, BearerTokens, LedgerLimits, Offer, Plan, Scaling, Tracing
 from coe.types.hardware import provenance
 from coe.types.servers import AnyPlan, ServerPlan

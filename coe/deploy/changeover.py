@@ -19,11 +19,11 @@ from ray.serve import Deployment
 from ray.serve._private.build_app import BuiltApplication
 from ray.serve._private.version import DeploymentVersion
 
+from coe.cluster.keeper import BESIDE, KEEPER
+from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.nodes import is_selected, living
 from coe.deploy.applications import GATEWAY, applications, built, deployed, send, send_file, start_serve
 from coe.errors import Unavailable
-from coe.serving.app import BESIDE, KEEPER
-from coe.serving.labels import NODE_TYPE_LABEL
-from coe.serving.nodes import is_selected, living
 from coe.serving.scaling_policy import ROUTER
 
 _ROUNDING = 1e-6
@@ -72,14 +72,14 @@ def _wait_for_room(application: BuiltApplication) -> None:
 
 
 @dataclass(frozen=True)
-class Room:
+class FreeResources:
     """The free resources of a machine of the cluster."""
 
     labels: Mapping[str, str]
     cpus: float
     gpus: float
 
-    def without(self, deployment: Deployment) -> Room | None:
+    def without(self, deployment: Deployment) -> FreeResources | None:
         """The rest beside one more replica; None where it does not fit."""
         options = deployment.ray_actor_options or {}
         if not is_selected(self.labels, options.get("label_selector", {})):
@@ -88,11 +88,11 @@ class Room:
         return None if min(cpus, gpus) < -_ROUNDING else replace(self, cpus=cpus, gpus=gpus)
 
 
-def room_on_cluster() -> list[Room]:
+def room_on_cluster() -> list[FreeResources]:
     """The free resources of each machine of the connected cluster."""
     free = ray._private.state.available_resources_per_node()
     return [
-        Room(node.labels, free.get(node.id, {}).get("CPU", 0.0), free.get(node.id, {}).get("GPU", 0.0))
+        FreeResources(node.labels, free.get(node.id, {}).get("CPU", 0.0), free.get(node.id, {}).get("GPU", 0.0))
         for node in living(ray.nodes())
     ]
 
@@ -165,7 +165,7 @@ class Changeover:
         return replace(self.after, deployments=[*deployments.values()])
 
 
-def changeover(before: BuiltApplication | None, after: BuiltApplication, room: Sequence[Room]) -> Changeover:
+def changeover(before: BuiltApplication | None, after: BuiltApplication, room: Sequence[FreeResources]) -> Changeover:
     """The steps from one version of an application to the next. room: the free resources while the first runs."""
     if before is None:
         return Changeover(None, after)
@@ -189,7 +189,7 @@ def changeover(before: BuiltApplication | None, after: BuiltApplication, room: S
     return Changeover(before, after, frozenset(beside), tuple(in_place), is_crowded)
 
 
-def without_room(application: BuiltApplication, room: Sequence[Room]) -> dict[str, str]:
+def without_room(application: BuiltApplication, room: Sequence[FreeResources]) -> dict[str, str]:
     """The deployments for which the machines have no room -> the type of machine that they need."""
     left, lacking = list(room), dict[str, str]()
     for deployment in application.deployments:
@@ -217,7 +217,7 @@ def _replicas(deployment: Deployment) -> int:
     return int(deployment.num_replicas or 1) if scaling is None else int(scaling.min_replicas)
 
 
-def _placed(deployment: Deployment, count: int, room: Iterable[Room]) -> list[Room] | None:
+def _placed(deployment: Deployment, count: int, room: Iterable[FreeResources]) -> list[FreeResources] | None:
     """The resources left free by so many more replicas; None where they do not fit."""
     left = list(room)
     for _ in range(count):

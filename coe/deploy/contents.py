@@ -50,7 +50,7 @@ _RECORD = re.compile(
 _CODE = {".py", ".pyc", ".pyd", ".so"}
 _SETTINGS = {".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".txt"}
 _WORDS = re.compile(r"[\w.*/-]+")
-_MOST_TEXT = 2**20
+_MAX_TEXT = 2**20
 """Files above so many bytes are not searched."""
 _SHOWN = 8
 
@@ -214,11 +214,11 @@ def _is_secret(path: Path) -> bool:
     """True for a file that looks like one with secrets; for a link both names count."""
     if any(map(_SECRET_NAME.fullmatch, (path.name, path.resolve().name))):
         return True
-    return path.stat().st_size <= _MOST_TEXT and _SECRET_CONTENT.search(path.read_bytes()) is not None
+    return path.stat().st_size <= _MAX_TEXT and _SECRET_CONTENT.search(path.read_bytes()) is not None
 
 
 def _text(path: Path) -> str:
-    return path.read_text(encoding="utf-8", errors="ignore") if path.stat().st_size <= _MOST_TEXT else ""
+    return path.read_text(encoding="utf-8", errors="ignore") if path.stat().st_size <= _MAX_TEXT else ""
 
 
 def _rules(folder: Path) -> list[str]:

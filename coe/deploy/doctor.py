@@ -18,18 +18,19 @@ from typing import Any, Literal
 
 import ray
 
-from coe import __version__, files
+from coe import __version__
+from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
 from coe.deploy.applications import applications
 from coe.deploy.connection import connected
 from coe.deploy.local_cluster import AUTH_ENV
 from coe.deploy.service import Rollout, ask, head, rollout
 from coe.errors import InvalidInput
-from coe.members.here import cpu_name
-from coe.serving.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
-from coe.serving.open_files import PROXY_DEFAULT, PROXY_ENV
-from coe.types import Noun, Plan
+from coe.members.local_hardware import cpu_name
+from coe.storage import files
+from coe.types import FrozenModel, Plan
 from coe.types.base import significant
 from coe.types.load_limits import LoadLimit, load_limits
+from coe.web.open_files import PROXY_DEFAULT, PROXY_ENV
 
 REQUIRED = ("ray", "numpy", "scipy", "pydantic")
 EXTRAS = ("torch", "safetensors", "scikit-learn", "matplotlib")
@@ -42,7 +43,7 @@ NEAR = 0.8
 """The share of a limit from which a load is a finding."""
 
 
-class Finding(Noun):
+class Finding(FrozenModel):
     """A likely problem, and its remedy."""
 
     level: Literal["problem", "hint"]
@@ -50,7 +51,7 @@ class Finding(Noun):
     remedy: str
 
 
-class NodeReport(Noun):
+class NodeReport(FrozenModel):
     """One node of the cluster."""
 
     node_type: str
@@ -70,7 +71,7 @@ class NodeReport(Noun):
     """The most connections of its proxy."""
 
 
-class DoctorReport(Noun):
+class DoctorReport(FrozenModel):
     """The findings of `examine`."""
 
     machine: str

@@ -19,7 +19,7 @@ from coe.types.tables import PredictionTable
 
 ANSWER_S = 60.0
 """Seconds in which a model has to answer one row; a slower one is known by its late answers."""
-MOST_APART = 0.05
+MAX_APART = 0.05
 """The most by which a probability may differ from the certified one: half precision takes a part of that."""
 _LAST_LINE = re.compile(r"^[\w.]*(?:Error|Exception|Exit|Interrupt|Problem|InvalidInput|Unavailable)\b.*", re.MULTILINE)
 
@@ -54,7 +54,7 @@ def _difference(member: str, probs: NDArray[Any], certified: PredictionTable) ->
     assert certified.probs is not None
     before = certified.probs[0, certified.members.index(member)]
     most = int((probs - before).argmax())
-    if probs[most] - before[most] <= MOST_APART:
+    if probs[most] - before[most] <= MAX_APART:
         return {}
     change = f"from the certified {before[most]:.2f} to {probs[most]:.2f}"
     return {member: f"the probability of '{certified.classes[most]}' {change} (are its packages the same there?)"}

@@ -8,12 +8,12 @@ from pathlib import Path
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from coe.files import write_atomically
-from coe.serving.nodes import living
+from coe.cluster.nodes import living
+from coe.storage.files import write_atomically
 
 PART_BYTES = 32 * 2**20
 """Bytes that are fetched over the network at once."""
-MOST_LINES_BYTES = 256 * 2**20
+MAX_LINES_BYTES = 256 * 2**20
 """The most new lines that are fetched from a machine where the sums would do."""
 REPLACED = (".sums", ".plan.json")
 """Endings of files that change as a whole; lines are appended."""
@@ -32,7 +32,7 @@ def fetch_ledger(folder: str, node_type: str | None, target: Path, every_line: b
         changed = (path for path, facts in files.items() if known.get(path.name) != (facts.st_size, facts.st_mtime_ns))
         offsets = {path: 0 for path in changed if path.name.endswith(REPLACED)}
         lines = {path: known.get(path.name, (0, 0))[0] for path in files if ".jsonl" in path.name}
-        if not every_line and sum(files[path].st_size - size for path, size in lines.items()) > MOST_LINES_BYTES:
+        if not every_line and sum(files[path].st_size - size for path, size in lines.items()) > MAX_LINES_BYTES:
             summed = tuple({path.name.rpartition("_")[0] for path in files if path.suffix == ".sums"})
             lines = {path: size for path, size in lines.items() if not path.name.startswith(summed)}
         found, left = {}, PART_BYTES

@@ -28,11 +28,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from coe.cluster.labels import CALL_S_ENV, CPU_SHARE_ENV, SERVE_ENV, accelerator_resource, node_cpus, node_labels
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.files import read, write
-from coe.serving.labels import CALL_S_ENV, CPU_SHARE_ENV, SERVE_ENV, accelerator_resource, node_cpus, node_labels
-from coe.serving.open_files import allow_open_files, proxy_setting
-from coe.types import Fleet, FleetNode, Noun, Offer
+from coe.storage.files import read, write
+from coe.types import Fleet, FleetNode, FrozenModel, Offer
+from coe.web.open_files import allow_open_files, proxy_setting
 
 STATE_DIR = Path(".coe")
 STATE_FILE = "cluster.json"
@@ -63,7 +63,7 @@ Elsewhere = Callable[[str, list[str]], list[str]]
 """A function from a node's type and the command that starts it here to one that starts it in another place."""
 
 
-class NodeProcess(Noun):
+class NodeProcess(FrozenModel):
     """One `ray start`: the leader of a session that holds everything it started."""
 
     node_type: str
@@ -72,7 +72,7 @@ class NodeProcess(Noun):
     """The start time of the process from the kernel, to tell it from a later process with the same pid."""
 
 
-class ClusterState(Noun):
+class ClusterState(FrozenModel):
     """A running local cluster, as written to the state folder."""
 
     kind: Literal["cluster"] = "cluster"

@@ -10,10 +10,10 @@ import ray
 
 from coe.deploy.connection import connected
 from coe.errors import Unavailable
+from coe.servers.replica import host_for, server_options
 from coe.servers.server import ServerSpec
 from coe.servers.status import Endpoint, ServerStatus
 from coe.servers.supervisor import Supervisor, wait_until_ready
-from coe.serving.llm_server import host_for, server_options
 from coe.types.servers import ServedModel, ServerPlacement
 
 ROOM_S = 120.0

@@ -10,20 +10,20 @@ import zipfile
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from coe import files
 from coe.deploy.contents import IGNORE, Contents, files_below
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.remote import opened
-from coe.permissions import is_private, private_folder
+from coe.storage import files
+from coe.storage.permissions import is_private, private_folder
 
-MOST_BYTES = 500 * 2**20
+MAX_BYTES = 500 * 2**20
 """Ray keeps packages in the memory of the head node, and accepts none that are larger."""
 IN_IMAGE = "local://"
 """The prefix of a place that is a folder on every node already."""
 _SHOWN = 3
 
 
-def stage(project: Path, target: Path, found: Contents, *, most_bytes: int | None = MOST_BYTES) -> Path:
+def stage(project: Path, target: Path, found: Contents, *, most_bytes: int | None = MAX_BYTES) -> Path:
     """Fill the folder `target` with the files that travel, and return it. Files are linked if possible, else copied.
 
     Raises `InvalidInput` for a project above `most_bytes`, naming its largest files.

@@ -23,17 +23,7 @@ import numpy as np
 import ray
 from numpy.typing import NDArray
 
-from coe.deploy.connection import connected
-from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.members.base import Runner, as_inputs, blank_batch, fingerprint, make_runner
-from coe.members.estimate import is_cpu_only, time_batches, waiting
-from coe.members.here import cpu_name
-from coe.members.measure import LEAST_RUNS, forget_caches, measure
-from coe.members.quote import refuse_unlisted
-from coe.members.timing_sample import representative
-from coe.planner.candidates import hosted_model
-from coe.router.queries import MemberReply
-from coe.serving.labels import (
+from coe.cluster.labels import (
     CPU_SHARE_ENV,
     NODE_TYPE_LABEL,
     SimulatedDevice,
@@ -41,7 +31,17 @@ from coe.serving.labels import (
     replica_options,
     simulated_device,
 )
-from coe.serving.nodes import NODE_ID_LABEL, Selector, living, possible_offers
+from coe.cluster.nodes import NODE_ID_LABEL, Selector, living, possible_offers
+from coe.deploy.connection import connected
+from coe.errors import CoeError, InvalidInput, Problem, Unavailable
+from coe.members.base import Runner, as_inputs, blank_batch, fingerprint, make_runner
+from coe.members.local_hardware import cpu_name
+from coe.planner.candidates import hosted_model
+from coe.profiling.estimate import is_cpu_only, time_batches, waiting
+from coe.profiling.measure import MIN_RUNS, forget_caches, measure
+from coe.profiling.quote import refuse_unlisted
+from coe.profiling.timing_sample import representative
+from coe.router.queries import MemberReply
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
 from coe.types import BatchTiming, Member, Offer, Pool, Prices, Profile, Profiles
@@ -82,7 +82,7 @@ def profile_members(
 ) -> Profiles:
     """Time every member of the pool on every accelerator that the cluster at `address` and the price list both have.
 
-    Members that the price list has as hosted models are left to `coe.members.hosted`. CPU-only models are not timed on GPUs.
+    Members that the price list has as hosted models are left to `coe.profiling.hosted`. CPU-only models are not timed on GPUs.
 
     `max_s` bounds the seconds per member, accelerator and batch size; within it there are at least `min_runs` runs. Batches are
     drawn from `sample` (n, *input_shape) where given, and are uniform in [0, 1) otherwise; replayed tables are asked for their
@@ -336,8 +336,8 @@ class _Prober:
                 make_batch,
                 work.batch_sizes,
                 clock=device_clock() if simulated is None else time.thread_time,
-                min_runs=LEAST_RUNS if wait_s else work.min_runs,
-                max_runs=LEAST_RUNS if wait_s else MAX_RUNS,
+                min_runs=MIN_RUNS if wait_s else work.min_runs,
+                max_runs=MIN_RUNS if wait_s else MAX_RUNS,
                 max_s=work.max_s,
                 between=between,
             )

@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable
 
 from coe.deploy.connection import connected
+from coe.servers.heartbeats import EVERY_S, Heartbeats
 from coe.servers.status import ServerStatus
 from coe.servers.supervisor import TELL_S
-from coe.serving.heartbeats import EVERY_S, Heartbeats
 
 
 def servers_in_words(address: str, application: str) -> str:

@@ -16,16 +16,16 @@ from ray import serve
 from ray.serve._private.constants import RAY_SERVE_ENABLE_DIRECT_INGRESS
 from ray.serve.schema import ApplicationStatusOverview
 
+from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.nodes import HEAD as HEAD
+from coe.cluster.nodes import Matching, Node, living, possible_offers
 from coe.cost.machines import name_of, price_list
 from coe.deploy.build import APPLICATION
 from coe.deploy.connection import connected
 from coe.deploy.first_rows import exception_in
 from coe.deploy.ledger_files import fetch_ledger as fetch_ledger
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.serving.heartbeats import node_types as node_types
-from coe.serving.labels import NODE_TYPE_LABEL
-from coe.serving.nodes import HEAD as HEAD
-from coe.serving.nodes import Matching, Node, living, possible_offers
+from coe.servers.heartbeats import node_types as node_types
 from coe.types import Offer, Plan, Prices
 
 READY_S = 180.0

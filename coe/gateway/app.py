@@ -14,16 +14,16 @@ from typing import Any
 from ray import serve
 from ray.serve import Application
 
+from coe.cluster.versions import versioned
 from coe.errors import InvalidInput, Problem
-from coe.gateway.capacity import MOST_REQUESTS
+from coe.gateway.capacity import MAX_REQUESTS
 from coe.gateway.config import LIVE, GatewayConfig, read_config
 from coe.gateway.following import Following
 from coe.gateway.gateway import Gateway
-from coe.serving.http.short_path import ServeProtocol, ShortPath
-from coe.serving.http.web_server import tune_web_server
-from coe.serving.llm_server import ServerDeployment, bound, keeper
-from coe.serving.open_files import proxy_connections
-from coe.serving.versions import versioned
+from coe.servers.replica import ServerDeployment, bound, keeper
+from coe.web.open_files import proxy_connections
+from coe.web.short_path import ServeProtocol, ShortPath
+from coe.web.web_server import tune_web_server
 
 log = logging.getLogger("coe.gateway")
 
@@ -55,7 +55,7 @@ def _application(config: dict[str, Any], *servers: Application) -> Application:
     deployment = serve.deployment(GatewayReplica).options(
         name="gateway",
         num_replicas=1,
-        max_ongoing_requests=MOST_REQUESTS,
+        max_ongoing_requests=MAX_REQUESTS,
         graceful_shutdown_wait_loop_s=0.2,
         graceful_shutdown_timeout_s=SHUTDOWN_S,
         user_config={key: config[key] for key in LIVE if key in config},

@@ -11,17 +11,17 @@ import numpy as np
 from orjson import JSONEncodeError
 
 from coe.cost.tokens import TokenUsage
+from coe.gateway.access.clients import Client
 from coe.gateway.calls import CHEAP, EXPENSIVE, JSON, ProviderReply, ProviderRequest, Unreachable
-from coe.gateway.clients import Client
 from coe.gateway.exchange import Exchange
 from coe.gateway.forwarding import Json
 from coe.gateway.providers import Provider
 from coe.gateway.routes.answers import is_whole
 from coe.gateway.routes.money import NOBODY
-from coe.gateway.routes.proof import LEAST_PATIENCE_S, PATIENCE
+from coe.gateway.routes.proof import MIN_PATIENCE_S, PATIENCE
 from coe.gateway.routes.rent import Payer
 from coe.gateway.routes.routing import Observation, Routing
-from coe.gateway.streams import messages_in
+from coe.llm.streams import messages_in
 from coe.types import MISSING_VOTE, IntArray
 
 LATEST = 0.05
@@ -185,7 +185,7 @@ class RouteModels:
     @property
     def _patience_s(self) -> float:
         """Seconds that a request waits for the cheap models alone."""
-        return max(LEAST_PATIENCE_S, PATIENCE * self._usual_s)
+        return max(MIN_PATIENCE_S, PATIENCE * self._usual_s)
 
 
 def id_of(data: Json | None) -> str:

@@ -13,18 +13,18 @@ from typing import ClassVar
 
 import orjson
 
-from coe.gateway.clients import Refused
+from coe.gateway.access.clients import Refused
 from coe.gateway.config import GatewayConfig
-from coe.serving.clock import now_s
-from coe.serving.http.access import openai_error
-from coe.serving.http.web_server import BODY_S, BufferedProtocol
-from coe.serving.open_files import PROXY_ENV, allow_open_files
+from coe.web.access import openai_error
+from coe.web.clock import now_s
+from coe.web.open_files import PROXY_ENV, allow_open_files
+from coe.web.web_server import BODY_S, BufferedProtocol
 
 log = logging.getLogger("coe.gateway")
 
-MOST_REQUESTS = 20_000
+MAX_REQUESTS = 20_000
 """The most requests in flight in a process, however many files it may open: half a GiB, and their texts."""
-SPARE, LEAST_SPARE = 0.05, 100
+SPARE, MIN_SPARE = 0.05, 100
 """The share of open files, and their least number, that requests leave to the ledger, to health checks and to refusals."""
 RECENT_S = 600.0
 """Seconds for which the operator is told of a refusal."""
@@ -36,11 +36,11 @@ LINGER_S = 1.0
 def most_requests(config: GatewayConfig, open_files: int) -> int:
     """The requests in flight for which so many files are enough: each has its client, and may ask all models of its route."""
     models = 1 + max(len(route.members) for route in config.read_routes().values()) if config.routes else 1
-    return max(1, min(MOST_REQUESTS, (open_files - _spare(open_files)) // (1 + models)))
+    return max(1, min(MAX_REQUESTS, (open_files - _spare(open_files)) // (1 + models)))
 
 
 def _spare(open_files: int) -> int:
-    return max(LEAST_SPARE, int(SPARE * open_files))
+    return max(MIN_SPARE, int(SPARE * open_files))
 
 
 class Capacity:
@@ -57,7 +57,7 @@ class Capacity:
         """Follow other routes."""
         self.most = most_requests(config, self._open_files)
         self._remedy = "Run more processes: coe gateway --processes N."
-        if self.most < MOST_REQUESTS:
+        if self.most < MAX_REQUESTS:
             self._remedy += f" Or allow each more than {self._open_files:,} open files: ulimit -n."
         if self._proxy_connections is not None and (passed := int((1 - SPARE) * self._proxy_connections)) < self.most:
             self.most, self._remedy = passed, f"Start Ray with a larger {PROXY_ENV}, or run coe gateway --processes N."

@@ -20,12 +20,12 @@ from typing import Annotated, Any, ClassVar, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
-from coe import files
 from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.route import Route, route_from
 from coe.servers.status import ServerStatus
-from coe.types import Access, LedgerLimits, Name, NotNegative, Noun, Positive, TokenPrice
-from coe.types.base import GrownNoun
+from coe.storage import files
+from coe.types import Access, FrozenModel, LedgerLimits, Name, NotNegative, Positive, TokenPrice
+from coe.types.base import ExtendedModel
 from coe.types.servers import ServerPlan
 
 LIVE = ("models", "routes", "rental")
@@ -65,7 +65,7 @@ def _fields(fields: Any) -> Any:
     return fields
 
 
-class LanguageModel(GrownNoun):
+class LanguageModel(ExtendedModel):
     """A model whose server speaks OpenAI's protocol."""
 
     added: ClassVar = ("set", "drop", "server")
@@ -101,7 +101,7 @@ class LanguageModel(GrownNoun):
         return self
 
 
-class Rental(Noun):
+class Rental(FrozenModel):
     """The servers that `coe` runs for a gateway."""
 
     plan: ServerPlan = ServerPlan(placements=(), machines=())
@@ -109,7 +109,7 @@ class Rental(Noun):
     """Those that send no heartbeats, since Ray Serve LLM runs them."""
 
 
-class GatewayConfig(GrownNoun):
+class GatewayConfig(ExtendedModel):
     """The whole configuration. It contains no key, so it may appear in files and logs."""
 
     added: ClassVar = ("rental",)

@@ -10,12 +10,12 @@ from urllib.parse import quote
 
 import orjson
 
+from coe.gateway.access.clients import ACCOUNT, Refused
+from coe.gateway.access.headers import ID, headers_for_provider
 from coe.gateway.calls import JSON, Call
-from coe.gateway.clients import ACCOUNT, Refused
-from coe.gateway.headers import ID, headers_for_provider
-from coe.http_client import Header
-from coe.serving.http.access import first_headers
-from coe.serving.http.web_server import BODY_IS_WHOLE, BODY_S
+from coe.web.access import first_headers
+from coe.web.http_client import Header
+from coe.web.web_server import BODY_IS_WHOLE, BODY_S
 
 Scope = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
@@ -35,7 +35,7 @@ RETRY_COUNT = "x-stainless-retry-count"
 
 
 class Translation(Protocol):
-    """The interface of `coe.gateway.messages.Translation`."""
+    """The interface of `coe.gateway.anthropic.Translation`."""
 
     def whole(self, status: int, body: bytes) -> bytes:
         """A whole response."""

@@ -8,13 +8,13 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 
-from coe.gateway.billing import SPAN_S
+from coe.gateway.accounting.billing import SPAN_S
+from coe.gateway.accounting.rent_meter import RentMeter
 from coe.gateway.config import Rental
-from coe.gateway.rent_meter import RentMeter
 from coe.gateway.service import GatewayService
+from coe.servers.heartbeats import EVERY_S, Heartbeats, node_types
 from coe.servers.status import ServerStatus
-from coe.serving.clock import now_s
-from coe.serving.heartbeats import EVERY_S, Heartbeats, node_types
+from coe.web.clock import now_s
 
 log = logging.getLogger("coe.gateway")
 

@@ -9,15 +9,15 @@ from typing import Any
 import orjson
 
 from coe.cost.hosted import is_listed
+from coe.gateway.access.headers import forwarded_headers
+from coe.gateway.anthropic import as_chat_events
 from coe.gateway.calls import CHAT, OTHER, ProviderReply, ProviderRequest, Status
 from coe.gateway.config import LanguageModel
 from coe.gateway.exchange import Exchange
-from coe.gateway.headers import forwarded_headers
-from coe.gateway.messages import as_chat_events
 from coe.gateway.providers import Provider
 from coe.gateway.routes.rent import Payer
-from coe.gateway.streams import ForwardedStream, messages_in
-from coe.http_client import ConnectionLost, Header
+from coe.llm.streams import ForwardedStream, messages_in
+from coe.web.http_client import ConnectionLost, Header
 
 Json = dict[str, Any]
 LONGEST_NAME = 100

@@ -12,23 +12,21 @@ from typing import Any
 
 import orjson
 
-from coe.gateway import rights
-from coe.gateway.budget import Budget
+from coe.gateway.access import permissions
+from coe.gateway.access.budget import Budget
+from coe.gateway.access.clients import Client, Refused
+from coe.gateway.access.headers import STOP, forwarded_headers
+from coe.gateway.access.own_keys import OwnKeys
+from coe.gateway.anthropic import Translation, as_chat, estimated_tokens
 from coe.gateway.calls import OTHER, Unreachable
-from coe.gateway.clients import Client, Refused
 from coe.gateway.config import GatewayConfig
 from coe.gateway.exchange import Exchange, Receive, Scope, Send
 from coe.gateway.forwarding import billed_as, content_of, forward, object_in, provider_request
-from coe.gateway.headers import STOP, forwarded_headers
-from coe.gateway.messages import Translation, as_chat, estimated_tokens
-from coe.gateway.own_keys import OwnKeys
 from coe.gateway.page import Page
 from coe.gateway.routes.money import PART
 from coe.gateway.routes.validity import is_valid
 from coe.gateway.service import GatewayService
-from coe.http_client import NO_FILE, NO_PORT
-from coe.serving.clock import now_s
-from coe.serving.http.access import (
+from coe.web.access import (
     ID_IS_SENT,
     FreshIds,
     RequestContext,
@@ -37,8 +35,10 @@ from coe.serving.http.access import (
     openai_error,
     request_id,
 )
+from coe.web.clock import now_s
+from coe.web.http_client import NO_FILE, NO_PORT
 
-MOST_LETTERS = 60
+MAX_LETTERS = 60
 """The longest name of a team."""
 FOR_BROWSERS = frozenset({"/favicon.ico", "/robots.txt"})
 """What browsers and crawlers ask any server for. It concerns no provider."""
@@ -57,7 +57,7 @@ class Gateway:
         self._own_keys = OwnKeys(self.service)
         self._budget = Budget(self.service)
         self._page = Page(self.service, self._own_keys, lambda: self._budget.spent_today)
-        self._stored = rights.StoredReplies()
+        self._stored = permissions.StoredReplies()
         self._log = access_logger() if config.access.access_log else None
         self._more_headers = frozenset(name.encode() for name in config.access.headers)
 
@@ -105,7 +105,7 @@ class Gateway:
             raise Refused("there is no such file here", 404)
         client = token = self.service.clients.client(exchange.method, exchange.headers)
         if team := exchange.headers.get("x-coe-team"):
-            client = replace(client, name=f"{client.name}{PART}{_as_utf8(team)[:MOST_LETTERS]}")
+            client = replace(client, name=f"{client.name}{PART}{_as_utf8(team)[:MAX_LETTERS]}")
         if exchange.only_expensive:
             client = replace(client, only_expensive=True)
         exchange.client = client.name
@@ -195,7 +195,7 @@ class Gateway:
         """Forward any request but a chat completion."""
         path, opened = exchange.path.removeprefix("/v1"), self.service.config.access.endpoints
         if client.key is None:
-            rights.check(client, exchange.method, path, opened)
+            permissions.check(client, exchange.method, path, opened)
         body, request = await content_of(exchange, self.service.config.access.max_body_bytes)
         name, key = str(request.get("model") or OTHER), client.key
         route, model = self.service.routes.get(name), self.service.model(name)
@@ -204,9 +204,9 @@ class Gateway:
         elif model is not None:
             key = self.service.key_for(model, client)
         if key is None:
-            rights.check(client, exchange.method, path, opened)
+            permissions.check(client, exchange.method, path, opened)
         is_stored = key is None and path == "/responses"
-        if is_stored and not rights.is_operator(client, path, opened):
+        if is_stored and not permissions.is_operator(client, path, opened):
             self._stored.check(client, request)
         if model is not None and isinstance(body, bytes):
             body = model.written(body, request, is_chat=False)

@@ -21,13 +21,13 @@ from coe.gateway.calls import ProviderRequest, Unreachable
 from coe.gateway.providers import Provider
 from coe.gateway.routes.answers import is_whole
 from coe.gateway.routes.proof import Judgement
-from coe.plugins import import_path
+from coe.utils.plugins import import_path
 
-SHOWN_MOST = 100
+MAX_SHOWN = 100
 """The most pairs that wait for a person. They are only in memory; the oldest are dropped first, and then count as worse."""
 SHOWN_BYTES = 500_000
 """The longest request that waits for a person. Longer ones count as worse: the page would hold up all requests with them."""
-MOST_FOUND = 100
+MAX_FOUND = 100
 """The most characters of a function's wrong reply in the error."""
 
 _QUESTION = """Two assistants were given the same request. Judge which of their replies serves the user better. \
@@ -104,7 +104,7 @@ class Person(Judge):
         if len(orjson.dumps(pair.request)) > SHOWN_BYTES:
             return None
         self.waiting[pair.name] = pair
-        if len(self.waiting) > SHOWN_MOST:
+        if len(self.waiting) > MAX_SHOWN:
             self.waiting.popitem(last=False)
         return None
 
@@ -128,7 +128,7 @@ class Function(Judge):
         )
         if found not in get_args(Judgement):
             rule = "must return 'worse', 'same' or 'better'"
-            raise InvalidInput(Problem(f"judge {self._path}", rule, repr(found)[:MOST_FOUND]))
+            raise InvalidInput(Problem(f"judge {self._path}", rule, repr(found)[:MAX_FOUND]))
         return found, 0.0
 
 

@@ -20,7 +20,7 @@ from coe.gateway.routes.report import task_title, waits_for_consent
 from coe.gateway.routes.savings import Cost, added_up, cost_of, headline, month_name, safety
 from coe.gateway.routes.state import RouteState
 from coe.gateway.service import GatewayService
-from coe.serving.clock import now_s
+from coe.web.clock import now_s
 
 SECONDS_PER_MONTH = 365.25 * 86_400 / 12
 CLIENTS_SHOWN = PAIRS_SHOWN = 20

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from coe.gateway.routes.money import NOBODY, PART, Bill, Month, team_of
-from coe.serving.http.prometheus import as_text
+from coe.web.prometheus import as_text
 
 if TYPE_CHECKING:
     from coe.gateway.service import GatewayService

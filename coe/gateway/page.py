@@ -20,21 +20,21 @@ from urllib.parse import parse_qs
 
 import orjson
 
-from coe.gateway.clients import Refused
+from coe.gateway.access.clients import Refused
+from coe.gateway.access.own_keys import OwnKeys
+from coe.gateway.access.permissions import PAGES, is_operator
 from coe.gateway.exchange import Exchange
 from coe.gateway.live_view import PAIRS_SHOWN, live_view, months_of
 from coe.gateway.metrics import exposition
-from coe.gateway.own_keys import OwnKeys
-from coe.gateway.rights import PAGES, is_operator
 from coe.gateway.route import ServedRoute
 from coe.gateway.routes.money import team_of
 from coe.gateway.routes.state import Change
 from coe.gateway.service import GatewayService
-from coe.serving.http.access import openai_error
-from coe.serving.http.prometheus import CONTENT_TYPE
-from coe.serving.http.static_page import page
+from coe.web.access import openai_error
+from coe.web.prometheus import CONTENT_TYPE
+from coe.web.static_page import page
 
-MOST_BYTES = 10_000
+MAX_BYTES = 10_000
 NOT_WITH_A_KEY = "This is for those who run the gateway. Send one of its tokens (made by: coe token)."
 NOT_WITH_THIS_TOKEN = (
     "This is for those who run the gateway: their token has the role operator (coe token new --role operator)."
@@ -113,7 +113,7 @@ class Page:
     async def _take_report(self, exchange: Exchange, take: Callable[[Mapping[str, Any], str | None], None]) -> None:
         """Pass a report's JSON to `take`, or answer with its mistakes."""
         team = self._team(exchange)
-        body = await exchange.body(MOST_BYTES)
+        body = await exchange.body(MAX_BYTES)
         try:
             take(orjson.loads(body), team)
         except (ValueError, KeyError, TypeError) as error:

@@ -20,8 +20,8 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.gateway.capacity import LimitedProtocol
 from coe.gateway.config import GatewayConfig
 from coe.gateway.gateway import Gateway
-from coe.serving.http.web_server import tune_web_server
 from coe.types.access import address
+from coe.web.web_server import tune_web_server
 
 log = logging.getLogger("coe.gateway")
 

@@ -16,20 +16,20 @@ from typing import Any, Protocol
 
 import orjson
 
-from coe.backoff import Backoff
 from coe.cost.tokens import TIME_OUTS
+from coe.gateway.access.headers import STOP, without_key
+from coe.gateway.anthropic import as_completion
 from coe.gateway.calls import CHAT, CHEAP, EXPENSIVE, Call, ProviderReply, ProviderRequest, Status, Unreachable
 from coe.gateway.config import LanguageModel
-from coe.gateway.headers import STOP, without_key
-from coe.gateway.messages import as_completion
 from coe.gateway.replicas import OwnServers, Replica, next_of
 from coe.gateway.routes.outages import Failure
-from coe.gateway.streams import is_object, messages_in, objects_in, with_plain_texts
-from coe.http_client import ConnectionLost, Header, HttpConnectionPool, TimedOut
-from coe.members.dialect import REFUSALS, Dialect, field_to_drop
-from coe.members.openai_address import OpenAIAddress
-from coe.members.retry_after import retry_after_s
-from coe.serving.clock import now_s
+from coe.llm.base_url import OpenAIAddress
+from coe.llm.dialect import REFUSALS, Dialect, field_to_drop
+from coe.llm.retry_after import retry_after_s
+from coe.llm.streams import is_object, messages_in, objects_in, with_plain_texts
+from coe.utils.backoff import Backoff
+from coe.web.clock import now_s
+from coe.web.http_client import ConnectionLost, Header, HttpConnectionPool, TimedOut
 
 LATE_IN_A_ROW = 3
 """Requests that a cheap model has kept waiting in a row before it is not asked for a while, too."""

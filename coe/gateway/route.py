@@ -13,24 +13,24 @@ from dataclasses import replace
 
 import orjson
 
+from coe.gateway.access.clients import Client, ClientList
+from coe.gateway.access.headers import forwarded_headers
 from coe.gateway.asking import Chat, Replies, RouteModels, id_of
 from coe.gateway.calls import CHEAP, EXPENSIVE, OTHER, ProviderReply, Unreachable, total_usd
-from coe.gateway.clients import Client, ClientList
 from coe.gateway.exchange import Exchange
 from coe.gateway.forwarding import Json, cost_header, forward_chat, send_stream
-from coe.gateway.headers import forwarded_headers
 from coe.gateway.judges import Judge, judge_for
-from coe.gateway.learning import Learning
 from coe.gateway.providers import Provider
 from coe.gateway.routes.answers import is_whole
 from coe.gateway.routes.money import PART
 from coe.gateway.routes.routing import Routing
 from coe.gateway.routes.state import RouteState, as_shared
 from coe.gateway.routes.tasks import OUTDATED
-from coe.gateway.streams import as_openai_writes, as_stream, assembled
-from coe.serving.clock import now_s
+from coe.gateway.shadow import Learning
+from coe.llm.streams import as_openai_writes, as_stream, assembled
 from coe.types import ABSTAINED, MISSING_VOTE
 from coe.types.records import Answer, Record
+from coe.web.clock import now_s
 
 log = logging.getLogger("coe.gateway")
 

@@ -14,25 +14,25 @@ from pathlib import Path
 from typing import TypeVar
 
 from coe.errors import InvalidInput, Unavailable
-from coe.gateway import switched_off
-from coe.gateway.billing import Billing
+from coe.gateway import deprecations
+from coe.gateway.access.clients import Client, ClientList, Refused
+from coe.gateway.accounting.billing import Billing
+from coe.gateway.accounting.in_flight_calls import left_behind
+from coe.gateway.accounting.retention import FORGET, delete_old, forget_wanted
 from coe.gateway.capacity import Capacity
-from coe.gateway.clients import Client, ClientList, Refused
 from coe.gateway.config import GatewayConfig, key_of
-from coe.gateway.journal import OnlyOne
 from coe.gateway.judges import judge_for
 from coe.gateway.providers import Pools, Provider
-from coe.gateway.refusals import REFUSED, Refusals
-from coe.gateway.retention import FORGET, delete_old, forget_wanted
+from coe.gateway.replication.journal import LeaderLock
+from coe.gateway.replication.refusals import REFUSED, Refusals
+from coe.gateway.replication.sharing import Sharing
+from coe.gateway.replication.store import Store, store_of
 from coe.gateway.route import ServedRoute
 from coe.gateway.routes.events import Shared
 from coe.gateway.routes.outages import Failure, sentences
 from coe.gateway.routes.route import Route
 from coe.gateway.routes.state import RouteState, as_configured
-from coe.gateway.sharing import Sharing
-from coe.gateway.store import Store, store_of
-from coe.gateway.unwritten import left_behind
-from coe.serving.clock import now_s
+from coe.web.clock import now_s
 
 EVERY_S = 0.2
 """Seconds between writes of the ledgers: the most that a killed gateway loses."""
@@ -42,7 +42,7 @@ RENT = "rent.lock"
 """The lock of the gateway whose ledgers have the hours of one's own servers."""
 SALT = "salt.txt"
 """The name of the salt in a store."""
-MOST_LETTERS = 100
+MAX_LETTERS = 100
 """The most letters of a route's name in that of its file."""
 
 log = logging.getLogger("coe.gateway")
@@ -66,7 +66,7 @@ class GatewayService:
         self._sharing = _sharing(config)
         salt = None if self._sharing is None else _salt(self._sharing.folder, self._sharing.store)
         self.clients = ClientList(config.access, is_local=config.is_local, salt=salt)
-        self._has_rent = OnlyOne(None if config.folder is None else Path(config.folder) / RENT)
+        self._has_rent = LeaderLock(None if config.folder is None else Path(config.folder) / RENT)
         self.pools = Pools()
         self.capacity = Capacity(config, proxy_connections)
         self.routes: dict[str, ServedRoute] = {}
@@ -103,7 +103,7 @@ class GatewayService:
             found.append(self.capacity.problem)
         found += self.pools.servers.problems
         found += [route.outdated for route in self.routes.values() if route.outdated]
-        found += switched_off.warnings(self._last_days, datetime.fromtimestamp(now_s(), UTC).date())
+        found += deprecations.warnings(self._last_days, datetime.fromtimestamp(now_s(), UTC).date())
         return (*found, *sentences(route.state.outages for route in self.routes.values()))
 
     def model(self, name: str) -> Provider | None:
@@ -167,7 +167,7 @@ class GatewayService:
             for name, served in routes.items():
                 self._sharing.share(state_name(name), served.state, served.as_served, texts[name])
                 served.chance = partial(self._sharing.chance, state_name(name))
-        self._providers, self._last_days = providers, switched_off.last_days(config.models)
+        self._providers, self._last_days = providers, deprecations.last_days(config.models)
         self._exchange_refusals()
         self.capacity.configure(config)
         before, self.routes, self.config, self._models = self.routes, routes, config, every
@@ -326,7 +326,7 @@ def state_name(route: str) -> str:
     Names of models may hold slashes and colons, and some disks take capital letters for small ones. So a hash keeps names apart
     that would be the same file.
     """
-    readable = re.sub(r"[^A-Za-z0-9_.-]", "_", route)[:MOST_LETTERS]
+    readable = re.sub(r"[^A-Za-z0-9_.-]", "_", route)[:MAX_LETTERS]
     if readable != route.lower():
         readable += f"~{hashlib.sha256(route.encode()).hexdigest()[:8]}"
     return f"routes/{readable}.json"

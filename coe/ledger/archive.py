@@ -28,7 +28,7 @@ from coe.ledger.lines import INSTANTS, SAMPLED
 from coe.ledger.part import PLAN, SUMS
 from coe.ledger.stored import StoredLedger, files_in, ledgers_of
 from coe.ledger.sums_file import replace_file
-from coe.permissions import private_folder
+from coe.storage.permissions import private_folder
 from coe.types.billing import DAY_S
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
 

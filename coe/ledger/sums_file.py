@@ -19,7 +19,7 @@ from pydantic import TypeAdapter, ValidationError
 from coe.ledger.lines import LostRecords
 from coe.ledger.part import sums_path
 from coe.ledger.summing import Tally
-from coe.permissions import private_mode
+from coe.storage.permissions import private_mode
 from coe.types.records import Auditing, NodeSpan
 from coe.types.sums import HourSums, add_counts
 

@@ -25,7 +25,7 @@ from coe.ledger.part import PATTERNS, PLAN, LedgerPart, is_ledger, ledger_of, pa
 from coe.ledger.retention import expired
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position, SumsWriter, replace_file
-from coe.permissions import close_file, is_shared, private_folder
+from coe.storage.permissions import close_file, is_shared, private_folder
 from coe.types import LedgerLimits, Plan
 from coe.types.records import Record
 from coe.types.sums import add_counts

@@ -8,8 +8,8 @@ from typing import Literal
 
 import numpy as np
 
+from coe.data.dataset import DataSet
 from coe.members.base import Checked, make_runner
-from coe.members.data import DataSet
 from coe.members.predict import answered, batch_size, replies
 from coe.types import FloatArray, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable

@@ -25,18 +25,18 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.data.images import BadPicture, is_intact, made_up
+from coe.data.records import are_records, as_numbers, blank_record
+from coe.data.rounding import WHOLE_BELOW
 from coe.errors import InvalidInput, Problem, Stale
-from coe.members.forms import REFUSED, refusal
 from coe.members.hub.source import Source
 from coe.members.own_modules import OwnModules
-from coe.members.pictures import BadPicture, is_intact, made_up
-from coe.members.records import are_records, as_numbers, blank_record
 from coe.members.remote import forget, is_uri
 from coe.members.remote import resolved as resolved
-from coe.members.rounding import WHOLE_BELOW
+from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import Threshold, threshold_of
-from coe.plugins import import_path, resolve
 from coe.types import IntArray, Member, Pool, Probabilities, Tokens
+from coe.utils.plugins import import_path, resolve
 
 Batch = NDArray[Any]
 CHUNK_BYTES = 2**20
@@ -96,23 +96,23 @@ Factory = Callable[[Member, Pool, Path], Runner]
 
 
 RUNNERS: dict[str, str | Factory] = {
-    "sklearn": "coe.members.sklearn_runner:SklearnRunner",
-    "lightgbm": "coe.members.lightgbm_runner:LightGBMRunner",
-    "xgboost": "coe.members.xgboost_runner:XGBoostRunner",
-    "catboost": "coe.members.catboost_runner:CatBoostRunner",
-    "onnx": "coe.members.onnx_runner:OnnxRunner",
-    "torch": "coe.members.torch_runner:TorchRunner",
-    "callable": "coe.members.callable:CallableRunner",
-    "transformers": "coe.members.transformers_runner:TransformersRunner",
-    "endpoint": "coe.members.endpoint_runner:EndpointRunner",
-    "openai": "coe.members.openai_runner:OpenAIRunner",
-    "table": "coe.members.table:TableRunner",
+    "sklearn": "coe.members.runners.sklearn_runner:SklearnRunner",
+    "lightgbm": "coe.members.runners.lightgbm_runner:LightGBMRunner",
+    "xgboost": "coe.members.runners.xgboost_runner:XGBoostRunner",
+    "catboost": "coe.members.runners.catboost_runner:CatBoostRunner",
+    "onnx": "coe.members.runners.onnx_runner:OnnxRunner",
+    "torch": "coe.members.runners.torch_runner:TorchRunner",
+    "callable": "coe.members.runners.function_runner:CallableRunner",
+    "transformers": "coe.members.runners.transformers_runner:TransformersRunner",
+    "endpoint": "coe.members.runners.endpoint_runner:EndpointRunner",
+    "openai": "coe.members.runners.openai_runner:OpenAIRunner",
+    "table": "coe.members.runners.replay_runner:TableRunner",
 }
 """Short name -> dotted path, imported when it is needed: most runners need a package of their own."""
 
 
 READ_RECORDS = frozenset({"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "callable"})
-"""Runners that get rows of a table as records (`coe.members.records`), as those by dotted path do."""
+"""Runners that get rows of a table as records (`coe.data.records`), as those by dotted path do."""
 READ_PICTURES = frozenset({"transformers", "callable"})
 """Runners that get pictures as files, as those by dotted path do."""
 

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 import numpy as np
 import yaml
 
+from coe.data.labels import in_yaml, listed
 from coe.errors import InvalidInput, Problem
-from coe.members.labels import in_yaml, listed
 from coe.types import ABSTAINED, IntArray, Member
 
-MOST_CLASSES = 2000
+MAX_CLASSES = 2000
 """Classes of which another order is looked for; a model of more has a list of their names."""
 FEWEST_ROWS = 8
 """Rows by which another order has to be right more often: fewer may be chance."""
@@ -37,7 +37,7 @@ def refuse_other_order(
     _refuse_counted_from_zero(member, answers, labels, classes)
     if is_by_name:
         answers = np.where(np.isin(answers, labels), answers, ABSTAINED)
-    meant = _meant(answers, labels, len(classes)) if 0 < len(own) <= MOST_CLASSES else None
+    meant = _meant(answers, labels, len(classes)) if 0 < len(own) <= MAX_CLASSES else None
     if meant is None:
         return
     order = [classes[meant[classes.index(name)]] if name in classes else name for name in own]

@@ -6,10 +6,10 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from coe.data.tensor_bytes import DTYPES
 from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch
 from coe.members.features import Features
-from coe.members.tensor_bytes import DTYPES
 from coe.types import Pool
 from coe.types.pool import Column
 

@@ -12,10 +12,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.data.labels import in_yaml, listed
+from coe.data.records import as_dicts, columns_called
 from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch
-from coe.members.labels import in_yaml, listed
-from coe.members.records import as_dicts, columns_called
 from coe.types import Pool
 from coe.types.pool import Column
 

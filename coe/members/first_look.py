@@ -14,10 +14,10 @@ from pathlib import Path
 
 import numpy as np
 
+from coe.data.dataset import DataSet, content_hashes
 from coe.errors import gathered
 from coe.members.base import Checked, make_runner
 from coe.members.class_order import refuse_other_order
-from coe.members.data import DataSet, content_hashes
 from coe.members.predict import answered, replies
 from coe.types import Member, Pool
 from coe.types.tables import PredictionTable

@@ -18,14 +18,14 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.data.dataset import DataSet
+from coe.data.formats import Rows, is_table, read_rows
+from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem
-from coe.files import read_text
 from coe.members.base import Checked, make_runner
 from coe.members.class_order import line_with
-from coe.members.data import DataSet
-from coe.members.formats import Rows, is_table, read_rows
-from coe.members.labels import spelled
 from coe.members.predict import answered
+from coe.storage.files import read_text
 from coe.types import BoolArray, FloatArray, IntArray, Member, Pool
 
 RUNNERS = ("sklearn", "xgboost", "lightgbm", "catboost", "onnx")

@@ -10,14 +10,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+from coe.data.dataset import DataSet, content_hashes, drawn_splits
+from coe.data.groups import group_names
+from coe.data.labels import certain, spelled
+from coe.data.records import as_frame, column_name
+from coe.data.rounding import refuse_joined
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members.base import BatchReply, Checked, fingerprint, make_runner
 from coe.members.class_order import refuse_other_order
-from coe.members.data import DataSet, content_hashes, drawn_splits
-from coe.members.groups import group_names
-from coe.members.labels import certain, spelled
-from coe.members.records import as_frame, column_name
-from coe.members.rounding import refuse_joined
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable, Sample
 
@@ -25,7 +25,7 @@ BATCH_SIZE = 64
 PICTURES = 16
 BATCH_BYTES = 2**16
 """Bytes of a batch. Small items go in larger batches, up to `REQUESTS`: a small model's time is mostly that of the call."""
-MOST_GIB = 8
+MAX_GIB = 8
 """The most memory for the probabilities of all members."""
 NEW_CATEGORY = (
     "requests will have new categories, too, so train it with OneHotEncoder(handle_unknown='infrequent_if_exist')"
@@ -215,10 +215,8 @@ def answered(probs: Probabilities, own: IntArray | None = None) -> IntArray:
 def _check_size(items: int, members: int, classes: int) -> None:
     """Refuse a table of probabilities that would fill the memory, before anybody is asked."""
     gib = 4 * items * members * classes / 2**30
-    if gib > MOST_GIB:
-        rule = (
-            f"gives each of {classes:,} classes a probability in {items:,} rows, for which {MOST_GIB} GiB are allowed"
-        )
+    if gib > MAX_GIB:
+        rule = f"gives each of {classes:,} classes a probability in {items:,} rows, for which {MAX_GIB} GiB are allowed"
         remedy = "is `label` the column of the labels? Else take fewer rows, or rare classes together"
         raise InvalidInput(Problem("data", rule, f"{gib:,.1f} GiB for {members} models", remedy))
 

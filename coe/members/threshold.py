@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from coe.data.labels import in_yaml, listed, spelled
 from coe.errors import InvalidInput, Problem
-from coe.members.labels import in_yaml, listed, spelled
 from coe.types import IntArray, Member, Pool, Probabilities
 
 POSITIVE = {("0", "1"): "1", ("-1", "1"): "1", ("false", "true"): "true", ("no", "yes"): "yes"}

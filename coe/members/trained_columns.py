@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from coe.members.base import RUNNERS
-from coe.plugins import import_path
 from coe.types import Member
+from coe.utils.plugins import import_path
 
 
 def trained_columns(member: Member, base_dir: Path) -> tuple[str, ...]:

@@ -16,14 +16,14 @@ import numpy as np
 from coe.cascade.probabilities import given_to
 from coe.cascade.votes import Ballots
 from coe.errors import InvalidInput, Problem
-from coe.plugins import resolve
 from coe.types import BoolArray, Classes, FloatArray, IntArray
 from coe.types.tables import Outputs
+from coe.utils.plugins import resolve
 
 _TINY = 1e-12
-_MOST_LOG_ODDS = 16.0
+_MAX_LOG_ODDS = 16.0
 TOP = 5
-_MOST_CLASSES = 64
+_MAX_CLASSES = 64
 
 
 @dataclass(frozen=True)
@@ -143,7 +143,7 @@ def log_odds(view: View) -> FloatArray:
     """ln(p / (1 - p)) of the highest mean probability, cut at 16: it tells 0.99 from 0.9999."""
     best = view.ranked[:, 0]
     odds = np.log(np.maximum(best, _TINY)) - np.log(np.maximum(1 - best, _TINY))
-    result: FloatArray = np.clip(odds, -_MOST_LOG_ODDS, _MOST_LOG_ODDS)
+    result: FloatArray = np.clip(odds, -_MAX_LOG_ODDS, _MAX_LOG_ODDS)
     return result
 
 
@@ -199,7 +199,7 @@ def each(view: View) -> FloatArray:
     ballots = Ballots(view.outputs.answers)
     answer, _ = ballots.first_of(ballots.leading)
     agrees = view.voted & (view.outputs.answers == answer[:, None])
-    columns = [np.clip(odds, -_MOST_LOG_ODDS, _MOST_LOG_ODDS), best - second, agrees.astype(np.float64)]
+    columns = [np.clip(odds, -_MAX_LOG_ODDS, _MAX_LOG_ODDS), best - second, agrees.astype(np.float64)]
     return np.concatenate([np.where(view.voted, c, 0.0) for c in columns], axis=1)
 
 
@@ -208,8 +208,8 @@ def answers(view: View) -> FloatArray:
 
     With it a gate can learn that a service is often wrong about one class (Chen et al. 2020, FrugalML).
     """
-    if view.classes > _MOST_CLASSES:
-        rule = f"is for at most {_MOST_CLASSES} classes"
+    if view.classes > _MAX_CLASSES:
+        rule = f"is for at most {_MAX_CLASSES} classes"
         raise InvalidInput(Problem("feature 'answers'", rule, f"{view.classes}", "use the feature 'top'"))
     given = view.outputs.answers[:, :, None] == np.arange(view.classes)[None, None]
     result: FloatArray = given.reshape(len(given), given.shape[1] * view.classes).astype(np.float64)

@@ -29,9 +29,9 @@ from pydantic import ValidationError
 
 from coe.cascade.rules import Rule, Scored, score, vote
 from coe.errors import InvalidInput, Problem, Stale, Unavailable
-from coe.files import dotted, write_atomically
 from coe.methods.gate_features import OLD_NAMES, matrix
-from coe.types import MISSING_VOTE, FloatArray, Noun
+from coe.storage.files import dotted, write_atomically
+from coe.types import MISSING_VOTE, FloatArray, FrozenModel
 from coe.types.tables import Outputs
 
 HARD = 0.5
@@ -146,7 +146,7 @@ def sigmoid(x: FloatArray) -> FloatArray:
 # --- Files ------------------------------------------------------------------------------------------------------------
 
 
-class _About(Noun):
+class _About(FrozenModel):
     """The header of a gate file, beside its tensors."""
 
     kind: Literal["coe-gate"] = "coe-gate"

@@ -29,7 +29,7 @@ from coe.types.tables import Outputs, PredictionTable
 Loss = Literal["zero_one", "log"]
 LOSSES: tuple[Loss, ...] = ("zero_one", "log")
 
-_LEAST_PROBABILITY = 1e-7
+_MIN_PROBABILITY = 1e-7
 
 
 @dataclass(frozen=True, eq=False)
@@ -119,7 +119,7 @@ class Stages:
         if loss == "zero_one":
             return (~self.right).astype(np.float64)
         given = np.stack([_given(o, self.labels) for o in self.outputs], axis=1)
-        result: FloatArray = -np.log(np.maximum(given, _LEAST_PROBABILITY))
+        result: FloatArray = -np.log(np.maximum(given, _MIN_PROBABILITY))
         return result
 
 

@@ -38,7 +38,7 @@ from coe.types import SURVIVING_UTILISATION
 _INFEASIBLE = (2, 4)
 """SciPy's statuses for infeasible, and (from HiGHS's presolve) infeasible or unbounded; no problem here is unbounded."""
 _UNKNOWN = "the solver neither found a plan nor showed that there is none"
-_LEAST_TIME_S = 1e-3
+_MIN_TIME_S = 1e-3
 
 
 @dataclass(frozen=True)
@@ -318,7 +318,7 @@ class Program:
         """The best integer solution; None where there is none. Raises `Unavailable` where time ran out before that was known."""
         if not self.possible:
             return None
-        if time_limit_s < _LEAST_TIME_S:
+        if time_limit_s < _MIN_TIME_S:
             raise Unavailable(f"{_UNKNOWN}: no time left")
         options = {"time_limit": time_limit_s, "mip_rel_gap": self.problem.gap / 2 or 1e-9}
         result = self._run(objective, np.array(self._whole, dtype=np.int64), options)

@@ -12,9 +12,10 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from coe import __version__, files
+from coe import __version__
 from coe.errors import CoeError, InvalidInput, Problem
-from coe.permissions import PRIVATE, private_folder
+from coe.storage import files
+from coe.storage.permissions import PRIVATE, private_folder
 
 FOLDER = PRIVATE
 LIST = "made.json"

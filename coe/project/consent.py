@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from coe import files
 from coe.cost.hosted import ADDRESSES
 from coe.errors import InvalidInput
-from coe.members.forms import member_from
+from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.file import ProjectFile
 from coe.project.served_entries import files_fingerprint
+from coe.storage import files
 from coe.types import Member
 from coe.types.servers import is_served
 

@@ -12,7 +12,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from coe import files
 from coe.cost import machines
 from coe.deploy import service
 from coe.deploy.build import header, serve_config, setup_here, write_folder
@@ -24,10 +23,11 @@ from coe.deploy.package import IN_IMAGE, left_out, publish, stage
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.remote import is_uri
-from coe.project.check import in_a_line
+from coe.project.classifiers.check import in_a_line
 from coe.project.file import FILE
+from coe.project.gateway.deployment import up_routes
 from coe.project.on_cluster import LEDGER, SERVED, last_served, remember, remote_ledger
-from coe.project.others import find_place
+from coe.project.other_applications import find_place
 from coe.project.rollout import (
     CONFIG,
     RENTS_NOTHING,
@@ -46,20 +46,20 @@ from coe.project.rollout import (
     service_of,
     travelling,
 )
-from coe.project.routes_deployment import up_routes
 from coe.project.running import STATE, RunningService, Where, running
-from coe.project.server_cluster import STATE_THERE, cluster_notes
-from coe.project.server_plan import server_plan
-from coe.project.servers import files_of_servers, serve_file
+from coe.project.servers.cluster_notes import STATE_THERE, cluster_notes
+from coe.project.servers.plan import server_plan
+from coe.project.servers.serve_config import files_of_servers, serve_file
 from coe.project.service import MODELS_HERE
 from coe.router.audits import with_alarm
-from coe.serving.http.access import TokenList
 from coe.serving.scaling_policy import ROUTER
+from coe.storage import files
 from coe.types import BearerTokens, Fleet, Offer, Plan, PlannedNodes
 from coe.types.servers import ServerPlan
+from coe.web.access import TokenList
 
 if TYPE_CHECKING:
-    from coe.project.results import ProjectResults
+    from coe.project.classifiers.results import ProjectResults
 
 ROUTER_HERE = "router-here"
 """The node type of the router where every model runs on this machine."""

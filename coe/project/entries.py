@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
-from coe.types import Count, Name, Noun, PositiveCount
+from coe.types import Count, FrozenModel, Name, PositiveCount
 
 MAX_REPLICAS = 100_000
 CONFIDENCE = "confidence"
@@ -68,7 +68,7 @@ def as_tuple(value: object) -> object:
     return (value,) if isinstance(value, str | dict) else tuple(value) if isinstance(value, list) else value
 
 
-class TierEntry(Noun):
+class TierEntry(FrozenModel):
     """One tier of a written cascade. Short: a model's name, or a list of names."""
 
     ask: Annotated[tuple[Name, ...], BeforeValidator(as_tuple), Field(min_length=1)]
@@ -94,7 +94,7 @@ class TierEntry(Noun):
         return self.combine if self.answer_if is None else condition(self.answer_if).rule
 
 
-class Place(Noun):
+class Place(FrozenModel):
     """The machines and replicas of one model. Short: a GPU type, an instance type, or a list to choose from."""
 
     machine: Annotated[tuple[str, ...], BeforeValidator(as_tuple)] = ()

@@ -28,14 +28,14 @@ from pydantic import (
     model_validator,
 )
 
-from coe import files
 from coe.errors import InvalidInput, Problem
 from coe.project.by_class import ClassLimits, MistakePrices, Prevalence
 from coe.project.entries import Places, TierEntry, as_tuple
 from coe.project.quantities import per_second, seconds, share
 from coe.project.traffic import Traffic
-from coe.types import BEST, Access, Audits, LedgerLimits, Name, Noun, PositiveCount, Scaling, Tracing, Workload
-from coe.types.base import GrownNoun
+from coe.storage import files
+from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Scaling, Tracing, Workload
+from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
 from coe.types.workloads import LATENCIES
 
@@ -52,7 +52,7 @@ Timings = dict[Name, dict[str, Annotated[dict[PositiveCount, Seconds], Field(min
 _PLACE_OF_CODE = re.compile(r"(s3|gs)://[^/]+.*|local:///.+|/.+")
 
 
-class Accuracy(Noun):
+class Accuracy(FrozenModel):
     """The accuracy that a cascade may lose. Short: ``within 1% of large``."""
 
     within: Share = 0.01
@@ -71,7 +71,7 @@ def _accuracy(value: object) -> object:
     return {"within": found[1], **({"of": found[2]} if found[2] else {})}
 
 
-class Promise(Noun):
+class Promise(FrozenModel):
     """The promises that the service has to keep."""
 
     accuracy: Annotated[Accuracy, BeforeValidator(_accuracy)] = Accuracy()
@@ -121,7 +121,7 @@ class Promise(Noun):
         )
 
 
-class Data(GrownNoun):
+class Data(ExtendedModel):
     """Labelled rows that no model was trained on. Short: the file's name."""
 
     added: ClassVar[tuple[str, ...]] = ("group",)
@@ -148,7 +148,7 @@ def _code(place: str) -> str:
     return place.rstrip("/")
 
 
-class ServiceSettings(Noun):
+class ServiceSettings(FrozenModel):
     """The service's address, and its options besides answering."""
 
     code: Annotated[str, AfterValidator(_code)] | None = None
@@ -207,7 +207,7 @@ def _timings(value: object) -> str | Timings:
         raise ValueError(f"{rule}; look at {wrong}" if wrong else rule) from None
 
 
-class ProjectFile(Noun):
+class ProjectFile(FrozenModel):
     """The whole content of a `coe.yaml`. The short forms of models and routes are parsed by other modules."""
 
     name: Name | None = None

@@ -8,7 +8,7 @@ from dataclasses import replace
 from coe.cost import machines
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
-from coe.members import here
+from coe.members import local_hardware
 from coe.project.file import ProjectFile
 from coe.types import Prices
 
@@ -23,7 +23,7 @@ def offers_of(file: ProjectFile, where: str) -> Prices:
             named = machines.offers(types).offers if types else ()
             return offers_of_cluster(default_address() or "auto", [o for o in named if not o.for_routers])
         if entries := [*file.machines, *_only_placed(file)]:
-            return machines.offers(entries, here=here.hardware, routers=routers)
+            return machines.offers(entries, here=local_hardware.hardware, routers=routers)
     except InvalidInput as error:
         raise InvalidInput(replace(p, where=f"{where}: {p.where}") for p in error.problems) from None
     remedy = "name some, such as `machines: [aws/c7i.xlarge, aws/g6.xlarge]`, or `machines: here`"

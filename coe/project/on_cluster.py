@@ -12,19 +12,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coe import files
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Unavailable
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
-from coe.permissions import private_folder
 from coe.project.running import RunningService, running
+from coe.storage import files
+from coe.storage.permissions import private_folder
 from coe.types import Plan
 from coe.types.access import address as url_address
 
 if TYPE_CHECKING:
     from coe.project.cache import ProjectCache
-    from coe.project.results import ProjectResults
+    from coe.project.classifiers.results import ProjectResults
 
 log = logging.getLogger("coe")
 
@@ -87,7 +87,7 @@ def collect(project: ProjectResults, *, every_line: bool = False) -> Found:
 def _from_cluster(project: ProjectResults, address: str, state: RunningService | None, every_line: bool) -> Found:
     from coe.deploy import applications, service  # imports Ray
     from coe.deploy.connection import connected
-    from coe.project.others import own_application
+    from coe.project.other_applications import own_application
 
     cache, plan = project.cache, last_served(project.cache)
     with connected(address):

@@ -10,8 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coe.project.inputs import GoOn, Progress
-from coe.project.results import ProjectResults
+from coe.project.classifiers.inputs import GoOn, Progress
+from coe.project.classifiers.results import ProjectResults
 
 if TYPE_CHECKING:
     from coe.project.running import RunningService

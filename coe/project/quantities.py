@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from coe.errors import InvalidInput, Problem
 from coe.types.workloads import LATENCIES
 
-MOST_WITHOUT_UNIT_S = 10
+MAX_WITHOUT_UNIT_S = 10
 
 _NUMBER = r"(?P<number>\d+(?:\.\d+)?(?:e[+-]?\d+)?)"
 _SECONDS = {"us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "sec": 1.0, "min": 60.0, "h": 3600.0, "hour": 3600.0}
@@ -23,7 +23,7 @@ _MULTIPLES = {"": 1.0, "k": 1e3, "thousand": 1e3, "m": 1e6, "million": 1e6, "b":
 def seconds(value: object) -> float:
     """A duration: ``200 ms``, ``1.5 s``, or a small number of seconds; a plain 200 is refused, since it may mean milliseconds."""
     found = re.fullmatch(rf"{_NUMBER}\s*(?P<unit>[a-zµ]+)", str(value).strip().lower())
-    if _is_number(value) and 0 < float(value) <= MOST_WITHOUT_UNIT_S:  # type: ignore[arg-type]
+    if _is_number(value) and 0 < float(value) <= MAX_WITHOUT_UNIT_S:  # type: ignore[arg-type]
         return float(value)  # type: ignore[arg-type]
     if found is None or found["unit"] not in _SECONDS or not float(found["number"]):
         raise ValueError("must be a duration such as 200 ms or 1.5 s")

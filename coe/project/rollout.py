@@ -11,7 +11,8 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from coe import __version__, files
+from coe import __version__
+from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy import applications, local_cluster, service
 from coe.deploy.applications import FOLDER_ENV, ON_HEAD_ALONE, RELEASE_ENV
 from coe.deploy.changeover import bring
@@ -23,13 +24,13 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.project.file import FILE
 from coe.project.running import STATE, RunningService, Where, running
 from coe.project.service import down
-from coe.serving.labels import NODE_TYPE_LABEL
+from coe.storage import files
 from coe.types import Fleet, FleetNode, Offer
 from coe.types.access import address as url_address
 from coe.types.servers import ServerPlan
 
 if TYPE_CHECKING:
-    from coe.project.results import ProjectResults
+    from coe.project.classifiers.results import ProjectResults
 
 CONFIG = "serve.yaml"
 CODE = "code"

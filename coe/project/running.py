@@ -8,19 +8,19 @@ from urllib.parse import urlsplit
 
 from pydantic import Field
 
-from coe import files
 from coe.deploy import local_cluster
 from coe.errors import InvalidInput
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
-from coe.types import Noun
+from coe.storage import files
+from coe.types import FrozenModel
 
 STATE = "service.json"
 
 Where = Literal["cluster", "local", "simulated", "gateway"]
 
 
-class RunningService(Noun):
+class RunningService(FrozenModel):
     """A service that `up` started."""
 
     kind: Literal["service"] = "service"

@@ -12,12 +12,12 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from coe import files
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.gateway.config import GatewayConfig
 from coe.project.cache import digest
 from coe.project.file import FILE
 from coe.servers.command import Command, command_problems
+from coe.storage import files
 from coe.types import TokenPrice
 from coe.types.servers import ServedModel, ServerPlan, is_served
 

@@ -11,12 +11,11 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from coe import files
-from coe.bench import drive
 from coe.deploy import local_cluster
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
+from coe.project.classifiers.bench import drive
 from coe.project.ledgers import fetch_from_store
 from coe.project.on_cluster import LEDGER, PAST, SERVED, collect, last_served
 from coe.project.quantities import per_second
@@ -26,13 +25,14 @@ from coe.report.ledger_totals import LedgerTotals
 from coe.report.notes import cluster_notes
 from coe.report.summarise import gather, summarised
 from coe.report.types import Report
+from coe.storage import files
 from coe.types import Plan
 from coe.types.records import Bench
 from coe.types.strata import Strata
 from coe.types.sums import LedgerSums, seconds_in
 
 if TYPE_CHECKING:
-    from coe.project.results import ProjectResults
+    from coe.project.classifiers.results import ProjectResults
     from coe.types.tables import PredictionTable
 
 log = logging.getLogger("coe")
@@ -72,9 +72,9 @@ def _stopped(project: ProjectResults, state: RunningService) -> bool:
 
 def served_as(project: ProjectResults, state: RunningService) -> str:
     """The name of the application that serves this project on the connected cluster; empty where none does."""
-    from coe.project import others  # imports Ray
+    from coe.project import other_applications
 
-    return others.own_application(project, last_served(project.cache), state)
+    return other_applications.own_application(project, last_served(project.cache), state)
 
 
 def bench(

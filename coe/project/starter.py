@@ -9,9 +9,9 @@ from pathlib import Path
 
 import numpy as np
 
-from coe import files
 from coe.errors import InvalidInput, Problem
 from coe.project.file import FILE
+from coe.storage import files
 
 POINTS = 3000
 

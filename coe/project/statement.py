@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 from coe.cost.sources.exports import read_export
 from coe.errors import InvalidInput, Problem
 from coe.project import service
+from coe.project.classifiers.results import ProjectResults
 from coe.project.ledgers import gateway_ledger
-from coe.project.results import ProjectResults
 from coe.report import formatting
 from coe.report.charges import as_paid, by_period, by_team, periods_of, service_charges
 from coe.report.hourly import BUCKETED, added_up
@@ -62,10 +62,10 @@ def _of_service(project: ProjectResults, paid: Sequence[Charge], within: Period)
 
 
 def _of_gateway(project: ProjectResults, paid: Sequence[Charge], within: Period) -> Statement:
-    from coe.gateway import retention  # these import a web server
-    from coe.gateway.charges import gateway_charges, with_export
+    from coe.gateway.accounting import retention
+    from coe.gateway.accounting.charges import gateway_charges, with_export
     from coe.gateway.config import OPENAI
-    from coe.project.gateway import ON_OTHER_MACHINES, STATE
+    from coe.project.gateway.routes import ON_OTHER_MACHINES, STATE
 
     folder, settings = project.cache.path(STATE), project.file.service
     ledger, notes = gateway_ledger(project, folder / "ledger")

@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import BeforeValidator, Field
 
 from coe.project.quantities import increase, seconds
-from coe.types import Noun
+from coe.types import FrozenModel
 
 
 def _part(value: object) -> object:
@@ -18,7 +18,7 @@ Part = Annotated[float, Field(ge=0, le=1), BeforeValidator(_part)]
 TokenCount = Annotated[int, Field(ge=1, le=10_000_000)]
 
 
-class Traffic(Noun):
+class Traffic(FrozenModel):
     """The requests for which servers are planned. Whatever is left out comes from the gateway's records, or is assumed."""
 
     prompt_tokens: TokenCount | None = None

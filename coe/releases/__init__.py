@@ -1,12 +1,12 @@
 """What earlier releases had and this one has otherwise, kept here so that all else in `coe` knows only today's forms.
 
     files       files of 0.1.0 in today's form
-    modules     modules of 0.1.0 and 0.2.0, at their places of today
-    verbs       the verbs of 0.1.0, which went from file to file
+    modules     modules of earlier releases, at their places of today
+    cli/legacy.py        the commands of 0.1.0, which went from file to file
     deployments/app.py   the application that a serve.yaml of 0.1.0 names
 
 `docs/compatibility.md` says what is promised. Files of today have more keys than those of 0.2.0, and are written without them
-where they have their default: see `coe.types.base.GrownNoun`.
+where they have their default: see `coe.types.base.ExtendedModel`.
 """
 
 from __future__ import annotations

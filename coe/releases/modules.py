@@ -13,14 +13,25 @@ from importlib.util import find_spec, spec_from_loader
 from types import ModuleType
 from typing import Any
 
+_LIBRARIES = ("catboost", "endpoint", "lightgbm", "onnx", "openai", "sklearn", "torch", "transformers", "xgboost")
+
 MODULES = {
     "coe.cascade.scored": "coe.cascade.votes",
+    "coe.files": "coe.storage.files",
     "coe.freeze": "coe.methods.freeze_inference",
     "coe.learned": "coe.methods",
     "coe.learned.gates": "coe.methods.idk_cascades.neural_gates",
     "coe.learned.policy": "coe.methods.learned_selection.policy",
+    "coe.members.callable": "coe.members.runners.function_runner",
+    "coe.members.data": "coe.data.dataset",
+    "coe.members.estimate": "coe.profiling.estimate",
+    "coe.members.measure": "coe.profiling.measure",
+    "coe.members.sources": "coe.profiling.importers",
+    "coe.members.table": "coe.members.runners.replay_runner",
+    **{f"coe.members.{name}_runner": f"coe.members.runners.{name}_runner" for name in _LIBRARIES},
     "coe.placement": "coe.planner",
     "coe.placement.judge": "coe.planner.check",
+    "coe.plugins": "coe.utils.plugins",
     "coe.prices": "coe.cost",
     "coe.profiler": "coe.members",
     "coe.records": "coe.types.records",
@@ -28,13 +39,14 @@ MODULES = {
     "coe.runners": "coe.members",
     "coe.serving.cluster": "coe.deploy.local_cluster",
     "coe.serving.gateway": "coe.gateway",
+    "coe.serving.http.v2_messages": "coe.serving.http.v2.messages",
     "coe.serving.ready": "coe.deploy.service",
     "coe.table": "coe.types.tables",
 }
 """Module of an earlier release -> its place today, also of the modules in it."""
 
 RENAMED = {
-    "coe.profiler.predict.load_data": "coe.members.data:read_data",
+    "coe.profiler.predict.load_data": "coe.data.dataset:read_data",
     "coe.runners.base.Said": "coe.members.base:BatchReply",
     "coe.serving.cluster.load_state": "coe.deploy.local_cluster:current",
 }
@@ -47,7 +59,7 @@ def place_today(module: str) -> str | None:
         return MODULES[module]
     parent, _, name = module.rpartition(".")
     place = place_today(parent) if parent else None
-    return place and f"{place}.{name}"
+    return place and MODULES.get(f"{place}.{name}", f"{place}.{name}")
 
 
 class _Moved(MetaPathFinder, Loader):

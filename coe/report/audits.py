@@ -21,14 +21,24 @@ from coe.cascade.anytime import ANY, DIFFERING_PART, Bounds
 from coe.report import formatting
 from coe.router.audits import can_be_broken, promised_rate
 from coe.router.tightening import tightened
-from coe.types import MISSING_VOTE, Cascade, Count, FloatArray, Fraction, NotNegative, Noun, OpenFraction, Positive
+from coe.types import (
+    MISSING_VOTE,
+    Cascade,
+    Count,
+    FloatArray,
+    Fraction,
+    FrozenModel,
+    NotNegative,
+    OpenFraction,
+    Positive,
+)
 from coe.types.records import Answer, Audit, Auditing, Record
 from coe.types.sums import HourSums, audit_terms
 
 Verdict = Literal["kept", "open", "drift"]
 
 
-class Audited(Noun):
+class Audited(FrozenModel):
     """Shadow audits: comparisons of early answers with the last tier's.
 
     Counts, shares and bounds are those since the gates were last changed. low and high each hold with confidence 1-delta at

@@ -22,7 +22,7 @@ from coe.types.billing import DAY_S, KINDS, Charge, Pricing, Statement
 from coe.types.sums import HOUR_S, HourSums, Period
 
 K = TypeVar("K")
-MOST_OF = 0.9
+MIN_EXPORTED_SHARE = 0.9
 """The share of the metered rent below which an export seems to lack machines."""
 _UNMETERED = "not in the ledger: "
 _PRICING: dict[str, Pricing] = {"spot": "spot", "reserved": "committed"}
@@ -135,7 +135,7 @@ def as_paid(metered: Sequence[Charge], paid: Sequence[Charge]) -> Statement:
     for machine, own in grouped(
         (each for each in metered if each.kind == "machines"), lambda each: each.machine
     ).items():
-        if (usd := sum(each.costs[2] for each in listed[machine])) < MOST_OF * sum(each.usd for each in own):
+        if (usd := sum(each.costs[2] for each in listed[machine])) < MIN_EXPORTED_SHARE * sum(each.usd for each in own):
             notes.append(
                 f"{machine} costs {formatting.usd(usd)} before discounts, and {_usd(own)} by the ledger. "
                 "Is the export complete, and does every machine have the tag?"

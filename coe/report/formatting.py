@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
 UNKNOWN = "unknown"
-_FEWEST_CENTS, _MOST_CENTS = 2, 10
+_FEWEST_CENTS, _MAX_CENTS = 2, 10
 
 
 def usd(value: float | None) -> str:
@@ -27,7 +27,7 @@ def _decimals(values: Iterable[float | None]) -> int:
         return _FEWEST_CENTS
     wanted = 2 - _magnitude(min(sizes))
     sensible = 5 - _magnitude(max(sizes))
-    return max(_FEWEST_CENTS, min(wanted, sensible, _MOST_CENTS))
+    return max(_FEWEST_CENTS, min(wanted, sensible, _MAX_CENTS))
 
 
 def _magnitude(value: float) -> int:

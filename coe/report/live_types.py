@@ -7,12 +7,12 @@ from typing import Literal
 from coe.report.audits import Audited
 from coe.report.money import Monthly
 from coe.report.types import Basis
-from coe.types import Count, Fraction, Name, NotNegative, Noun, OpenFraction, Positive, Tried
+from coe.types import Count, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive, Tried
 
 WindowName = Literal["minute", "hour", "all"]
 
 
-class LiveTier(Noun):
+class LiveTier(FrozenModel):
     """One tier in a window. Shares are of the queries that arrived at it; None where none did."""
 
     tier: Count
@@ -33,7 +33,7 @@ class LiveTier(Noun):
     p99_s: NotNegative | None
 
 
-class LiveCalls(Noun):
+class LiveCalls(FrozenModel):
     """One member on one node type in a window."""
 
     tier: Count
@@ -59,7 +59,7 @@ class LiveCalls(Noun):
     """Busy share of the planned replicas' time; None for a hosted model."""
 
 
-class LiveMoment(Noun):
+class LiveMoment(FrozenModel):
     """A minute of the last hour; None where nothing was answered."""
 
     at_s: float
@@ -71,7 +71,7 @@ class LiveMoment(Noun):
     """Share of the answers that came before the last tier."""
 
 
-class LiveCost(Noun):
+class LiveCost(FrozenModel):
     """Dollars on one basis in a window, compared with the plan's and those of the best single model; None where nothing was
     answered, or no single model keeps the promises."""
 
@@ -89,7 +89,7 @@ class LiveCost(Noun):
     saved_usd: float | None
 
 
-class LiveWindow(Noun):
+class LiveWindow(FrozenModel):
     """Figures of a period that ends now."""
 
     name: WindowName
@@ -117,7 +117,7 @@ class LiveWindow(Noun):
     """Time within which the promised share of the requests was answered; None where fewer were."""
 
 
-class LiveView(Noun):
+class LiveView(FrozenModel):
     """The content of the live page."""
 
     kind: Literal["live"] = "live"

@@ -14,10 +14,10 @@ from typing import ClassVar, TypeVar
 
 from coe.cost.estimate import GIVEN_MACHINE
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
-from coe.types import Noun, Plan
-from coe.types.base import GrownNoun
+from coe.types import FrozenModel, Plan
+from coe.types.base import ExtendedModel
 
-N = TypeVar("N", bound=Noun)
+N = TypeVar("N", bound=FrozenModel)
 
 CASCADE = "the cascade"
 SAME = 0.005
@@ -26,7 +26,7 @@ _ERROR_FACTOR = re.compile(r"estimated within a factor of (\d+(?:\.\d+)?)")
 """The beginning of an entry of `Plan.profile_origins`, as every release has written it."""
 
 
-class Monthly(GrownNoun):
+class Monthly(ExtendedModel):
     """The cost of a month. `single` is the model that would do the work alone, None where none keeps the promises."""
 
     added: ClassVar[tuple[str, ...]] = ("is_single_uncertified",)

@@ -11,7 +11,7 @@ from coe.report import formatting
 from coe.report.drawing import TIERS, bare, beside, figure_of, ink, svg
 from coe.types import Placement, Plan
 
-MOST_ROWS = 24
+MAX_ROWS = 24
 """The most rows in the picture, each for nodes with the same content; the others are counted in words."""
 
 
@@ -23,14 +23,14 @@ def plan_plot(plan: Plan) -> str:
 def _plan(plan: Plan) -> Any:
     rows = _rows(plan)
     lines = [line for line in plan.allocation_lines if line.usd > 0]
-    figure, (nodes, bill) = figure_of(1.3 + 0.42 * (min(len(rows), MOST_ROWS) + len(lines)), rows=2)
+    figure, (nodes, bill) = figure_of(1.3 + 0.42 * (min(len(rows), MAX_ROWS) + len(lines)), rows=2)
     bill.set_box_aspect(None)
-    for y, (node, count) in enumerate(rows[:MOST_ROWS]):
+    for y, (node, count) in enumerate(rows[:MAX_ROWS]):
         _node(plan, nodes, y, node, count)
-    left_out = len(rows) - MOST_ROWS
+    left_out = len(rows) - MAX_ROWS
     if left_out > 0:
-        beside(nodes, 0, MOST_ROWS, f"and {left_out} more kinds of nodes", 9, "soft")
-    nodes.set_yticks(range(min(len(rows), MOST_ROWS)), [_name(n, c) for n, c in rows[:MOST_ROWS]])
+        beside(nodes, 0, MAX_ROWS, f"and {left_out} more kinds of nodes", 9, "soft")
+    nodes.set_yticks(range(min(len(rows), MAX_ROWS)), [_name(n, c) for n, c in rows[:MAX_ROWS]])
     nodes.invert_yaxis()
     nodes.set_xticks([])
     nodes.set_title(

@@ -194,7 +194,7 @@ def _tier_figures(tier: TierRow) -> tuple[str, ...]:
     return tuple("-" if f == formatting.UNKNOWN else f for f in figures)
 
 
-MOST_CLASSES = 12
+MAX_CLASSES = 12
 """Classes in the table; of more, those that lose most."""
 
 
@@ -208,7 +208,7 @@ def _classes(report: Report) -> Section:
             "Unknown: these queries have no labels, and none was audited. Next: coe bench, or `service: {audits: ...}`."
         )
         return Section("classes", title, sentences=(says,))
-    is_labelled, shown = report.classes[0].known_by == "labels", report.classes[:MOST_CLASSES]
+    is_labelled, shown = report.classes[0].known_by == "labels", report.classes[:MAX_CLASSES]
     rows = tuple(
         TableRow(
             (

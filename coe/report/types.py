@@ -12,15 +12,15 @@ from pydantic import Field
 
 from coe.report.audits import Audited
 from coe.report.money import Monthly, alone_in_words
-from coe.types import Claim, CostLine, Count, Day, Fraction, Name, NotNegative, Noun, OpenFraction, Positive
-from coe.types.base import GrownNoun
+from coe.types import Claim, CostLine, Count, Day, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive
+from coe.types.base import ExtendedModel
 from coe.types.billing import Overhead
 
 Basis = Literal["usage", "allocation"]
 Role = Literal["cascade", "best single model", "reference"]
 
 
-class TimeWindow(GrownNoun):
+class TimeWindow(ExtendedModel):
     """The time that the report covers, in seconds since the Unix epoch."""
 
     added: ClassVar[tuple[str, ...]] = ("clusters",)
@@ -44,7 +44,7 @@ class TimeWindow(GrownNoun):
         return self.seconds / 3600
 
 
-class PromiseResult(Noun):
+class PromiseResult(FrozenModel):
     """One promise of the workload or the certificate, and its result."""
 
     name: str
@@ -55,7 +55,7 @@ class PromiseResult(Noun):
     """None where it could not be observed."""
 
 
-class ServedQueries(Noun):
+class ServedQueries(FrozenModel):
     """Numbers of queries by outcome."""
 
     requests: Count
@@ -72,7 +72,7 @@ class ServedQueries(Noun):
     planned_rate_per_s: Positive
 
 
-class AccuracyRow(Noun):
+class AccuracyRow(FrozenModel):
     """Accuracy of one model or cascade with its exact (Clopper-Pearson) 95% interval."""
 
     name: str
@@ -86,7 +86,7 @@ class AccuracyRow(Noun):
     source: str
 
 
-class AccuracyLoss(Noun):
+class AccuracyLoss(FrozenModel):
     """The certificate's claim compared with the queries that were served.
 
     verdict: held (rate at most epsilon) · not contradicted (above, but its 95% interval reaches down to epsilon) ·
@@ -107,7 +107,7 @@ class AccuracyLoss(Noun):
     verdict: Literal["held", "not contradicted", "contradicted"]
 
 
-class Mismatch(Noun):
+class Mismatch(FrozenModel):
     """Comparison of live answers with `route` on the recorded predictions of the same items; degraded answers are left out."""
 
     compared: Count
@@ -119,7 +119,7 @@ class Mismatch(Noun):
     """The first few such items."""
 
 
-class TierRow(Noun):
+class TierRow(FrozenModel):
     """One tier: planned and observed figures. Shares are of all answered queries."""
 
     tier: Count
@@ -140,7 +140,7 @@ class TierRow(Noun):
     usd_per_1k: NotNegative | None
 
 
-class CallRow(Noun):
+class CallRow(FrozenModel):
     """One member on one node type. A call that only partly falls into the window counts for that part."""
 
     tier: Count
@@ -176,7 +176,7 @@ class CallRow(Noun):
     """Part of `usd` and `usd_fees` that shadow audits took."""
 
 
-class NodeRow(Noun):
+class NodeRow(FrozenModel):
     """The rent of one node type. usd = usd_busy + usd_router + usd_idle."""
 
     node_type: Name
@@ -206,7 +206,7 @@ class NodeRow(Noun):
     """Age of the price at the end of the window."""
 
 
-class MeteredCost(Noun):
+class MeteredCost(FrozenModel):
     """Dollars on one basis. Per 1,000 is None where nothing was answered, correct is None where no label is known."""
 
     basis: Basis
@@ -221,7 +221,7 @@ class MeteredCost(Noun):
     usd_per_1k_correct_predicted: NotNegative
 
 
-class Saving(Noun):
+class Saving(FrozenModel):
     """The metered cascade compared with the best single model as planned, on one basis, for the queries of the window.
 
     `saved` is a share of the single model's dollars; negative where the cascade costs more.
@@ -239,7 +239,7 @@ class Saving(Noun):
     saved_correct: float | None
 
 
-class BestSingle(GrownNoun):
+class BestSingle(ExtendedModel):
     """The best single model that the savings are measured against."""
 
     added: ClassVar[tuple[str, ...]] = ("is_uncertified",)
@@ -256,7 +256,7 @@ class BestSingle(GrownNoun):
         return alone_in_words(self.member, self.is_uncertified)
 
 
-class Latency(Noun):
+class Latency(FrozenModel):
     """Response times; a failed request counts as never answered, so a quantile among the failed is None."""
 
     source: Literal["client", "router"]
@@ -278,7 +278,7 @@ class Latency(Noun):
     """(seconds, share of requests answered within them), rising; for the plot."""
 
 
-class PlannedAndMetered(Noun):
+class PlannedAndMetered(FrozenModel):
     """One figure as planned and as metered."""
 
     name: str
@@ -292,7 +292,7 @@ class PlannedAndMetered(Noun):
         return self.metered / self.predicted - 1 if self.metered is not None and self.predicted > 0 else None
 
 
-class ClassServed(Noun):
+class ClassServed(FrozenModel):
     """The queries of one class, and how many of them the service and the reference find."""
 
     name: str
@@ -304,7 +304,7 @@ class ClassServed(Noun):
     """None where its answers to these queries are unknown."""
 
 
-class CloudLine(Noun):
+class CloudLine(FrozenModel):
     """A charge of the cloud besides machines, estimated from a price by the hour."""
 
     kind: Overhead
@@ -315,7 +315,7 @@ class CloudLine(Noun):
     """The source of the price, or the reason why it is unknown."""
 
 
-class Report(GrownNoun):
+class Report(ExtendedModel):
     """The results of a plan's service in a window of time: its work, its cost, and the promises that were kept."""
 
     added: ClassVar[tuple[str, ...]] = ("cloud_lines",)

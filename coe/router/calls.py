@@ -10,7 +10,6 @@ from functools import partial
 
 import numpy as np
 
-from coe.backoff import Backoff
 from coe.errors import Unavailable
 from coe.router.capacity import TierCapacity
 from coe.router.context import RouterContext
@@ -18,6 +17,7 @@ from coe.router.pending_batch import PendingBatch
 from coe.router.queries import Batch, InvalidReply, LateReply, MemberReply, Query, Votes
 from coe.types import IntArray, Placement
 from coe.types.records import BatchRun
+from coe.utils.backoff import Backoff
 
 PATIENCE = 0.1
 """Part of the promised latency by which a call may exceed its planned time before its placement counts as slow."""

@@ -1,6 +1,6 @@
 """The number of replicas for a deployment: by Ray Serve's default policy, and by ours, which uses the first tier's arrivals.
 
-All are functions of observed figures. `Patience` delays a change until it has been wanted for long enough, as Serve does. The
+All are functions of observed figures. `ScalingDelay` delays a change until it has been wanted for long enough, as Serve does. The
 simulator uses both policies from here; in a service Serve runs its own policy and delays, and `replicas_for`.
 """
 
@@ -57,7 +57,7 @@ def _bounded(replicas: int, scaling: Scaling) -> int:
 
 
 @dataclass
-class Patience:
+class ScalingDelay:
     """A delay for changes: each must have been wanted, in the same direction, for the scaling's delay."""
 
     scaling: Scaling

@@ -27,10 +27,10 @@ from coe.types.tables import Decision, ItemDecision, Outputs
 
 LATE_FACTOR = 2.0
 """Multiple of the latency promise that a query waits for a tier's votes: enough for one call and one retry."""
-MOST_PADDING_BYTES = 4 * 2**20
+MAX_PADDING_BYTES = 4 * 2**20
 FEW = 32
 """Queries up to which cached decisions are looked up faster than new ones are made."""
-MOST_KNOWN = 5_000
+MAX_KNOWN = 5_000
 """The number of cached decisions at which a tier adds no more."""
 
 
@@ -225,7 +225,7 @@ class TierQueue:
             own_bytes += query.item.nbytes
             longest_bytes = max(longest_bytes, query.item.nbytes)
             sent_bytes = (len(batch) + 1) * longest_bytes
-            if batch and (sent_bytes > self._context.batch_bytes or sent_bytes - own_bytes > MOST_PADDING_BYTES):
+            if batch and (sent_bytes > self._context.batch_bytes or sent_bytes - own_bytes > MAX_PADDING_BYTES):
                 break
             batch.append(self.waiting.popleft())
         return batch
@@ -332,7 +332,7 @@ class TierQueue:
         if len(known) == len(votes):
             return Decision.of_items(known)
         decision = self._decide(answers, probs)
-        if len(self._known) < MOST_KNOWN:
+        if len(self._known) < MAX_KNOWN:
             self._known.update(zip(votes, decision.by_item(), strict=True))
         return decision
 

@@ -16,13 +16,13 @@ from pathlib import Path
 import psutil
 
 from coe.errors import Unavailable
-from coe.servers.cards import VISIBLE_ENV, given_cards
 from coe.servers.command import Command
+from coe.servers.gpus import VISIBLE_ENV, given_cards
 from coe.servers.output import Output
 from coe.servers.probe import Probe, token_counters
 from coe.servers.processes import MARK_ENV, ProcessTree
 from coe.servers.status import Endpoint, State
-from coe.types import Noun
+from coe.types import FrozenModel
 from coe.types.access import address
 from coe.types.servers import ServedModel, ServerPlacement
 
@@ -37,7 +37,7 @@ BUSY_CORES, BUSY_BYTES_PER_S, DOWNLOAD_BYTES_PER_S = 0.05, 20e3, 1e6
 """The least use of processor, files and network that counts as work while a server starts."""
 
 
-class ServerSpec(Noun):
+class ServerSpec(FrozenModel):
     """All that is needed to start a replica."""
 
     model: ServedModel

@@ -6,13 +6,13 @@ from typing import Literal
 
 from pydantic import ConfigDict, Field
 
-from coe.types import Noun
+from coe.types import FrozenModel
 
 State = Literal["starting", "ready", "silent", "frozen", "draining", "failed"]
 """silent: no token for a while, so it is asked only where no other is ready. draining: it finishes its requests, then ends."""
 
 
-class Endpoint(Noun):
+class Endpoint(FrozenModel):
     """The way to ask one run of a server."""
 
     url: str
@@ -21,7 +21,7 @@ class Endpoint(Noun):
     key: str = Field(repr=False)
 
 
-class ServerStatus(Noun):
+class ServerStatus(FrozenModel):
     """One replica of a model at one moment."""
 
     model_config = ConfigDict(extra="ignore")  # during an upgrade, a later release writes it

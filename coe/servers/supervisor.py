@@ -13,11 +13,11 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, Self
 
-from coe.backoff import Backoff
 from coe.errors import Unavailable
-from coe.servers.cards import free_share, given_cards, turn_on
+from coe.servers.gpus import free_share, given_cards, turn_on
 from coe.servers.server import LOOPBACK, Server, ServerFailed, ServerSpec
 from coe.servers.status import Endpoint, ServerStatus
+from coe.utils.backoff import Backoff
 
 EVERY_S = 0.25
 TELL_S = 5.0

@@ -25,7 +25,6 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import Call, CostTracker, LateReply, Then, Unanswered
 from coe.router.tightening import Gates, Tightening
-from coe.serving.clock import now_s
 from coe.serving.following import EVERY_S, follow
 from coe.serving.ledgers import open_ledger
 from coe.serving.live_totals import AskRouter, LiveTotals
@@ -33,6 +32,7 @@ from coe.serving.readiness import Readiness
 from coe.serving.shared_totals import SharedTotals
 from coe.types import Plan, PlannedNodes
 from coe.types.records import Answer, Audit, NodeSpan, Record
+from coe.web.clock import now_s
 
 if TYPE_CHECKING:
     from coe.serving.tracing import QueryTracing
@@ -49,7 +49,7 @@ RESTATED_S = 3600.0
 SERVE_MESSAGE_BYTES = 4 * 2**20
 """Serve's default limit for a message."""
 MESSAGE_FILLING = 0.9
-MOST_SHOWN = 300
+MAX_SHOWN = 300
 """Characters of a model's exception that are shown."""
 
 log = logging.getLogger("coe.router")
@@ -230,7 +230,7 @@ class ActivePlan:
         if not isinstance(error, LateReply | OSError | Unavailable):  # those say nothing about the model
             member = next(p.member for p in self.plan.placements if p.deployment == deployment)
             last_line = (str(error).strip() or type(error).__name__).splitlines()[-1]
-            self._raised[member] = self._clock(), last_line[:MOST_SHOWN]
+            self._raised[member] = self._clock(), last_line[:MAX_SHOWN]
         count = self._failures[deployment] = self._failures.get(deployment, 0) + 1
         if count == 1 or count % 100 == 0:
             log.warning("call %d of %s failed: %s", count, deployment, error)

@@ -5,7 +5,6 @@ import_path: coe.serving.app:build        args: {plan: {...}, ledger_dir: ...}
 
 # No `from __future__ import annotations` here: Ray Serve looks at the type of the builder's argument, not at its name.
 
-from collections.abc import Iterable
 from typing import Any
 
 import ray
@@ -14,13 +13,14 @@ from ray import serve
 from ray.serve import Application
 from ray.serve.config import BackpressureConfig
 
+from coe.cluster.keeper import keeper_of
+from coe.cluster.labels import hosted_options, replica_options
+from coe.cluster.nodes import Matching, Places, living
+from coe.cluster.versions import versioned
 from coe.cost.capacity import in_flight
-from coe.serving.labels import hosted_options, replica_options
 from coe.serving.member import HostedReplica, MemberReplica
-from coe.serving.nodes import Matching, Places, living
 from coe.serving.router import Router
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
-from coe.serving.versions import versioned
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
 
 MEMBER_QUEUE = 8
@@ -28,11 +28,6 @@ MEMBER_QUEUE = 8
 ROUTER_QUEUE = 2000
 RETRY_S = 2.0
 """Seconds after which clients may ask again where Serve's proxy refuses them, since no router runs."""
-KEEPER = "packages"
-"""Name of the deployment that keeps code in Ray."""
-BESIDE = 100
-"""Per cent of a deployment's replicas that may start before older ones end, where there is room: otherwise Serve would wait for
-ever."""
 SHUTDOWN_POLL_S = 0.2
 SHUTDOWN_S = 10.0
 """Seconds that a stopping replica has to finish its work; batches take far less."""
@@ -95,20 +90,6 @@ def application_on(args: CascadeArgs, places: Places, logging: dict[str, Any] | 
     return versioned(deployment, args.code.get(ROUTER), _questions(plan), settings).bind(
         plan, args.ledger_dir, handles, args.access, args.scaling, args.ledger, args.tracing, args.audits, routers
     )
-
-
-class Keeper:
-    """A process that only uses packages: Ray deletes those that none uses, also where the one that did is about to start anew."""
-
-
-def keeper_of(uris: Iterable[str]) -> dict[str, Application]:
-    """A deployment that keeps the packages that are in Ray itself; none where they are elsewhere."""
-    packages = sorted({uri for uri in uris if uri.startswith("gcs://")})
-    if not packages:
-        return {}
-    options = {"num_cpus": 0, "runtime_env": {"py_modules": packages}}
-    deployment = serve.deployment(Keeper).options(name=KEEPER, max_surge_percent=BESIDE, ray_actor_options=options)
-    return {KEEPER: versioned(deployment).bind()}
 
 
 def _member(args: CascadeArgs, placement: Placement, places: Places, common: dict[str, Any]) -> Application:

@@ -17,7 +17,7 @@ from coe.report.quality import claim_in_words
 from coe.report.running_totals import RunningTotals
 from coe.report.types import Report
 from coe.serving.http.metrics import exposition, ledger_exposition, ledger_notes, process_exposition
-from coe.serving.shared_totals import Known, News, SharedTotals
+from coe.serving.shared_totals import SharedTotals, TotalsRequest, TotalsUpdate
 from coe.types import Plan
 from coe.types.records import Answer, Record
 
@@ -37,8 +37,8 @@ class RouterState(NamedTuple):
     notes: Sequence[str]
 
 
-Told = tuple[News, RouterState] | None
-AskRouter = Callable[[str, Known], Awaitable[Told]]
+Told = tuple[TotalsUpdate, RouterState] | None
+AskRouter = Callable[[str, TotalsRequest], Awaitable[Told]]
 """Gives `LiveTotals.tell` of the router with this id; None where it is silent."""
 
 
@@ -89,7 +89,7 @@ class LiveTotals:
 
         await asyncio.gather(*map(hear, others))
 
-    def tell(self, known: Known) -> Told:
+    def tell(self, known: TotalsRequest) -> Told:
         """The reply to another router."""
         news = None if self.shared is None else self.shared.news(known)
         return None if news is None else (news, self._state())

@@ -17,11 +17,11 @@ import numpy as np
 import ray
 from ray import serve
 
+from coe.cluster.labels import is_encrypted, simulated_device
 from coe.members.base import BatchReply, Runner, blank_batch, classified, make_runner
 from coe.members.fees import item_fees_usd
 from coe.members.paced import Paced
 from coe.router.queries import MemberReply
-from coe.serving.labels import is_encrypted, simulated_device
 from coe.serving.logs import write_to_serves_log
 from coe.serving.replica_server import Answer, ReplicaServer
 from coe.serving.transport import Address
@@ -29,7 +29,7 @@ from coe.types import ApiPrice, Placement, Pool
 
 log = logging.getLogger("coe.member")
 
-MOST_FAILURES = 3
+MAX_FAILURES = 3
 """Items that may fail alone, one after the other, before the model counts as broken."""
 COLD = frozenset({"table", "openai", "endpoint"})
 """Runners whose first call is no slower than the others; for some of them a trial call would also be billed."""
@@ -87,7 +87,7 @@ def _one_by_one(runner: Runner, batch: np.ndarray) -> BatchReply:
             replies.append(classified(runner, batch[item : item + 1]))
         except Exception:
             replies.append(None)
-            if len(replies) == min(MOST_FAILURES, len(batch)) and not any(replies):
+            if len(replies) == min(MAX_FAILURES, len(batch)) and not any(replies):
                 raise
     failed = BatchReply(np.full_like(next(filter(None, replies)).probs, np.nan))
     whole = [reply or failed for reply in replies]

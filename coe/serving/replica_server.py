@@ -42,7 +42,7 @@ log = logging.getLogger("coe.member")
 
 CLOSING_S = 0.1
 """Seconds at least for which a closing port still tells callers that it is closing."""
-MOST_HANDSHAKES = 64
+MAX_HANDSHAKES = 64
 """The most connections in their handshake. One more closes the oldest of them, so that silent peers cannot keep routers out."""
 LOOPBACK = "127.0.0.1"
 
@@ -96,7 +96,7 @@ class ReplicaServer:
 
     def connected(self, connection: ReplicaEnd) -> None:
         """Note a new connection, whose peer has yet to prove that it is a router."""
-        if len(self._in_handshake) >= MOST_HANDSHAKES:
+        if len(self._in_handshake) >= MAX_HANDSHAKES:
             oldest = next(iter(self._in_handshake))
             del self._in_handshake[oldest]
             oldest.transport.abort()
@@ -265,7 +265,7 @@ def _settle(reply: Future[MemberReply], outcome: Outcome, _waiting: int) -> None
 READ_BYTES = 2**16
 SEND_S = 2.0
 """Seconds that a router has to take a reply that is larger than the system's buffers."""
-MOST_ERROR_CHARS = 2000
+MAX_ERROR_CHARS = 2000
 
 
 class RouterSocket:
@@ -321,7 +321,7 @@ class RouterSocket:
             self.tell({"busy_s": outcome.busy_s, "node": outcome.node, "ahead": waiting, **own}, outcome.probs)
             return
         log.warning("a batch failed", exc_info=outcome)
-        self.tell({"failed": f"{type(outcome).__name__}: {outcome}"[:MOST_ERROR_CHARS]})
+        self.tell({"failed": f"{type(outcome).__name__}: {outcome}"[:MAX_ERROR_CHARS]})
 
     def tell(self, head: dict[str, Any], array: np.ndarray | None = None) -> None:
         """Send a message, if the router is still there."""

@@ -22,23 +22,24 @@ from coe.ledger import LedgerLimits
 from coe.router.audits import AuditSampler
 from coe.router.queries import MemberReply, Then, Unanswered
 from coe.serving.active_plan import ActivePlan, Peers
-from coe.serving.clock import now_s
 from coe.serving.following import Replicas, alive_nodes, running_replicas
-from coe.serving.http.access import AccessPolicy, access_logger
+from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
-from coe.serving.http.short_path import ServeProtocol, ShortPath
-from coe.serving.http.v2_rpc import V2Methods, V2Rpc
+from coe.serving.http.v2.rpc import V2Methods, V2Rpc
 from coe.serving.http.web import application
-from coe.serving.http.web_server import tune_web_server
 from coe.serving.live_totals import Told
 from coe.serving.logs import write_to_serves_log
 from coe.serving.readiness import Starting
 from coe.serving.scaling_policy import ROUTER, ArrivedWork, own_work
-from coe.serving.shared_totals import Known
+from coe.serving.shared_totals import TotalsRequest
 from coe.serving.telemetry import provider_of
 from coe.serving.transport import Address, ConnectionPool
 from coe.types import Access, Audits, Placement, Plan, Scaling, Tracing
 from coe.types.records import Answer
+from coe.web.access import AccessPolicy, access_logger
+from coe.web.clock import now_s
+from coe.web.short_path import ShortPath
+from coe.web.web_server import tune_web_server
 
 ADDRESSES_S = 2.0
 """Seconds that replicas have to report their addresses, and routers their totals."""
@@ -69,7 +70,7 @@ class Router(V2Methods):
         max_routers: int = 1,
     ) -> None:
         write_to_serves_log()
-        tune_web_server(ServeProtocol)
+        tune_web_server(DirectProtocol)
         self._application = serve.get_replica_context().app_name
         self._id = serve.get_replica_context().replica_id.unique_id
         self._listed = Replicas(self._application)
@@ -148,19 +149,19 @@ class Router(V2Methods):
         all_metrics = None if self._routers is None else self._all_metrics
         submit = self._submit if self._spans is None else None  # spans begin in a middleware
         api = application(self._service, policy=self._access_policy, all_metrics=all_metrics, submit=submit)
-        ServeProtocol.routes = api.direct_routes
+        DirectProtocol.routes = api.direct_routes
         if self._spans is not None:
             from coe.serving.tracing import Traced
 
             api.entry = Traced(api.entry, tracer=self._spans.get_tracer("coe"))
-        api.entry = ServeProtocol.short_path = ShortPath(api.entry, api.direct_routes)
+        api.entry = DirectProtocol.short_path = ShortPath(api.entry, api.direct_routes)
         return api
 
-    async def totals_after(self, known: Known) -> Told:
+    async def totals_after(self, known: TotalsRequest) -> Told:
         """This router's sums, for another one."""
         return self._active.totals.tell(known)
 
-    async def _ask_router(self, router: str, known: Known) -> Told:
+    async def _ask_router(self, router: str, known: TotalsRequest) -> Told:
         told: Told = await self._listed.ask(ROUTER, router, "totals_after", known, timeout_s=ADDRESSES_S)
         return told
 
@@ -219,8 +220,8 @@ class Router(V2Methods):
             to.start()
         self._count_work()
         self._service.plan, self._service.totals = to.plan, to.totals
-        if ServeProtocol.routes is not None:
-            ServeProtocol.routes.head.cache_clear()
+        if DirectProtocol.routes is not None:
+            DirectProtocol.routes.head.cache_clear()
         log.warning("the plan is now %s (%s)", to.plan.name, to.plan.fingerprint()[:12])
         task = asyncio.ensure_future(self._retire(old, before))
         self._retiring.add(task)

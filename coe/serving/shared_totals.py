@@ -31,7 +31,7 @@ class Update:
     """(outcome, the last tier's answer) -> audits under these settings."""
 
 
-class Known(NamedTuple):
+class TotalsRequest(NamedTuple):
     """A router's question to another one."""
 
     terms: str
@@ -41,7 +41,7 @@ class Known(NamedTuple):
     """Of the last update that it has from the other."""
 
 
-class News(NamedTuple):
+class TotalsUpdate(NamedTuple):
     """The reply."""
 
     updates: list[Update]
@@ -86,19 +86,19 @@ class SharedTotals:
         self._updates.append(update)
         self._add(self._router, update, now_s)
 
-    def known_of(self, router: str) -> Known:
+    def known_of(self, router: str) -> TotalsRequest:
         """The question for another router."""
-        return Known(self._terms, self.totals.started_s, self._numbers.get(router, 0))
+        return TotalsRequest(self._terms, self.totals.started_s, self._numbers.get(router, 0))
 
-    def news(self, known: Known) -> News | None:
+    def news(self, known: TotalsRequest) -> TotalsUpdate | None:
         """The reply to another router; None for one that serves another plan."""
         if known.terms != self._terms:
             return None
         if self.totals.started_s < known.since_s:
-            return News([], pickle.dumps((self.totals, self._numbers, self.has_gaps)))
-        return News([update for update in self._updates if update.number > known.number], None)
+            return TotalsUpdate([], pickle.dumps((self.totals, self._numbers, self.has_gaps)))
+        return TotalsUpdate([update for update in self._updates if update.number > known.number], None)
 
-    def take(self, router: str, known: Known, news: News, now_s: float) -> None:
+    def take(self, router: str, known: TotalsRequest, news: TotalsUpdate, now_s: float) -> None:
         """Add the reply of another router, which came through Ray, unless the question is no longer the same."""
         if known != self.known_of(router):
             return

@@ -26,12 +26,12 @@ from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from coe.router.queries import Query
-from coe.serving.http.access import AccessPolicy, path_of
 from coe.serving.http.protocol import Service
-from coe.serving.http.v2_messages import SERVICE
-from coe.serving.http.v2_messages import Message as Rpc
-from coe.serving.http.v2_rpc import V2Rpc
+from coe.serving.http.v2.messages import SERVICE
+from coe.serving.http.v2.messages import Message as Rpc
+from coe.serving.http.v2.rpc import V2Rpc
 from coe.types.records import Answer, BatchRun, Record
+from coe.web.access import AccessPolicy, path_of
 
 NANO = 1e9
 UNROUTED = frozenset({401, 404, 405, 429})

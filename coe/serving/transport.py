@@ -14,12 +14,12 @@ from functools import partial
 
 import numpy as np
 
-from coe.backoff import Backoff
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
 from coe.router.balancing import ROUTER, Balancer, Subset, subset
 from coe.router.queries import Call, MemberReply
 from coe.serving.wire import REPLY_KEYS, Malformed, Message, ReplicaClosing, RouterEnd
 from coe.types import Placement
+from coe.utils.backoff import Backoff
 
 log = logging.getLogger("coe.router")
 

@@ -27,7 +27,7 @@ from typing import Any, Literal
 import numpy as np
 import orjson
 
-from coe.serving.labels import MAX_MESSAGE_BYTES
+from coe.cluster.labels import MAX_MESSAGE_BYTES
 
 SILENT_S = 5
 """Seconds after which a silent connection is probed; it is closed after three times as many again."""
@@ -51,7 +51,7 @@ SIZES = struct.Struct("<IQ")
 """Bytes of the head, and of the array."""
 SMALL_BYTES = 2**16
 """The largest message that is sent in one piece: copying it costs less than a list of pieces."""
-MOST_HEAD_BYTES = 64 * 2**10
+MAX_HEAD_BYTES = 64 * 2**10
 PLAIN = frozenset("biufUS")
 """Kinds of numpy's types that are numbers, texts or records."""
 
@@ -89,7 +89,7 @@ def lacking(data: bytearray) -> int:
     if len(data) < SIZES.size:
         return SIZES.size - len(data)
     head_bytes, body_bytes = SIZES.unpack_from(data)
-    if head_bytes > MOST_HEAD_BYTES or body_bytes > MAX_MESSAGE_BYTES:
+    if head_bytes > MAX_HEAD_BYTES or body_bytes > MAX_MESSAGE_BYTES:
         raise Malformed(f"a message of {head_bytes} and {body_bytes} bytes is too large")
     return max(0, int(SIZES.size + head_bytes + body_bytes) - len(data))
 

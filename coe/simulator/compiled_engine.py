@@ -17,10 +17,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from coe.compiled import compiled
 from coe.router.capacity import ALONE
 from coe.simulator.network import Network, QueryLoad
 from coe.types import FloatArray, IntArray
+from coe.utils.compiled import compiled
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from collections import deque
 import numpy as np
 
 from coe.router.audits import AuditSampler
-from coe.router.scaling import Patience, replicas_for, wanted_by_ongoing, wanted_by_reach
+from coe.router.scaling import ScalingDelay, replicas_for, wanted_by_ongoing, wanted_by_reach
 from coe.simulator.arrivals import stream
 from coe.simulator.figures import placements_of
 from coe.simulator.inputs import SimulationInputs
@@ -75,7 +75,7 @@ async def scale(service: SimulatedService, scaling: Scaling) -> None:
     """Apply the scaling policy at regular intervals, for ever."""
     clock, plan = asyncio.get_running_loop().time, service.setting.plan
     placements = [p for p in placements_of(plan) if not p.api]
-    patience = {p.deployment: Patience(scaling) for p in placements}
+    patience = {p.deployment: ScalingDelay(scaling) for p in placements}
     looks = max(1, round(scaling.look_back_s / scaling.interval_s))
     under_way: dict[str, deque[int]] = {p.deployment: deque(maxlen=looks) for p in placements}
     while True:
@@ -95,7 +95,7 @@ async def scale(service: SimulatedService, scaling: Scaling) -> None:
 
 async def scale_routers(service: SimulatedService, scaling: Scaling, most: int) -> None:
     """Have as many routers as their processor time asks for, from the plan's to `most`, for ever."""
-    clock, plan, patience = asyncio.get_running_loop().time, service.setting.plan, Patience(scaling)
+    clock, plan, patience = asyncio.get_running_loop().time, service.setting.plan, ScalingDelay(scaling)
     added: dict[Node, SimulatedRouter | None] = {}
     looks = deque([0.0], maxlen=1 + round(scaling.look_back_s / scaling.interval_s))
     while True:

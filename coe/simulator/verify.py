@@ -13,12 +13,12 @@ from coe.types import Plan, Profiles, Workload
 from coe.types.tables import PredictionTable
 
 TIGHTER = 0.85
-LEAST_UTILISATION = 0.1
+MIN_UTILISATION = 0.1
 RUNS = 3
 QUERIES = 20_000
-LEAST_S = 30.0
+MIN_S = 30.0
 """Seconds that each run lasts at least; its first tenth is left out."""
-MOST_QUERIES = 1_000_000
+MAX_QUERIES = 1_000_000
 """The most queries of a run, at any load."""
 ROUTED_QUERIES = 1000
 
@@ -50,7 +50,7 @@ def verdict(runs: Sequence[Simulated], workload: Workload) -> Verdict:
 def tightened(workload: Workload) -> Workload | None:
     """The workload with a lower target utilisation; None where it is as low as makes sense."""
     less = TIGHTER * workload.target_utilisation
-    return None if less < LEAST_UTILISATION else workload.model_copy(update={"target_utilisation": less})
+    return None if less < MIN_UTILISATION else workload.model_copy(update={"target_utilisation": less})
 
 
 def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
@@ -62,7 +62,7 @@ def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
 def _compiled(plan: Plan, profiles: Profiles, sample: PredictionTable) -> list[Simulated]:
     """Runs on the compiled engine."""
     rate = plan.workload.rate_per_s
-    duration_s = min(max(LEAST_S, QUERIES / rate), MOST_QUERIES / rate)
+    duration_s = min(max(MIN_S, QUERIES / rate), MAX_QUERIES / rate)
     return [
         run_compiled(
             plan,

@@ -6,7 +6,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, model_validator
 
-from coe.types.base import Name, Noun, Positive, PositiveCount, refuse_repeats
+from coe.types.base import FrozenModel, Name, Positive, PositiveCount, refuse_repeats
 
 Role = Literal["operator"]
 """What a token may do beyond asking: see the prompts and costs of all clients, judge, and use what is stored at the provider."""
@@ -53,7 +53,7 @@ def _header(value: str) -> str:
 HeaderName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_\-]+$"), AfterValidator(_header)]
 
 
-class BearerToken(Noun):
+class BearerToken(FrozenModel):
     """One bearer token, stored only as a hash, so that reading the file does not reveal it."""
 
     name: Name
@@ -66,7 +66,7 @@ class BearerToken(Noun):
     """``expensive`` for a client whose requests the gateway never sends to the cheap models, nor to a judge."""
 
 
-class BearerTokens(Noun):
+class BearerTokens(FrozenModel):
     """The bearer tokens that a service accepts."""
 
     kind: Literal["tokens"] = "tokens"
@@ -80,7 +80,7 @@ class BearerTokens(Noun):
         return self
 
 
-class Access(Noun):
+class Access(FrozenModel):
     """Limits of a service and what it logs; the part `access` of the deployment's arguments. Strict: no guessed types."""
 
     model_config = ConfigDict(strict=True)

@@ -6,10 +6,10 @@ from typing import Annotated, Literal
 
 from pydantic import ConfigDict, Field
 
-from coe.types.base import Noun, OpenFraction, Positive
+from coe.types.base import FrozenModel, OpenFraction, Positive
 
 
-class Audits(Noun):
+class Audits(FrozenModel):
     """The share and budget of shadow audits, and the response to drift; the part `audits` of the deployment's arguments."""
 
     model_config = ConfigDict(strict=True)

@@ -34,7 +34,7 @@ Classes = NDArray[np.int32]
 Tokens = NDArray[np.int32]
 
 
-class Noun(BaseModel):
+class FrozenModel(BaseModel):
     """A frozen value read from or written to a file; unknown keys, NaN and infinities are errors."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)
@@ -45,7 +45,7 @@ class Noun(BaseModel):
         return hashlib.sha256(text.encode()).hexdigest()
 
 
-class GrownNoun(Noun):
+class ExtendedModel(FrozenModel):
     """A noun to which a later release has added keys. It is written without those that have their default, so that older files
     keep their fingerprints, which their ledgers name."""
 

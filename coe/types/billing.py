@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 from pydantic import BeforeValidator, Field, field_validator
 
 from coe.errors import InvalidInput, Problem
-from coe.types.base import NotNegative, Noun, Positive
+from coe.types.base import FrozenModel, NotNegative, Positive
 
 DAY_S = 86400.0
 DISK_GB = 150
@@ -40,7 +40,7 @@ _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?")
 _Text = Annotated[str, BeforeValidator(lambda value: str(value) if type(value) is int else value)]
 
 
-class BillingSettings(Noun):
+class BillingSettings(FrozenModel):
     """The part `service.billing` of `coe.yaml`."""
 
     tags: dict[str, _Text] = Field(default_factory=dict)

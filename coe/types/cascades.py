@@ -11,11 +11,11 @@ from pydantic import Field, model_validator
 
 from coe.types.base import (
     Count,
+    ExtendedModel,
     Fraction,
-    GrownNoun,
+    FrozenModel,
     Name,
     NotNegative,
-    Noun,
     OpenFraction,
     Positive,
     PositiveCount,
@@ -27,11 +27,11 @@ FRACTION_RULES = frozenset(
     {"score", "mean", "both", "pool", "margin", "entropy", "vote_entropy", "jensen_shannon", "similarity"}
 )
 """Rules whose score lies between 0 and 1."""
-MOST_NAMED = 2
+MAX_NAMED = 2
 """Of more classes with the same promise only their number is told."""
 
 
-class Tier(Noun):
+class Tier(FrozenModel):
     """Members that are asked together, and the rule by which they answer or defer.
 
     Agreement is counted in votes (`quorum`), never as a share: 0.67 would never accept two of three.
@@ -102,7 +102,7 @@ one before it.
 """
 
 
-class GroupLosses(Noun):
+class GroupLosses(FrozenModel):
     """The losses in a sample whose rows come in groups, such as patients: all that the test in `coe.cascade.groups` reads."""
 
     max_rows: PositiveCount
@@ -116,7 +116,7 @@ class GroupLosses(Noun):
         return sum(many for _, _, many in self.counts)
 
 
-class ClassLoss(GrownNoun):
+class ClassLoss(ExtendedModel):
     """The same claim about one class alone: the share that is found of it is at most `epsilon` below the reference's."""
 
     added: ClassVar[tuple[str, ...]] = ("groups",)
@@ -134,7 +134,7 @@ class ClassLoss(GrownNoun):
     """The same rows by group; None where rows are independent."""
 
 
-class StratumLoss(GrownNoun):
+class StratumLoss(ExtendedModel):
     """The same claim about the classes of one stratum (see `coe.types.strata`), where the sample was rebalanced.
 
     Weighted by `share`, the limits of all strata add up to that of the whole claim. So each is tested on its own, and
@@ -163,7 +163,7 @@ def _groups(number: int) -> str:
     return f"{number:,} group{'' if number == 1 else 's'}"
 
 
-class Certificate(GrownNoun):
+class Certificate(ExtendedModel):
     """A finite-sample claim: with probability at least 1-delta over the draw of the certification sample, `claim` is at
     most `epsilon`; so the cascade's accuracy is at most `epsilon` below the reference's. The same holds for each of `classes`.
     """
@@ -238,7 +238,7 @@ class Certificate(GrownNoun):
         limits = dict.fromkeys(each.epsilon for each in self.classes)
         named = {limit: [f"'{each.name}'" for each in self.classes if each.epsilon == limit] for limit in limits}
         return ", ".join(
-            f"at most {points(limit)} less of {'each class' if len(names) > MOST_NAMED else ' and '.join(names)}"
+            f"at most {points(limit)} less of {'each class' if len(names) > MAX_NAMED else ' and '.join(names)}"
             for limit, names in named.items()
         )
 
@@ -246,7 +246,7 @@ class Certificate(GrownNoun):
         return self.explain()
 
 
-class ClassFound(Noun):
+class ClassFound(FrozenModel):
     """The rows of one class in a labelled sample, and how many of them a cascade and its reference find."""
 
     name: str
@@ -255,7 +255,7 @@ class ClassFound(Noun):
     by_reference: Count
 
 
-class ScarceClass(Noun):
+class ScarceClass(FrozenModel):
     """A class with too few rows to prove what was promised for it, whatever the models answer."""
 
     name: str
@@ -276,7 +276,7 @@ class ScarceClass(Noun):
         )
 
 
-class FewGroups(Noun):
+class FewGroups(FrozenModel):
     """Too few groups to prove a promise, even for a cascade that loses no row."""
 
     epsilon: OpenFraction
@@ -304,7 +304,7 @@ class FewGroups(Noun):
         return f"{text} Unequal sizes raise that number: {sizes}."
 
 
-class PassedOver(Noun):
+class PassedOver(FrozenModel):
     """A cascade that costs less than the proposed one and is as accurate on the whole, but misses a class."""
 
     cascade: str
@@ -326,7 +326,7 @@ class PassedOver(Noun):
         )
 
 
-class ReferenceComparison(GrownNoun):
+class ReferenceComparison(ExtendedModel):
     """A cascade beside the reference model alone: accuracy on the certification items, cost on the items searched."""
 
     added: ClassVar[tuple[str, ...]] = ("passed_over", "scarce", "few_groups", "new_groups")
@@ -401,7 +401,7 @@ def cost_in_words(value: float, unit: str) -> str:
     return f"${value:,.{decimals}f}"
 
 
-class Cascade(Noun):
+class Cascade(FrozenModel):
     """Tiers from cheap to dear; a query stops at the first that accepts it, and the last always answers.
 
     >>> first = coe.Tier(members=("first", "second"), quorum=2)
@@ -490,7 +490,7 @@ class Cascade(Noun):
         return hashlib.sha256(json.dumps(content, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
 
 
-class ProbabilityScale(Noun):
+class ProbabilityScale(FrozenModel):
     """The way from the votes of a tier to calibrated probabilities: see `coe.cascade.class_probabilities`."""
 
     slope: NotNegative = 1.0
@@ -498,7 +498,7 @@ class ProbabilityScale(Noun):
     """One for each class; empty for none."""
 
 
-class CascadeStats(GrownNoun):
+class CascadeStats(ExtendedModel):
     """Reach, accuracy and calls of a cascade on a labelled sample, weighted as in service. Tuples have one entry per tier."""
 
     added: ClassVar[tuple[str, ...]] = ("mistakes_usd",)

@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import Field, model_validator
 
-from coe.types.base import Count, Day, GrownNoun, Name, NotNegative, Noun, OpenFraction, PositiveCount
+from coe.types.base import Count, Day, ExtendedModel, FrozenModel, Name, NotNegative, OpenFraction, PositiveCount
 from coe.types.cascades import Cascade, CascadeStats, Claim, ClassFound, ClassLoss, GroupLosses, StratumLoss
 from coe.types.hardware import TokenPrice
 from coe.types.seen import ItemHashes
@@ -15,7 +15,7 @@ BEST = "best"
 """A value of `reference`: the most accurate single model, on rows that no certificate uses."""
 
 
-class Costs(Noun):
+class Costs(FrozenModel):
     """Costs of members' calls that no profile or price list gives: per call, or by token.
 
     >>> costs = coe.Costs(unit="J", source="a power meter", per_call={"first": 0.1, "second": 0.1, "third": 0.1, "large": 9})
@@ -44,7 +44,7 @@ class Costs(Noun):
         return self
 
 
-class FrontPoint(GrownNoun):
+class FrontPoint(ExtendedModel):
     """One cascade (or single model) with its quality and cost on the items that the search saw."""
 
     added: ClassVar[tuple[str, ...]] = ("classes", "strata", "groups")
@@ -67,7 +67,7 @@ class FrontPoint(GrownNoun):
     """The losses by group, where rows come in groups."""
 
 
-class Front(GrownNoun):
+class Front(ExtendedModel):
     """The result of a search: cascades and single models by cost and accuracy, and which of them may replace the reference.
 
     >>> front = coe.open(".").front()

@@ -9,12 +9,22 @@ from typing import Annotated, ClassVar, Literal, Self
 from pydantic import Field, model_validator
 
 from coe.errors import InvalidInput, Problem
-from coe.types.base import Count, Day, GrownNoun, Name, NotNegative, Noun, Positive, PositiveCount, refuse_repeats
+from coe.types.base import (
+    Count,
+    Day,
+    ExtendedModel,
+    FrozenModel,
+    Name,
+    NotNegative,
+    Positive,
+    PositiveCount,
+    refuse_repeats,
+)
 
 TimingOrigin = Literal["measured", "interpolated", "estimated", "given"]
 
 
-class BatchTiming(GrownNoun):
+class BatchTiming(ExtendedModel):
     """The time of one batch on one whole accelerator, without queueing and without the network."""
 
     added: ClassVar[tuple[str, ...]] = ("origin",)
@@ -33,7 +43,7 @@ class BatchTiming(GrownNoun):
         return self
 
 
-class TokenRate(Noun):
+class TokenRate(FrozenModel):
     """The requests of one size that one whole accelerator carries, batching continuously."""
 
     prompt_tokens: PositiveCount
@@ -44,7 +54,7 @@ class TokenRate(Noun):
     latency_p99_s: Positive
 
 
-class Profile(GrownNoun):
+class Profile(ExtendedModel):
     """One member on one accelerator. `accelerator` is ``API`` for a hosted model: the timings are then those of requests in
     flight at once."""
 
@@ -105,7 +115,7 @@ class Profile(GrownNoun):
         return f"{origin}{error}, {self.source} ({self.date})"
 
 
-class Profiles(Noun):
+class Profiles(FrozenModel):
     """All measured, imported or estimated profiles, one per member and accelerator.
 
     >>> profile = coe.open(".").profiles().profiles[0]
@@ -131,7 +141,7 @@ class Profiles(Noun):
         return None
 
 
-class Offer(GrownNoun):
+class Offer(ExtendedModel):
     """One kind of node that can be rented or is owned, and its price. CPU-only nodes have no accelerators."""
 
     added: ClassVar[tuple[str, ...]] = ("for_routers",)
@@ -172,7 +182,7 @@ class Offer(GrownNoun):
         return self.accelerator_memory_gib if self.accelerators_per_node else self.memory_gib / self.devices_per_node
 
 
-class PerToken(Noun):
+class PerToken(FrozenModel):
     """Prices of tokens.
 
     A price that is not given is that of any other prompt token (cached, cache_written) or completion token (reasoning). Cached
@@ -195,7 +205,7 @@ class LongPromptPrice(PerToken):
     usd_per_million_completion_tokens: NotNegative
 
 
-class TokenPrice(PerToken, GrownNoun):
+class TokenPrice(PerToken, ExtendedModel):
     """The price of a hosted model's calls: by the token, by the call, or both."""
 
     added: ClassVar[tuple[str, ...]] = ("usd_for_long_prompts",)
@@ -222,7 +232,7 @@ class TokenPrice(PerToken, GrownNoun):
         return not self.is_by_token and not self.usd_per_call
 
 
-class _HostedModel(Noun):
+class _HostedModel(FrozenModel):
     model: Annotated[str, Field(min_length=1, max_length=200)]
     provider: str
 
@@ -237,7 +247,7 @@ class ApiPrice(TokenPrice, _HostedModel):  # in this order a file names the mode
     date: Day
 
 
-class Prices(Noun):
+class Prices(FrozenModel):
     """A dated price list in one currency: of nodes, of hosted models, or of both.
 
     >>> coe.machines(["aws/c7i.xlarge"]).offer("c7i.xlarge").vcpus
@@ -278,7 +288,7 @@ class Prices(Noun):
         raise InvalidInput(Problem("prices: apis", f"no hosted model is called '{model}'", remedy=f"known: {known}"))
 
 
-class FleetNode(Noun):
+class FleetNode(FrozenModel):
     """Nodes of one type in a local fleet: real Ray nodes with simulated accelerators."""
 
     offer: Offer
@@ -289,7 +299,7 @@ class FleetNode(Noun):
     """The overhead of every call beside the members' own work, like kernel launches and copies on a GPU."""
 
 
-class Fleet(Noun):
+class Fleet(FrozenModel):
     """A local cluster that simulates a mixed fleet: real scheduling and processes, declared prices and names."""
 
     kind: Literal["fleet"] = "fleet"

@@ -10,7 +10,7 @@ from coe.types.base import significant
 if TYPE_CHECKING:
     from coe.types.plans import Plan
 
-MOST_NODES = 2000
+MAX_NODES = 2000
 """Machines in one cluster up to which Ray is tested (its scalability envelope, in ``release/benchmarks``)."""
 
 
@@ -73,8 +73,8 @@ def _of_machines(plan: Plan) -> LoadLimit:
             busy[p.node_type] += p.replicas * p.share * p.utilisation / (offer.accelerators_per_node or offer.vcpus)
     ends = [
         (
-            MOST_NODES / sum(busy.values()),
-            f"it takes the {MOST_NODES:,} machines that Ray is tested with",
+            MAX_NODES / sum(busy.values()),
+            f"it takes the {MAX_NODES:,} machines that Ray is tested with",
             "run several clusters",
         )
     ]

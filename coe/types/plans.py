@@ -8,7 +8,17 @@ from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import Field
 
-from coe.types.base import Day, Fraction, GrownNoun, Name, NotNegative, Noun, Positive, PositiveCount, significant
+from coe.types.base import (
+    Day,
+    ExtendedModel,
+    Fraction,
+    FrozenModel,
+    Name,
+    NotNegative,
+    Positive,
+    PositiveCount,
+    significant,
+)
 from coe.types.cascades import Cascade, CascadeStats, ProbabilityScale
 from coe.types.hardware import ApiPrice, Offer, Prices, Profiles, provenance
 from coe.types.load_limits import load_limits, proxy_per_s
@@ -16,7 +26,7 @@ from coe.types.pool import Pool
 from coe.types.workloads import Link, Workload
 
 
-class Placement(Noun):
+class Placement(FrozenModel):
     """One member on one node type: one Serve deployment."""
 
     member: Name
@@ -57,7 +67,7 @@ class Placement(Noun):
         return f"{self.member}@{self.node_type}"
 
 
-class RouterPlacement(GrownNoun):
+class RouterPlacement(ExtendedModel):
     """The router's machines. Each replica has a node of its own."""
 
     added: ClassVar[tuple[str, ...]] = ("utilisation", "proxy_cores", "capacity_per_s")
@@ -71,7 +81,7 @@ class RouterPlacement(GrownNoun):
     """Queries per second at which all routers are busy all the time."""
 
 
-class PlannedNodes(Noun):
+class PlannedNodes(FrozenModel):
     """Nodes of one type that the plan rents, with the price and where it came from."""
 
     node_type: Name
@@ -83,7 +93,7 @@ class PlannedNodes(Noun):
     date: Day
 
 
-class CostLine(Noun):
+class CostLine(FrozenModel):
     """quantity x unit_price_usd = usd. Lines of one cost basis add up to the bill."""
 
     name: str
@@ -93,7 +103,7 @@ class CostLine(Noun):
     usd: float
 
 
-class PredictedCost(Noun):
+class PredictedCost(FrozenModel):
     """Dollars at the planned load on both cost bases."""
 
     usd_per_hour_usage: NotNegative
@@ -119,7 +129,7 @@ class PredictedCost(Noun):
         )
 
 
-class Baseline(GrownNoun):
+class Baseline(ExtendedModel):
     """A single model that keeps the same promises, on its best node type."""
 
     added: ClassVar[tuple[str, ...]] = ("fees_usd_per_hour", "mistakes_usd", "is_uncertified")
@@ -142,7 +152,7 @@ class Baseline(GrownNoun):
         return f"{self.member} alone{' (uncertified)' if self.is_uncertified else ''}"
 
 
-class Sensitivity(Noun):
+class Sensitivity(FrozenModel):
     """The bill with one promise changed."""
 
     promise: str
@@ -152,7 +162,7 @@ class Sensitivity(Noun):
     """The cost of the cheapest plan of the same cascade after the change."""
 
 
-class LoadPoint(Noun):
+class LoadPoint(FrozenModel):
     """The cheapest plans at another load: of the cascade, and of the baseline; None where there is none."""
 
     rate_per_s: Positive
@@ -160,7 +170,7 @@ class LoadPoint(Noun):
     single_usd_per_hour: NotNegative | None = None
 
 
-class Tried(GrownNoun):
+class Tried(ExtendedModel):
     """A model or cascade that was tried, with its accuracy and usage dollars on the rows of the search."""
 
     added: ClassVar[tuple[str, ...]] = ("is_certified",)
@@ -173,7 +183,7 @@ class Tried(GrownNoun):
     """None in plans of release 0.3.0 and earlier."""
 
 
-class SolverReport(Noun):
+class SolverReport(FrozenModel):
     """The optimiser's status, and its bound on how much cheaper a plan could be."""
 
     status: Literal["proved", "gap"]
@@ -183,7 +193,7 @@ class SolverReport(Noun):
     message: str = ""
 
 
-class Plan(GrownNoun):
+class Plan(ExtendedModel):
     """The models on each machine, their cost, and the reasons.
 
     >>> plan = coe.open(".").plan()

@@ -7,7 +7,7 @@ from typing import Annotated, Any, ClassVar, Literal, Self
 from pydantic import Field, field_validator, model_validator
 
 from coe.errors import InvalidInput, Problem
-from coe.types.base import GrownNoun, Name, OpenFraction, PositiveCount, refuse_repeats
+from coe.types.base import ExtendedModel, Name, OpenFraction, PositiveCount, refuse_repeats
 from coe.types.secrets import secret_in
 
 RUNNERS_ALSO_CALLED = {
@@ -37,7 +37,7 @@ def runner_called(name: str, file: str | None = None) -> str:
     return "sklearn" if is_estimator else found
 
 
-class Member(GrownNoun):
+class Member(ExtendedModel):
     """One model of the pool: how to run it and where its code and weights are.
 
     >>> coe.Member(name="trees", runner="onnx", weights="trees.onnx").weights
@@ -79,7 +79,7 @@ class Member(GrownNoun):
         return given
 
 
-class Column(GrownNoun):
+class Column(ExtendedModel):
     """A column of the table that models read, as the labelled data have it."""
 
     name: str
@@ -98,7 +98,7 @@ class Column(GrownNoun):
     added: ClassVar[tuple[str, ...]] = ("time_zone",)
 
 
-class Pool(GrownNoun):
+class Pool(ExtendedModel):
     """The models that a cascade may be built from; they answer the same questions with the same classes.
 
     >>> members = [coe.Member(name="first", runner="callable", model="models:first")]

@@ -4,7 +4,7 @@ from typing import Annotated, Literal, NamedTuple
 
 from pydantic import Field
 
-from coe.types import NotNegative, Noun, Positive
+from coe.types import FrozenModel, NotNegative, Positive
 
 
 class NodeSpan(NamedTuple):
@@ -96,7 +96,7 @@ class Audit(NamedTuple):
 Record = NodeSpan | BatchRun | Answer | Auditing | Audit
 
 
-class BenchAnswer(Noun):
+class BenchAnswer(FrozenModel):
     """The answer to one query as the client saw it. Times are seconds since the Unix epoch."""
 
     item: str
@@ -117,11 +117,11 @@ class BenchAnswer(Noun):
         return self.done_s - self.due_s
 
 
-MOST_LATE_S, MOST_LATE = 0.002, 0.1
+MAX_LATE_S, MAX_LATE = 0.002, 0.1
 """A client may be late by the greater of the two: seconds, and a part of its 99% latency."""
 
 
-class Bench(Noun):
+class Bench(FrozenModel):
     """One run of a client against a live service."""
 
     kind: Literal["bench"] = "bench"
@@ -142,7 +142,7 @@ class Bench(Noun):
     @property
     def has_kept_up(self) -> bool:
         """False where the client itself was so late that it may account for the latencies."""
-        if self.late_p99_s is None or self.late_p99_s <= MOST_LATE_S:
+        if self.late_p99_s is None or self.late_p99_s <= MAX_LATE_S:
             return True
         latencies_s = sorted(answer.latency_s for answer in self.answers) or [0.0]
-        return self.late_p99_s <= MOST_LATE * latencies_s[-1 - len(self.answers) // 100]
+        return self.late_p99_s <= MAX_LATE * latencies_s[-1 - len(self.answers) // 100]

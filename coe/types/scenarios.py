@@ -6,10 +6,10 @@ from typing import ClassVar, Literal, Self
 
 from pydantic import model_validator
 
-from coe.types.base import GrownNoun, Name, NotNegative, Noun, OpenFraction, Positive, PositiveCount
+from coe.types.base import ExtendedModel, FrozenModel, Name, NotNegative, OpenFraction, Positive, PositiveCount
 
 
-class NodeLoss(Noun):
+class NodeLoss(FrozenModel):
     """One node of a type is lost at a known moment."""
 
     at_s: NotNegative
@@ -18,7 +18,7 @@ class NodeLoss(Noun):
     """The provider's warning before the loss. From then on the node starts no more calls, and its replacement is ordered."""
 
 
-class Failures(Noun):
+class Failures(FrozenModel):
     """Mean times between failures of machines and processes; the gaps are exponential. None means never."""
 
     node_mtbf_s: Positive | None = None
@@ -35,7 +35,7 @@ class Failures(Noun):
     """Nodes that are lost at known moments."""
 
 
-class Scaling(GrownNoun):
+class Scaling(ExtendedModel):
     """Replicas that follow the load: of a scenario, or of a service. The names and defaults are those of Ray Serve's autoscaling
     configuration."""
 
@@ -81,7 +81,7 @@ class Scaling(GrownNoun):
         return self
 
 
-class Scenario(Noun):
+class Scenario(FrozenModel):
     """The conditions that a plan meets in a simulation."""
 
     kind: Literal["scenario"] = "scenario"

@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 from pydantic import model_validator
 
-from coe.types.base import BoolArray, Noun, PositiveCount
+from coe.types.base import BoolArray, FrozenModel, PositiveCount
 
 Hashes = NDArray[np.uint64]
 HashedBy = Literal["content", "row", "id", "group"]
@@ -20,7 +20,7 @@ SPARE_BITS = 32
 """A hash keeps this many bits beyond those that number the items: about one unseen item in four billion looks seen."""
 
 
-class ItemHashes(Noun):
+class ItemHashes(FrozenModel):
     """A set of items, kept small: about six characters for each.
 
     An item that is in the set is always found.
@@ -76,7 +76,7 @@ LATER_LOOKS = 0.2
 depend on the losses seen, which makes a later test wrong a little more often than its own part."""
 
 
-class Looks(Noun):
+class Looks(FrozenModel):
     """Every question that certification labels have answered, in order, so that repeated tests share one delta.
 
     Keep it with the project and give it to the next `certify`. Asking the same question about the same data again costs nothing.

@@ -9,7 +9,7 @@ from typing import Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import BeforeValidator, Field, model_validator
 
-from coe.types.base import Count, Day, Name, NotNegative, Noun, Positive, PositiveCount
+from coe.types.base import Count, Day, FrozenModel, Name, NotNegative, Positive, PositiveCount
 from coe.types.hardware import Offer, TokenPrice
 from coe.types.plans import Plan
 
@@ -41,7 +41,7 @@ def _names(value: object) -> object:
     return (value,) if isinstance(value, str) else tuple(value) if isinstance(value, list) else value
 
 
-class ServedModel(Noun):
+class ServedModel(FrozenModel):
     """The keys of a model's entry that say how its server is started and placed."""
 
     serve: Annotated[str, Field(min_length=1)] | None = None
@@ -74,7 +74,7 @@ class ServedModel(Noun):
         return self
 
 
-class SpeedRun(Noun):
+class SpeedRun(FrozenModel):
     """One timed run of one server under a steady load. Lengths and times are means."""
 
     prompt_tokens: Positive
@@ -95,7 +95,7 @@ class SpeedRun(Noun):
         return self.requests_per_s * self.latency_s
 
 
-class TimedServer(Noun):
+class TimedServer(FrozenModel):
     """The runs of one model on one kind of hardware."""
 
     model: Name
@@ -115,7 +115,7 @@ class TimedServer(Noun):
         return self.model, self.accelerator, self.devices
 
 
-class ServerSpeeds(Noun):
+class ServerSpeeds(FrozenModel):
     """A file of timed servers."""
 
     kind: Literal["server_speeds"] = "server_speeds"
@@ -127,7 +127,7 @@ class ServerSpeeds(Noun):
         return ServerSpeeds(servers=(*(each for each in self.servers if each.key != timed.key), timed))
 
 
-class ServerPlacement(Noun):
+class ServerPlacement(FrozenModel):
     """The servers of one model on one type of machine."""
 
     model: Name
@@ -156,7 +156,7 @@ class ServerPlacement(Noun):
         return round(USABLE_MEMORY * min(self.gpus or 1.0, 1.0), 4)
 
 
-class RentedMachines(Noun):
+class RentedMachines(FrozenModel):
     """The machines of one type in a plan."""
 
     offer: Offer
@@ -168,7 +168,7 @@ class RentedMachines(Noun):
         return self.offer.node_type
 
 
-class ServerPlan(Noun):
+class ServerPlan(FrozenModel):
     """The servers of a project on their machines."""
 
     kind: Literal["server_plan"] = "server_plan"

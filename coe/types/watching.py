@@ -7,13 +7,13 @@ from urllib.parse import urlsplit
 
 from pydantic import ConfigDict, Field, field_validator
 
-from coe.types.base import Fraction, GrownNoun, Noun, Positive, PositiveCount
+from coe.types.base import ExtendedModel, Fraction, FrozenModel, Positive, PositiveCount
 
 OTLP_PATH = "/v1/traces"
 """The default path at which collectors accept OTLP over HTTP."""
 
 
-class LedgerLimits(GrownNoun):
+class LedgerLimits(ExtendedModel):
     """Limits of a ledger: the size and lifetime of its files, and the records that may wait while the disk accepts none; the part
     `ledger` of the deployment's arguments. The defaults suit about 1,000 queries per second.
 
@@ -71,7 +71,7 @@ class LedgerLimits(GrownNoun):
         return place
 
 
-class Tracing(Noun):
+class Tracing(FrozenModel):
     """The destination of OpenTelemetry's spans; the part `tracing` of the deployment's arguments. Fields left out take their
     values from OpenTelemetry's environment variables."""
 

@@ -8,11 +8,11 @@ from pydantic import Field, model_validator
 
 from coe.errors import InvalidInput, Problem
 from coe.types.base import (
+    ExtendedModel,
     Fraction,
-    GrownNoun,
+    FrozenModel,
     Name,
     NotNegative,
-    Noun,
     OpenFraction,
     Positive,
     PositiveCount,
@@ -20,7 +20,7 @@ from coe.types.base import (
 )
 
 
-class Link(Noun):
+class Link(FrozenModel):
     """The network link between the site where queries arrive and another one."""
 
     to_site: Annotated[str, Field(min_length=1, max_length=100)]
@@ -31,7 +31,7 @@ class Link(Noun):
     usd_per_gib_back: NotNegative = 0.0
 
 
-class Sites(Noun):
+class Sites(FrozenModel):
     """The sites of machines: the router is where queries arrive, and calls of members elsewhere cross a link."""
 
     ingress: Annotated[str, Field(min_length=1, max_length=100)]
@@ -61,7 +61,7 @@ class Sites(Noun):
         raise InvalidInput(Problem("sites: links", f"no link leads from {self.ingress} to '{site}'", remedy=remedy))
 
 
-class TokenLengths(Noun):
+class TokenLengths(FrozenModel):
     """A part of the requests, by the lengths of prompt and completion."""
 
     prompt_tokens: PositiveCount
@@ -77,7 +77,7 @@ LATENCIES = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99}
 """Name of a latency promise -> the share of answers that must come within its time."""
 
 
-class Workload(GrownNoun):
+class Workload(ExtendedModel):
     """The load to carry and the promises to keep.
 
     >>> workload = coe.Workload(rate_per_s=150, latency_s=0.2, reference="large", max_accuracy_loss=0.01)

@@ -17,18 +17,18 @@ import time
 from pathlib import Path
 
 import coe
-from coe import files
 from coe.cli.console import quiet_solver
 from coe.deploy.profile import device_clock
-from coe.members import here
+from coe.members import local_hardware
 from coe.members.base import make_runner
-from coe.members.measure import measure
+from coe.profiling.measure import measure
 from coe.project import deployment, service
 from coe.project.cache import FOLDER, LIST
 from coe.report import formatting
 from coe.report.html import render_html
 from coe.report.plots import report_plots
 from coe.report.types import Report
+from coe.storage import files
 
 HERE = Path(__file__).parent
 WIDTH = 80
@@ -64,7 +64,7 @@ def main() -> int:
             if not keep:
                 say("ending the service")
                 service.down(project)
-    card = here.hardware().accelerator
+    card = local_hardware.hardware().accelerator
     own = [on_own_gpu(project, card)] if card else []
     print(f"\n{screen(project, report, by_hand, page, running.url, own, kept_up=keep)}")
     say(f"\n{time.monotonic() - started_s:.0f} s")

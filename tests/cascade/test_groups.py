@@ -14,13 +14,13 @@ from scipy.special import rel_entr
 from scipy.stats import multinomial
 
 import coe
-from coe import files
 from coe.cascade.certify import Refused, certify_path, verify_certificate
 from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import evaluate
 from coe.cascade.expected import differing_bound
 from coe.cascade.groups import groups_show, groups_upper_bound
 from coe.errors import InvalidInput, Stale
+from coe.storage import files
 from coe.types import Cascade, Claim, Tier
 from coe.types.cascades import GroupLosses
 from coe.types.tables import PredictionTable

@@ -24,10 +24,10 @@ from sklearn.tree import DecisionTreeClassifier
 from sklearn.utils.estimator_checks import parametrize_with_checks
 
 import coe
-from coe import files
 from coe.classifier import CascadeClassifier
+from coe.data.dataset import DataSet, content_hashes
 from coe.errors import InvalidInput
-from coe.members.data import DataSet, content_hashes
+from coe.storage import files
 from coe.types import Looks
 from coe.types.tables import PredictionTable
 

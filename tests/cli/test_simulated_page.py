@@ -17,7 +17,7 @@ PIECES, RATE_PER_S = 12, 40.0
 
 
 def test_it_has_a_past_at_the_simulated_load_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(simulated_page, "MOST_PIECES", PIECES)
+    monkeypatch.setattr(simulated_page, "MAX_PIECES", PIECES)
     trial = Trial(planned(rate_per_s=RATE_PER_S), factories.profiles(), factories.table(n=400))
     simulated = SimulatedService(trial, RATE_PER_S)
     hour = simulated.totals.view().window("hour")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coe.cli.main import run
-from coe.serving.http.access import TokenList
+from coe.web.access import TokenList
 
 
 def test_clients_are_listed_and_revoked(

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coe.cluster.labels import label_value
 from coe.cost.accelerators import ACCELERATORS, AMBIGUOUS, accelerator, find, ray_type
 from coe.errors import InvalidInput
-from coe.serving.labels import label_value
 
 
 @pytest.mark.parametrize(

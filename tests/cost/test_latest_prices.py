@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from coe import files
 from coe.cli.main import run
 from coe.cost.machines import name_of, price_list
 from coe.cost.sources.latest import HOSTED, renewed
 from coe.errors import InvalidInput
+from coe.storage import files
 from coe.types import Prices
 
 AWS = """// generated at 2027-01-19T13:23:24Z for us-east-1

@@ -15,8 +15,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from coe import files
 from coe.cli.main import run
+from coe.cluster.labels import label_value
 from coe.cost.machines import price_list
 from coe.cost.owned import HOURS_PER_YEAR, owned_usd_per_hour
 from coe.cost.rentals import Rental, named_offers
@@ -24,12 +24,12 @@ from coe.cost.sources import import_prices
 from coe.cost.sources.options import PriceOptions
 from coe.cost.tokens import TokenUsage, known_usd
 from coe.errors import InvalidInput
-from coe.serving.labels import label_value
+from coe.storage import files
 from coe.types import ApiPrice, Offer, Prices
 from coe.types.hardware import provenance
 
 ROOT = Path(__file__).parents[2]
-SAMPLES = ROOT / "tests/data"
+SAMPLES = ROOT / "tests/samples"
 DATA = Path(os.environ.get("COE_DATA", ROOT.parent / "shared/data"))
 SNAPSHOT = ROOT / "coe/cost/prices.json"
 CLOUDS = "benchmarks.cloud_prices:read"

@@ -10,13 +10,13 @@ import pytest
 import yaml
 from ray.serve.schema import ServeDeploySchema
 
+from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.build import _check_keys, header, serve_config
 from coe.errors import InvalidInput, Stale
-from coe.files import to_yaml
 from coe.members.base import fingerprint
 from coe.serving.app import CascadeArgs, build
-from coe.serving.labels import NODE_TYPE_LABEL
 from coe.serving.member import loaded
+from coe.storage.files import to_yaml
 from coe.types import Member, Prices
 from tests import factories
 from tests.plan_case import planned

@@ -16,17 +16,17 @@ from ray.autoscaler._private.kuberay.autoscaling_config import _derive_autoscali
 from ray.autoscaler._private.util import prepare_config, validate_config
 from ray.serve.schema import ServeDeploySchema
 
+from coe.cluster.labels import NODE_TYPE_LABEL, node_labels
 from coe.deploy.build import check_launcher, gate_paths, serve_config, setup_here, write_folder
-from coe.deploy.cloud_access import AWS_ACCESS, GCP_ACCESS
-from coe.deploy.cluster_files import NAMES
-from coe.deploy.kuberay import ray_service
-from coe.deploy.kustomization import BUDGET, KUSTOMIZATION
-from coe.deploy.launcher import launcher
+from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS
+from coe.deploy.manifests.cluster_files import NAMES
+from coe.deploy.manifests.kuberay import ray_service
+from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION
+from coe.deploy.manifests.launcher import launcher
+from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.deploy.node_groups import FOLDER, MARK, TOKENS
-from coe.deploy.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.errors import InvalidInput, Stale
 from coe.methods.gates import Gate, save
-from coe.serving.labels import NODE_TYPE_LABEL, node_labels
 from coe.types import Access, Cascade, Plan, Tier
 from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan, small_plan, snapshot
 

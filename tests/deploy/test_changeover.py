@@ -9,12 +9,12 @@ import pytest
 from ray.serve import Deployment
 from ray.serve._private.build_app import BuiltApplication
 
+from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.applications import built
 from coe.deploy.build import serve_config
-from coe.deploy.changeover import Changeover, Room, changeover, without_room
+from coe.deploy.changeover import Changeover, FreeResources, changeover, without_room
 from coe.gateway.config import GatewayConfig, serve_entry
-from coe.project.gateway import gateway_config
-from coe.serving.labels import NODE_TYPE_LABEL
+from coe.project.gateway.routes import gateway_config
 from coe.serving.scaling_policy import ROUTER
 from coe.types import Access, Plan
 from tests.fleet_case import aws_plan
@@ -22,9 +22,9 @@ from tests.project.test_gateway_project import project
 
 PLAN = aws_plan()
 NAMES = [p.deployment for p in PLAN.placements]
-FULL = [Room({NODE_TYPE_LABEL: p.node_type}, cpus=64.0, gpus=0.0) for p in PLAN.placements]
+FULL = [FreeResources({NODE_TYPE_LABEL: p.node_type}, cpus=64.0, gpus=0.0) for p in PLAN.placements]
 """Machines whose accelerators are all in use."""
-EMPTY = [Room({NODE_TYPE_LABEL: p.node_type}, cpus=64.0, gpus=4.0) for p in PLAN.placements]
+EMPTY = [FreeResources({NODE_TYPE_LABEL: p.node_type}, cpus=64.0, gpus=4.0) for p in PLAN.placements]
 
 
 def version(plan: Plan = PLAN, changed: tuple[str, ...] = (), **settings: Any) -> BuiltApplication:
@@ -133,7 +133,8 @@ def test_room_is_counted_for_all_that_start_at_once(gpus: float) -> None:
     )
     node_types = {p.node_type for p in quarter.placements}
     room = [
-        Room({NODE_TYPE_LABEL: name}, cpus=64.0, gpus=gpus if len(node_types) == 1 else gpus / 2) for name in node_types
+        FreeResources({NODE_TYPE_LABEL: name}, cpus=64.0, gpus=gpus if len(node_types) == 1 else gpus / 2)
+        for name in node_types
     ]
     change = changeover(version(quarter), version(quarter, changed=tuple(NAMES)), room)
     assert (len(change.beside), len(change.in_place)) == ((2, 0) if gpus == 0.5 else (1, 1))
@@ -146,7 +147,7 @@ def test_packages_in_ray_are_in_use_even_where_the_only_replica_that_needs_one_d
 
 
 def test_machines_that_others_use_are_named() -> None:
-    head = Room({NODE_TYPE_LABEL: PLAN.router.node_type}, cpus=64.0, gpus=0.0)
+    head = FreeResources({NODE_TYPE_LABEL: PLAN.router.node_type}, cpus=64.0, gpus=0.0)
     assert without_room(version(), [head, *EMPTY]) == {}
     assert without_room(version(), [head, *FULL]) == {p.member: p.node_type for p in PLAN.placements}
     assert without_room(version(), EMPTY) == {"router": PLAN.router.node_type}

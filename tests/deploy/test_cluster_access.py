@@ -11,8 +11,8 @@ import pytest
 import yaml
 from ray.autoscaler._private.util import prepare_config, validate_config
 
-from coe.deploy.cloud_access import AWS_ACCESS, GCP_ACCESS
-from coe.deploy.cluster_files import cluster_files
+from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS
+from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.node_groups import ClusterSetup
 from coe.types import Plan
 from tests.deploy.test_cluster_files import SERVE

@@ -21,11 +21,14 @@ from ray.autoscaler.v2.schema import AutoscalerInstance
 from ray.core.generated.autoscaler_pb2 import NodeState, NodeStatus
 from ray.core.generated.instance_manager_pb2 import Instance, NodeKind
 
-from coe.deploy.cloud_access import AWS_ACCESS
-from coe.deploy.cluster_files import cluster_files, to_blocks
-from coe.deploy.kuberay import RayService, ray_service
-from coe.deploy.kustomization import BUDGET, KUSTOMIZATION
-from coe.deploy.launcher import Launcher, launcher
+from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options, whole_node_options
+from coe.deploy.manifests.cloud_access import AWS_ACCESS
+from coe.deploy.manifests.cluster_files import cluster_files, to_blocks
+from coe.deploy.manifests.kuberay import RayService, ray_service
+from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION
+from coe.deploy.manifests.launcher import Launcher, launcher
+from coe.deploy.manifests.provider_names import google_accelerator, instance
+from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.deploy.node_groups import (
     FOLDER,
     MARK,
@@ -37,10 +40,7 @@ from coe.deploy.node_groups import (
     node_groups,
     slugs,
 )
-from coe.deploy.provider_names import google_accelerator, instance
-from coe.deploy.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.errors import InvalidInput
-from coe.serving.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options, whole_node_options
 from coe.types import Access, Cascade, Link, Offer, Plan, RouterPlacement, Sites, Tier
 from tests import factories
 from tests.fleet_case import SETUP, aws_plan, gcp_plan, prices, small_plan, snapshot, torch_pool

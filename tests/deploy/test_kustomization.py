@@ -10,10 +10,10 @@ import pytest
 import yaml
 
 from coe.deploy.build import serve_config
-from coe.deploy.cluster_files import cluster_files
 from coe.deploy.image import PROJECT_URI
-from coe.deploy.kuberay import check_ray_service, ray_service
-from coe.deploy.kustomization import BUDGET, KUSTOMIZATION
+from coe.deploy.manifests.cluster_files import cluster_files
+from coe.deploy.manifests.kuberay import check_ray_service, ray_service
+from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION
 from coe.deploy.node_groups import TOKENS_THERE
 from coe.types import Access, Plan
 from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan

@@ -11,9 +11,9 @@ import pytest
 import yaml
 
 from coe import deploy as fleet
-from coe.deploy import kuberay
 from coe.deploy.build import serve_config, write_folder
-from coe.deploy.kuberay import SCHEMAS, check_ray_service, ray_service
+from coe.deploy.manifests import kuberay
+from coe.deploy.manifests.kuberay import SCHEMAS, check_ray_service, ray_service
 from coe.errors import InvalidInput
 from coe.types import Access
 from tests import kubernetes_schema

@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 from scipy.stats import beta
 
-from coe import files
 from coe.cascade.evaluate import route
 from coe.cascade.expected import differing_bound
 from coe.deploy.build import serve_config
 from coe.errors import InvalidInput
 from coe.router.audits import with_alarm
 from coe.serving.app import CascadeArgs
+from coe.storage import files
 from coe.types import Audits, LedgerLimits, Tracing
 from tests import factories
 from tests.plan_case import planned

@@ -19,7 +19,7 @@ import torch
 import yaml
 
 from coe.gateway.gateway import Gateway
-from coe.project.gateway import gateway_config
+from coe.project.gateway.routes import gateway_config
 from coe.project.project import Project
 from coe.project.starter import write_starter
 from tests.gateway.provider_case import running

@@ -15,7 +15,7 @@ from typing import Any
 
 import uvicorn
 
-from coe.gateway.streams import as_stream
+from coe.llm.streams import as_stream
 
 App = Callable[[Any, Any, Any], Awaitable[None]]
 Message = Mapping[str, Any]

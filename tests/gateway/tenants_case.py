@@ -10,11 +10,11 @@ from typing import Any
 import httpx
 import pytest
 
-from coe import files
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
-from coe.serving.http.access import hashed, new_token
+from coe.storage import files
 from coe.types import BearerToken, BearerTokens
+from coe.web.access import hashed, new_token
 from tests.gateway.gateway_case import ANSWERS, CHEAP, DEAR, SUM, wait_until
 from tests.gateway.provider_case import Provider, Received, running
 

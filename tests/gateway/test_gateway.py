@@ -16,19 +16,19 @@ import openai
 import pytest
 from openai import OpenAI
 
-from coe import files
 from coe.errors import InvalidInput
+from coe.gateway.access.clients import ClientList, Refused
+from coe.gateway.accounting.retention import states_in
 from coe.gateway.app import refuse_several
 from coe.gateway.calls import ProviderReply
-from coe.gateway.clients import ClientList, Refused
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
 from coe.gateway.judges import Pair, judge_for
-from coe.gateway.retention import states_in
 from coe.gateway.routes.report import routes_report
-from coe.gateway.streams import as_stream
-from coe.serving.http.access import hashed, new_token
+from coe.llm.streams import as_stream
+from coe.storage import files
 from coe.types import Access, BearerTokens
+from coe.web.access import hashed, new_token
 from tests.gateway.gateway_case import (
     ANSWERS,
     CHEAP_USD,

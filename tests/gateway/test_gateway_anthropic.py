@@ -9,7 +9,7 @@ import anthropic
 import pytest
 from anthropic import Anthropic
 
-from coe.gateway.messages import as_chat
+from coe.gateway.anthropic import as_chat
 from tests.gateway.gateway_case import Case, served
 
 QUESTION = "17+25? The answer is a number."

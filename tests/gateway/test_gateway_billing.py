@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from coe.cost.tokens import TokenUsage
-from coe.gateway.billing import Billing
+from coe.gateway.accounting.billing import Billing
+from coe.gateway.accounting.in_flight_calls import left_behind
 from coe.gateway.calls import Call, ProviderRequest
 from coe.gateway.config import LanguageModel
-from coe.gateway.unwritten import left_behind
 from coe.ledger import read_ledger
 from coe.types import TokenPrice
 from coe.types.records import BatchRun, NodeSpan

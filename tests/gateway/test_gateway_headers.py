@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coe.gateway.headers import without_key
+from coe.gateway.access.headers import without_key
 from coe.types import Access
 from tests.gateway.tenants_case import OPERATORS, STRANGERS, tenants
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from coe.serving.http.access import hashed
+from coe.web.access import hashed
 from tests.gateway.gateway_case import SUM, ledger, wait_until
 from tests.gateway.tenants_case import OPERATORS, STRANGERS, Tenants, tenants, write
 
@@ -71,7 +71,7 @@ def test_the_operators_own_key_teaches_the_routes_from_its_first_request(tmp_pat
 
 
 def test_strangers_cannot_fill_the_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coe.gateway.own_keys.MOST_HELD_BYTES", 3000)
+    monkeypatch.setattr("coe.gateway.access.own_keys.MAX_HELD_BYTES", 3000)
     with tenants(tmp_path, max_body_bytes=2000) as case, ThreadPoolExecutor(2) as threads:
         case.hosted.pauses_s["gpt-4o"] = 1.0
         large = {**SUM, "user": "x" * 1200}

@@ -15,12 +15,12 @@ import pytest
 from openai import AsyncOpenAI
 from ray.serve._private.http_util import RequestIdMiddleware
 
-from coe.gateway.clients import ClientList
+from coe.gateway.access.clients import ClientList
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
-from coe.serving.http.short_path import ShortPath
 from coe.types import Access
 from coe.types.records import BatchRun
+from coe.web.short_path import ShortPath
 from tests.gateway.gateway_case import Case, config, ledger, served, wait_until
 from tests.gateway.provider_case import Provider
 from tests.gateway.provider_case import running as running_app

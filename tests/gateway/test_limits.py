@@ -13,9 +13,9 @@ import pytest
 import tritonclient.grpc as triton
 from tritonclient.utils import InferenceServerException
 
-from coe.gateway.spending import SharedSpending
-from coe.serving.http.limits import CLIENTS_KEPT, ClientLimits, OverLimit
+from coe.gateway.replication.spending import SharedSpending
 from coe.types import Access
+from coe.web.limits import CLIENTS_KEPT, ClientLimits, OverLimit
 from tests.gateway.gateway_case import DEAR_USD, SUM, wait_until
 from tests.gateway.tenants_case import STRANGERS, tenants
 from tests.serving import test_grpc, web_case

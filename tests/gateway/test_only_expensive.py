@@ -9,7 +9,7 @@ import openai
 import pytest
 
 from coe.cli.main import run
-from coe.gateway.clients import ClientList
+from coe.gateway.access.clients import ClientList
 from coe.types import Access
 from tests.gateway.gateway_case import Case, served
 

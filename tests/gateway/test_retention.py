@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from coe.gateway.accounting.retention import SPENT, delete_old, forget, known_clients
 from coe.gateway.judges import SHOWN_BYTES, Pair, Person
-from coe.gateway.retention import SPENT, delete_old, forget, known_clients
 from coe.gateway.routes.money import OTHERS, Bill, Month
 from coe.gateway.routes.route import route_from
 from coe.gateway.routes.state import RouteState

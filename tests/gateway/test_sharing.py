@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from coe.errors import Unavailable
-from coe.gateway import journal
-from coe.gateway.retention import forget, states_in
+from coe.gateway.accounting.retention import forget, states_in
+from coe.gateway.replication import journal
+from coe.gateway.replication.sharing import Sharing
+from coe.gateway.replication.store import FolderStore, Store, store_of
 from coe.gateway.routes.route import Route, route_from
 from coe.gateway.routes.routing import Observation
 from coe.gateway.routes.state import RouteState, as_configured, as_shared
-from coe.gateway.sharing import Sharing
-from coe.gateway.store import FolderStore, Store, store_of
 from tests.gateway.redis_case import redis
 
 NAME = "routes/gpt-x.json"
@@ -130,8 +130,8 @@ def test_a_report_has_the_latest_request_of_a_killed_gateway(tmp_path: Path) -> 
 
 
 def test_what_no_store_takes_waits_on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coe.gateway.sharing.MOST_WAITING", 100)
-    monkeypatch.setattr("coe.gateway.journal.PART_BYTES", 20_000)
+    monkeypatch.setattr("coe.gateway.replication.sharing.MAX_WAITING", 100)
+    monkeypatch.setattr("coe.gateway.replication.journal.PART_BYTES", 20_000)
     with redis(tmp_path) as address:
         store = store_of(tmp_path / "a", address)
         gateway = Gateway(store, tmp_path / "a")
@@ -225,7 +225,7 @@ def test_adding_up_gives_the_bill_and_the_evidence_that_repeating_gives(
     monkeypatch.setattr(RouteState, "repeat", lambda self, *event: (repeated.append(event[0]), repeat(self, *event)))
 
     def shared(most_routine: int) -> tuple[RouteState, int]:
-        monkeypatch.setattr("coe.gateway.sharing.MOST_ROUTINE", most_routine)
+        monkeypatch.setattr("coe.gateway.replication.sharing.MAX_ROUTINE", most_routine)
         repeated.clear()
         rng, folder = random.Random(2), tmp_path / str(most_routine)
         made = [Gateway(Loses(FolderStore(folder), rng), folder) for _ in range(3)]

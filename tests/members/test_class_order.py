@@ -12,10 +12,10 @@ import yaml
 from sklearn.linear_model import LogisticRegression
 
 import coe
+from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
 from coe.members.class_order import refuse_other_order
-from coe.members.data import DataSet
-from coe.members.forms import member_from
+from coe.members.shorthand import member_from
 from coe.types import Member, Pool
 
 RNG = np.random.default_rng(0)

@@ -18,12 +18,12 @@ pytest.importorskip("transformers", reason="needs pip install '.[transformers]'"
 import torch
 import transformers
 
+from coe.data import images
 from coe.errors import InvalidInput
-from coe.members import pictures
 from coe.members.base import fingerprint
-from coe.members.forms import member_from
 from coe.members.hub import engines
 from coe.members.hub.lengths import groups
+from coe.members.shorthand import member_from
 from tests.members.tiny_models import NAMES, TEXTS, alone, answers, loaded, photos, saved, vit
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*torch.jit"), pytest.mark.xdist_group("hub")]
@@ -247,7 +247,7 @@ def test_photos_of_any_size_and_colour_are_read_as_the_pipeline_reads_their_file
     paths = photos(tmp_path / "photos")
     pipeline = transformers.pipeline("image-classification", model=str(tmp_path / "m"), device="cpu")
     said = [[one["score"] for one in sorted(pipeline(str(path)), key=lambda one: one["label"])] for path in paths]
-    items = pictures.read_files(tmp_path, paths)[:, 0].tolist()
+    items = images.read_files(tmp_path, paths)[:, 0].tolist()
     assert answers(tmp_path, {"transformers": "m", "engine": engine}, items) == close(np.array(said))
 
 
@@ -258,6 +258,6 @@ def test_a_folder_of_timm_answers_as_with_timms_own_transform(tmp_path: Path) ->
     torch.nn.init.normal_(model.fc.weight, std=3)
     timm.models.save_for_hf(model, tmp_path / "m", {"label_names": list(NAMES)}, safe_serialization=True)
     transform = timm.data.create_transform(**timm.data.resolve_model_data_config(model))
-    items = [pictures.made_up(number) for number in range(4)]
-    expected = model(torch.stack([transform(pictures.decoded(item)) for item in items])).softmax(1).detach().numpy()
+    items = [images.made_up(number) for number in range(4)]
+    expected = model(torch.stack([transform(images.decoded(item)) for item in items])).softmax(1).detach().numpy()
     assert answers(tmp_path, {"timm": "m"}, items) == close(expected)

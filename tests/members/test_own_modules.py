@@ -76,7 +76,7 @@ def test_an_installed_package_is_not_told_that_a_file_of_the_folder_is_another_o
 
 def test_a_saved_model_does_not_lead_to_a_file_with_the_name_of_a_library(folder: Path) -> None:
     """A file may claim to hold a class of any library, whose classes are trusted."""
-    from coe.members.sklearn_runner import is_library_class
+    from coe.members.runners.sklearn_runner import is_library_class
 
     (folder / "catboost.py").write_text("raise SystemExit('this was not asked for')")
     make_importable(folder)

@@ -9,7 +9,7 @@ import pytest
 
 from coe.errors import InvalidInput
 from coe.members.base import RUNNERS
-from coe.members.forms import ADDRESSES, OPTIONS, REFUSED, member_from
+from coe.members.shorthand import ADDRESSES, OPTIONS, REFUSED, member_from
 from coe.types import Member
 from coe.types.pool import RUNNERS_ALSO_CALLED
 

@@ -11,9 +11,9 @@ import torch
 import transformers
 from PIL import Image
 
-from coe.members import pictures
+from coe.data import images
 from coe.members.base import Checked, make_runner
-from coe.members.forms import member_from
+from coe.members.shorthand import member_from
 from coe.types import Pool
 
 NAMES = ("a", "b", "c")
@@ -85,7 +85,7 @@ def photos(folder: Path) -> list[Path]:
         ("RGB", "bmp"),
     ]
     for number, (mode, ending) in enumerate(kinds):
-        picture = pictures.decoded(pictures.made_up(number)).convert(mode)
+        picture = images.decoded(images.made_up(number)).convert(mode)
         picture.save(folder / f"{number}.{ending}", **({} if number else {"exif": turned}))
     return sorted(folder.iterdir())
 

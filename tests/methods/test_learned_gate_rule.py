@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe import files
 from coe.cascade.calibrate import calibrate
 from coe.cascade.certify import verify_certificate
 from coe.cascade.contract import check_rule
@@ -20,6 +19,7 @@ from coe.cascade.evaluate import evaluate
 from coe.cascade.rules import rule
 from coe.errors import InvalidInput, Stale
 from coe.methods.gates import Gate, form, load, read, save, sigmoid
+from coe.storage import files
 from coe.types import MISSING_VOTE, Cascade, Tier
 from coe.types.tables import Outputs
 from tests import factories

@@ -9,8 +9,8 @@ import pytest
 
 import coe
 from coe.cli.main import run
-from coe.project.access_notes import access_notes
-from coe.project.gateway import complete_config
+from coe.project.gateway.access_notes import access_notes
+from coe.project.gateway.routes import complete_config
 
 FILE = """\
 models:

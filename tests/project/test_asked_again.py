@@ -13,7 +13,7 @@ from coe.deploy.contents import contents
 from coe.errors import InvalidInput
 from coe.members.asked_again import FEW_ROWS
 from coe.members.base import fingerprint
-from coe.project import predictions
+from coe.project.classifiers import predictions
 
 MODELS = """
 from pathlib import Path

@@ -14,16 +14,17 @@ import yaml
 from ray.serve.schema import ServeApplicationSchema
 
 import coe
-from coe import files
+from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy import applications, local_cluster, service
 from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.errors import InvalidInput, Unavailable
-from coe.files import to_yaml, write_text
-from coe.project import deployment, rollout, routes_deployment
+from coe.project import deployment, rollout
+from coe.project.gateway import deployment as routes_deployment
 from coe.project.rollout import missing_machines
 from coe.project.running import STATE, RunningService
 from coe.project.starter import write_starter
-from coe.serving.labels import NODE_TYPE_LABEL
+from coe.storage import files
+from coe.storage.files import to_yaml, write_text
 from tests.fleet_case import aws_plan
 from tests.project.test_gateway_project import project
 

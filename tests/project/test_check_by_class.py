@@ -11,7 +11,7 @@ import pytest
 import coe
 from coe.cli.main import run
 from coe.errors import Infeasible
-from coe.project.check import in_a_line
+from coe.project.classifiers.check import in_a_line
 
 MODELS = """
 import numpy as np

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coe.project.check import when_it_counts
+from coe.project.classifiers.check import when_it_counts
 from coe.types import Tier
 
 

@@ -17,7 +17,7 @@ from coe.errors import InvalidInput, Unavailable
 from coe.gateway.routes.route import route_from
 from coe.gateway.routes.state import RouteState
 from coe.ledger import write_ledger
-from coe.project.gateway import STATE, check_log, gateway_config, in_words, report
+from coe.project.gateway.routes import STATE, check_log, gateway_config, in_words, report
 from coe.types.records import NodeSpan
 from tests.gateway.provider_case import Provider, running
 

@@ -16,7 +16,7 @@ from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.deploy.first_rows import _difference
 from coe.errors import InvalidInput
 from coe.members.hub.tasks import Texts
-from coe.project import hub_models
+from coe.project.classifiers import hub_models
 from coe.project.project import Project
 from coe.serving import member
 from tests.members.tiny_models import NAMES, alone, photos, saved, texts, vit
@@ -49,7 +49,7 @@ def labelled(folder: Path, meant: Any = NAMES, **config: Any) -> np.ndarray:
 def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data lack the class b, which the service answers all the same."""
     probs = labelled(tmp_path, ("a", None, "c"))
-    monkeypatch.setattr("coe.project.timings.TIMING_S", 0.1)
+    monkeypatch.setattr("coe.project.classifiers.timings.TIMING_S", 0.1)
     monkeypatch.setattr(member, "simulated_device", lambda: None)
     for _ in range(2):
         check = project(tmp_path, "m: m").check()

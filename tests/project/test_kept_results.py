@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 
 import coe
-from coe import files
+from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
-from coe.members.data import DataSet
 from coe.members.predict import predict
-from coe.project import predictions
+from coe.project.classifiers import predictions
 from coe.project.starter import write_starter
+from coe.storage import files
 from coe.types import Member, Pool
 
 MODELS = """

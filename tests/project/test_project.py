@@ -11,10 +11,10 @@ import pytest
 import yaml
 
 import coe
-from coe import files
 from coe.errors import InvalidInput
 from coe.project.deployment import write_cluster_files
 from coe.router.audits import with_alarm
+from coe.storage import files
 from coe.types import BearerToken, BearerTokens, Profiles
 
 

@@ -11,7 +11,7 @@ import yaml
 import coe
 from coe.cli.main import run
 from coe.errors import Infeasible, InvalidInput
-from coe.project import regions
+from coe.project.classifiers import regions
 
 EAST, WEST = "us-east-1", "eu-central-1"
 

@@ -14,13 +14,13 @@ import yaml
 
 from coe.cli.main import run
 from coe.gateway.config import read_config
-from coe.members import server_timing
-from coe.project.server_plan import served_routes, server_plan
-from coe.project.server_traffic import expected_traffic
+from coe.project.servers.plan import served_routes, server_plan
+from coe.project.servers.traffic import expected_traffic
 from coe.project.traffic import Traffic
+from coe.servers.planning import timing
 from tests.gateway import gateway_case
 from tests.gateway.provider_case import running
-from tests.members.test_server_runs import VLLM
+from tests.profiling.test_server_runs import VLLM
 from tests.server_plan_case import project, vllm
 
 pytestmark = pytest.mark.slow
@@ -104,8 +104,8 @@ def test_imported_runs_replace_the_estimate(tmp_path: Path, capsys: Capture) -> 
 def test_a_server_is_measured_and_a_changed_command_is_not(
     tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_timing, "RUN_S", 0.1)
-    monkeypatch.setattr(server_timing, "CONCURRENCIES", (1, 2))
+    monkeypatch.setattr(timing, "RUN_S", 0.1)
+    monkeypatch.setattr(timing, "CONCURRENCIES", (1, 2))
     Path("server.py").write_text(ONE_AT_A_TIME)
     entry = {"serve": f"{sys.executable} server.py {{port}}", "gpus": 0}
     keys: dict[str, Any] = {

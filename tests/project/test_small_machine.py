@@ -6,7 +6,7 @@ import re
 
 import coe
 from coe.cascade.certify import certify_all
-from coe.project.small_machine import with_a_small_machine
+from coe.project.classifiers.small_machine import with_a_small_machine
 from coe.report.money import dollars, monthly
 from coe.types import Prices, Profiles
 from tests import factories

@@ -12,7 +12,7 @@ import pandas as pd
 import pytest
 
 import coe
-from coe.members.records import as_dicts
+from coe.data.records import as_dicts
 
 PAGE = Path(__file__).parent.parent.parent / "docs" / "first-cascade.md"
 

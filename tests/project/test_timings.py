@@ -11,13 +11,13 @@ import pytest
 from numpy.typing import NDArray
 
 import coe
-from coe import files
 from coe.cost.estimate import CoreTimes
 from coe.errors import Infeasible
 from coe.members.base import fingerprint
-from coe.members.timing_sample import lengths
-from coe.project import timings
+from coe.profiling.timing_sample import lengths
+from coe.project.classifiers import timings
 from coe.report.money import usd_range
+from coe.storage import files
 from coe.types import BatchTiming, Member, Pool, Profile, Profiles
 
 MODELS = """
@@ -141,7 +141,7 @@ def test_a_cluster_measurement_is_kept_while_the_rows_are_alike(
 def test_a_function_gets_a_gpu_only_if_it_is_faster_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, row_s: float, on_gpu: dict[str, str]
 ) -> None:
-    monkeypatch.setattr("coe.members.here._gpu_names", list)
+    monkeypatch.setattr("coe.members.local_hardware._gpu_names", list)
     assert origins(measure(project(tmp_path), monkeypatch, {GPU: row_s})) == {CPU: "estimated", **on_gpu}
 
 
@@ -151,7 +151,7 @@ def test_given_times_on_a_gpu_count_for_a_function_and_not_for_a_cpu_only_model(
 ) -> None:
     given = "timings: {large: {T4: {1: 1 ms, 64: 2 ms}}}"
     assert origins(project(tmp_path / "function", more=given).profiles()) == {CPU: "estimated", GPU: "given"}
-    monkeypatch.setattr("coe.members.estimate.CPU_ONLY", ("callable",))
+    monkeypatch.setattr("coe.profiling.estimate.CPU_ONLY", ("callable",))
     opened = project(tmp_path / "trees", more=given)
     assert origins(opened.profiles()) == {CPU: "estimated"}
     assert "timings: the times of large on T4 are not used, since it runs on CPUs only." in opened.check().warnings

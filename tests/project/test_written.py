@@ -14,8 +14,8 @@ import coe
 from coe.cascade.evaluate import route
 from coe.cli.main import run
 from coe.errors import CannotCertify, Infeasible, InvalidInput
+from coe.project.classifiers.placement_key import as_keys
 from coe.project.deployment import up
-from coe.project.placement_key import as_keys
 
 pytestmark = pytest.mark.slow
 
@@ -92,7 +92,7 @@ def test_a_written_cascade_is_certified_and_served_as_written(folder: Path) -> N
     ],
 )
 def test_every_form_of_a_condition_and_its_printed_form(folder: Path, first: dict, gate: tuple) -> None:
-    from coe.project.cascade_key import cascade_entries
+    from coe.project.classifiers.cascade_key import cascade_entries
 
     (cascade,) = project(folder, cascade=[first, "large"]).cascades()
     assert (cascade.tiers[0].rule, cascade.tiers[0].quorum, cascade.tiers[0].threshold) == gate

@@ -12,13 +12,14 @@ import pytest
 import yaml
 
 import coe
-from coe import files
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
-from coe.files import KINDS
 from coe.ledger import LedgerReader, read_ledger
-from coe.project import gateway, service
+from coe.project import service
+from coe.project.gateway import routes as gateway
 from coe.report.summarise import summarise
+from coe.storage import files
+from coe.storage.files import KINDS
 from coe.types import Front, Looks, Member, Plan
 from coe.types.tables import PredictionTable
 
@@ -94,7 +95,7 @@ def test_an_upgrade_that_confirms_the_timings_asks_no_labels_again(
         seconds = {size: 1.1 * s for size, s in stored[member.name].seconds.items()}
         return stored[member.name].model_copy(update={"seconds": seconds})
 
-    monkeypatch.setattr("coe.project.timings.core_times", a_little_slower)
+    monkeypatch.setattr("coe.project.classifiers.timings.core_times", a_little_slower)
     now = points.plan()
     assert coe.read(points.cache.path("looks.yaml")) == before
     assert now.cascade.members == planned.cascade.members

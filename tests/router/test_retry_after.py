@@ -5,11 +5,11 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from coe.backoff import Backoff
 from coe.router.calls import PlacementPicker
 from coe.router.queries import Answers, MemberReply, Unanswered
 from coe.types import Placement
 from coe.types.records import Answer
+from coe.utils.backoff import Backoff
 from tests.core_case import CASCADE, Service, fails, items
 
 

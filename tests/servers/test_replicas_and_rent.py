@@ -12,11 +12,11 @@ from typing import Any
 import httpx
 import pytest
 
+from coe.gateway.accounting.rent_meter import RentMeter
+from coe.gateway.accounting.retention import states_in
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
-from coe.gateway.rent_meter import RentMeter
 from coe.gateway.replicas import OwnServers, next_of
-from coe.gateway.retention import states_in
 from coe.gateway.routes.break_even import break_even
 from coe.gateway.routes.money import Bill, Estimate, Month, Pairs
 from coe.gateway.routes.rent import Payer, RentShares
@@ -25,9 +25,9 @@ from coe.gateway.routes.savings import Cost
 from coe.ledger import LedgerReader, plans_in
 from coe.servers.status import Endpoint, ServerStatus
 from coe.servers.supervisor import Supervisor
-from coe.serving.clock import now_s
 from coe.types import Offer, TokenPrice
 from coe.types.servers import RentedMachines, ServerPlacement, ServerPlan
+from coe.web.clock import now_s
 from tests.servers.server_case import spec
 
 

@@ -12,8 +12,8 @@ from coe.deploy.applications import built
 from coe.deploy.service import _reason
 from coe.errors import InvalidInput
 from coe.project.folder import ProjectFolder
-from coe.project.server_plan import server_plan
-from coe.project.servers import serve_file
+from coe.project.servers.plan import server_plan
+from coe.project.servers.serve_config import serve_file
 
 LLM_CONFIG = {"model_loading_config": {"model_id": "llama", "model_source": "meta-llama/Llama-3.1-8B-Instruct"}}
 

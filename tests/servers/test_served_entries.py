@@ -12,7 +12,7 @@ import yaml
 from coe.errors import InvalidInput
 from coe.project.consent import agree, new_actions
 from coe.project.folder import ProjectFolder
-from coe.project.gateway import gateway_config, standalone_config
+from coe.project.gateway.routes import gateway_config, standalone_config
 from coe.servers.command import Command, command_problems
 
 VLLM = "vllm serve Qwen/Qwen3-4B --port {port}"

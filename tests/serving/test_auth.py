@@ -17,17 +17,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 from starlette.types import Message
 
-from coe import files
-from coe.bench import drive
 from coe.cascade.evaluate import route
 from coe.cli.main import run
+from coe.data.dataset import DataSet
 from coe.deploy.build import serve_config
 from coe.errors import InvalidInput, Unavailable
-from coe.members.data import DataSet
+from coe.project.classifiers.bench import drive
 from coe.serving.app import CascadeArgs
-from coe.serving.http.access import CLIENTS_KEPT, RateLimiter, TokenList, hashed, new_token
 from coe.serving.http.protocol import TooLarge, TooSlow, body_within
+from coe.storage import files
 from coe.types import Access, BearerTokens, Member
+from coe.web.access import CLIENTS_KEPT, RateLimiter, TokenList, hashed, new_token
 from tests.serving.web_case import NAME, TABLE, item, items, planned, served
 
 OPEN = ("/healthz", "/readyz", "/v2/health/live", "/v2/health/ready")

@@ -15,10 +15,10 @@ from coe.report.summarise import summarise
 from coe.report.text import render_text
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan, Recorder, drop_dead_nodes
-from coe.serving.clock import steady
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement, Plan
 from coe.types.records import NodeSpan, Record
+from coe.web.clock import steady
 from tests import hosted_case
 from tests import report_case as case
 
@@ -153,7 +153,7 @@ def hosted_plan() -> Plan:
 
 
 def test_only_logs_and_clients_see_the_wall_clock() -> None:
-    """Whatever is measured or billed goes by `coe.serving.clock`."""
+    """Whatever is measured or billed goes by `coe.web.clock`."""
     shown = {"clock.py", "http/access.py", "http/openai_api.py"}
     serving = ROOT / "coe/serving"
     found = {str(p.relative_to(serving)) for p in serving.rglob("*.py") if "time.time" in p.read_text(encoding="utf-8")}

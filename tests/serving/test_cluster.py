@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from coe import files
+from coe.cluster.labels import replica_options
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.errors import InvalidInput, Unavailable
-from coe.serving.labels import replica_options
+from coe.storage import files
 from coe.types import Fleet
 
 

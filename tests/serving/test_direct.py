@@ -17,17 +17,17 @@ from urllib.parse import quote
 import pytest
 import uvloop
 
-from coe import files
 from coe.ledger import LedgerReader
-from coe.load import request_bytes
 from coe.router.queries import Answers, Overloaded, QueryCost
 from coe.serving.active_plan import ActivePlan
 from coe.serving.http import in_place
-from coe.serving.http.access import AccessPolicy, hashed
 from coe.serving.http.protocol import answer_headers
 from coe.serving.http.questions import answer_lines
+from coe.storage import files
 from coe.types import Access, BearerTokens
 from coe.types.records import Answer
+from coe.web.access import AccessPolicy, hashed
+from coe.web.load import request_bytes
 from tests.serving.web_case import FakeRouter, Served, item, planned, served
 
 NOT_PLAIN = "Content-Encoding: identity\r\n"
@@ -131,11 +131,11 @@ def test_a_body_that_does_not_come_gives_its_place_back(spaces: int, monkeypatch
             with connected(service) as (client, back):
                 client.sendall(request)
                 assert response(back)[0] == 200
-    assert len(in_place._spare) == in_place.MOST_BODIES
+    assert len(in_place._spare) == in_place.MAX_BODIES
 
 
 def test_more_long_bodies_at_once_than_there_is_memory_for_are_all_read() -> None:
-    rows = range(in_place.MOST_BODIES + 10)
+    rows = range(in_place.MAX_BODIES + 10)
     requests = [request_bytes("/predict", b" " * (in_place.LONG_BYTES + row) + body(row)) for row in rows]
     with served(run_loop=uvloop.run) as service, ExitStack() as stack:
         clients = [stack.enter_context(connected(service)) for _ in rows]
@@ -148,7 +148,7 @@ def test_more_long_bodies_at_once_than_there_is_memory_for_are_all_read() -> Non
         for row, (client, back), request in zip(rows, clients, requests, strict=True):
             client.sendall(request[-20:])
             assert json.loads(response(back)[2])["answers"][0]["id"] == f"row{row}"
-    assert len(in_place._spare) == in_place.MOST_BODIES
+    assert len(in_place._spare) == in_place.MAX_BODIES
 
 
 def test_memory_that_an_array_still_looks_at_is_not_lent_again() -> None:

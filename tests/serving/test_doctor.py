@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 import coe
-from coe import files
 from coe.cli.main import run
+from coe.cluster.labels import SERVE_ENV
 from coe.deploy import applications, doctor
 from coe.deploy.doctor import REQUIRED, DoctorReport, NodeReport, _findings_here, _findings_there, examine
 from coe.deploy.service import Rollout
 from coe.project.running import RunningService
 from coe.project.starter import write_starter
-from coe.serving.labels import SERVE_ENV
+from coe.storage import files
 from tests import plan_case
 
 HERE = {"python": "3.12.1", "ray": "2.60.0", "coe": "1.0"}

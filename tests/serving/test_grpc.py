@@ -24,17 +24,17 @@ from ray.serve.config import gRPCOptions
 from tritonclient.grpc import service_pb2, service_pb2_grpc
 from tritonclient.utils import InferenceServerException
 
-from coe import files
 from coe.cascade.evaluate import route
 from coe.deploy.build import serve_config
 from coe.errors import InvalidInput
 from coe.router.queries import Overloaded
-from coe.serving.http import v2
-from coe.serving.http.access import AccessPolicy, hashed
 from coe.serving.http.protocol import Service
-from coe.serving.http.v2_messages import CLASSES, MESSAGES, METHODS, SERVICE, add_servicer
-from coe.serving.http.v2_rpc import V2Methods, V2Rpc, address_of, inference
+from coe.serving.http.v2 import tensors as v2
+from coe.serving.http.v2.messages import CLASSES, MESSAGES, METHODS, SERVICE, add_servicer
+from coe.serving.http.v2.rpc import V2Methods, V2Rpc, address_of, inference
+from coe.storage import files
 from coe.types import Access, BearerTokens
+from coe.web.access import AccessPolicy, hashed
 from tests.serving.web_case import NAME, SHAPE, TABLE, FakeRouter, items, planned
 
 OUTPUTS = ("label", "answer", "score", "tier", "degraded")
@@ -438,7 +438,7 @@ def test_whatever_is_wrong_is_an_error_of_ours(
 def test_the_config_listens_only_where_it_is_asked_to() -> None:
     assert "grpc_options" not in serve_config(planned(), ledger_dir=None)
     told = serve_config(planned(), ledger_dir=None, access=Access(anyone=True), grpc_port=9001)["grpc_options"]
-    assert (told["port"], told["grpc_servicer_functions"]) == (9001, ["coe.serving.http.v2_messages:add_servicer"])
+    assert (told["port"], told["grpc_servicer_functions"]) == (9001, ["coe.serving.http.v2.messages:add_servicer"])
     assert [f.__name__ for f in gRPCOptions(**told).grpc_servicer_func_callable] == ["add_servicer"]
     with pytest.raises(InvalidInput, match="must be another port than that of HTTP"):
         serve_config(planned(), ledger_dir=None, port=8000, grpc_port=8000)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from coe.router.queries import Answers, QueryCost, Unanswered
-from coe.serving.http.access import request_id
 from coe.serving.http.protocol import answer_headers
 from coe.types.records import Answer
+from coe.web.access import request_id
 
 
 def test_a_request_keeps_its_id() -> None:

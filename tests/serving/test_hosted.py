@@ -11,16 +11,16 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.errors import InvalidInput
-from coe.files import read, write
 from coe.members.base import RUNNERS, BatchReply
 from coe.members.fees import item_fees_usd
 from coe.planner.columns import call_fee_usd
 from coe.report.bill import nodes_and_calls
 from coe.report.types import TimeWindow
 from coe.serving.app import MEMBER_QUEUE, CascadeArgs, build
-from coe.serving.labels import NODE_TYPE_LABEL
 from coe.serving.member import HostedReplica, MemberReplica
+from coe.storage.files import read, write
 from coe.types import Member, Plan, Pool
 from coe.types.records import NodeSpan
 from tests import hosted_case, plan_case

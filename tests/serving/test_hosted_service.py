@@ -11,15 +11,15 @@ import numpy as np
 import pytest
 import yaml
 
-from coe.bench import drive
 from coe.cascade.evaluate import route
 from coe.cost.tokens import calls_usd
+from coe.data.dataset import DataSet
 from coe.deploy.build import serve_config
-from coe.files import to_yaml, write_predictions
 from coe.ledger import read_ledger
-from coe.members.data import DataSet
 from coe.planner.optimize import place
+from coe.project.classifiers.bench import drive
 from coe.report.summarise import summarise
+from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, ApiPrice, Fleet, Member, Plan, Pool, Profiles
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import PredictionTable

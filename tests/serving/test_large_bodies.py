@@ -10,10 +10,10 @@ import orjson
 import pytest
 
 from coe.errors import InvalidInput
-from coe.serving.http.access import FreshIds
 from coe.serving.http.large_bodies import LARGE_BYTES, BodyParser
 from coe.serving.http.predict_api import parsed_items
 from coe.serving.http.protocol import MAX_TEXT_CHARS, TooLarge, most_bytes
+from coe.web.access import FreshIds
 from tests import factories
 
 NUMBERS = 100_000

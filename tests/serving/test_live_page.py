@@ -10,15 +10,15 @@ import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from coe import files
 from coe.report.html import render_html
 from coe.report.live_types import LiveView
 from coe.report.summarise import summarise
 from coe.report.types import Report
-from coe.serving.http.access import hashed
-from coe.serving.http.static_page import page
+from coe.storage import files
 from coe.types import Access, BearerTokens, RouterPlacement, Tried
 from coe.types.base import significant
+from coe.web.access import hashed
+from coe.web.static_page import page
 from tests import report_case as case
 from tests.browser import Look, browser
 from tests.serving.live_case import UP_S, served, watch
@@ -109,7 +109,7 @@ def test_figures_want_the_token_and_the_page_does_not(tmp_path: Path) -> None:
 
 
 def test_the_page_loads_nothing_from_elsewhere() -> None:
-    html, policy = page()
+    html, policy = page("coe.serving.http")
     assert "default-src 'none'" in policy
     assert not re.findall(r"(?:src|href)=\"(?:https?:)?//", html)
     assert not re.search(r"\b(?:onclick|onload|style)=\"", html), "the policy would refuse it"

@@ -18,13 +18,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from openai import OpenAI
 
-from coe import files
 from coe.cascade.evaluate import route
 from coe.errors import InvalidInput
 from coe.router.queries import Overloaded
 from coe.serving.http import chat
-from coe.serving.http.access import hashed
+from coe.storage import files
 from coe.types import ABSTAINED, Access, BearerTokens
+from coe.web.access import hashed
 from tests.serving.web_case import NAME, TABLE, Served, planned, served
 
 MAX_BYTES = 5_000

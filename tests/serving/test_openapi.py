@@ -16,12 +16,12 @@ import schemathesis
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from coe import files
 from coe.errors import InvalidInput
 from coe.router.queries import Overloaded
-from coe.serving.http.access import hashed
 from coe.serving.http.predict_api import parsed_items, predict_schema
+from coe.storage import files
 from coe.types import Access, BearerTokens
+from coe.web.access import hashed
 from tests.serving.web_case import NAME, Served, item, served
 
 FEW = settings(max_examples=15, suppress_health_check=list(HealthCheck))

@@ -14,9 +14,9 @@ from openai import OpenAI
 
 import coe
 from coe.deploy.server_status import ServerWatch
-from coe.project import gateway
-from coe.project.chat_bench import bench_routes
-from coe.serving.llm_server import NOTICED_S
+from coe.project.gateway import routes as gateway
+from coe.project.gateway.bench import bench_routes
+from coe.servers.replica import NOTICED_S
 from tests.gateway.gateway_case import wait_until
 from tests.servers.server_case import PYTHON, SCRIPT, is_gone
 from tests.serving.conftest import ServePorts

@@ -16,14 +16,14 @@ import tritonclient.http
 from PIL import Image
 from tritonclient.utils import serialize_byte_tensor
 
+from coe.data import images as pictures
 from coe.errors import InvalidInput
-from coe.members import pictures
 from coe.members.base import make_runner
-from coe.serving.http import v2
-from coe.serving.http.picture_items import PictureReader
+from coe.serving.http.image_items import PictureReader
 from coe.serving.http.predict_api import parsed_items
-from coe.serving.http.v2_messages import CLASSES
-from coe.serving.http.v2_rpc import inference
+from coe.serving.http.v2 import tensors
+from coe.serving.http.v2.messages import CLASSES
+from coe.serving.http.v2.rpc import inference
 from coe.types import Member, Pool
 
 IDS = map(str, itertools.count())
@@ -46,7 +46,7 @@ def item(body: bytes, shape: tuple[int, ...] | None = None) -> np.ndarray:
 
 @pytest.mark.parametrize("kind", pictures.FORMATS)
 def test_every_way_to_send_a_file_gives_its_picture(kind: str) -> None:
-    content, model = file(kind), v2.ServedModel("m", "1", (1,), ("a", "b"), is_picture=True)
+    content, model = file(kind), tensors.ServedModel("m", "1", (1,), ("a", "b"), is_picture=True)
     text, array = base64.encodebytes(content).decode(), np.array([[content]], dtype=object)
     found = [
         item(content),
@@ -57,7 +57,7 @@ def test_every_way_to_send_a_file_gives_its_picture(kind: str) -> None:
     tensor = tritonclient.http.InferInput("input", [1, 1], "BYTES").set_data_from_numpy(array)
     body, length = tritonclient.http.InferenceServerClient.generate_request_body([tensor])
     for whole in (body, bytearray(body)):
-        found += v2.parsed(whole, str(length), model, IDS, 1).items.values()
+        found += tensors.parsed(whole, str(length), model, IDS, 1).items.values()
     head, request = {"name": "input", "datatype": "BYTES", "shape": [1, 1]}, CLASSES["ModelInferRequest"]
     for message in (
         request(inputs=[head], raw_input_contents=[serialize_byte_tensor(array).item()]),

@@ -27,7 +27,7 @@ from tests.serving.web_case import FakeRouter, item, planned
 
 ROOT = Path(__file__).parent.parent.parent
 HERE = "127.0.0.1"
-RAY_ONLY = ("coe/serving/http/short_path.py", "coe/serving/router.py")
+RAY_ONLY = ("coe/web/short_path.py", "coe/serving/router.py")
 """Files that need a replica of Ray Serve: this test only checks that their functions exist."""
 
 

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from coe.cli.main import run
+from coe.cluster.labels import SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import free_port
 from coe.project.service import ESTIMATED
-from coe.serving.labels import SERVE_ENV
 
 ROOT = Path(__file__).parent.parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")

@@ -15,13 +15,13 @@ import tritonclient.grpc as triton
 from fastapi.routing import APIRoute
 from tritonclient.utils import InferenceServerException
 
-from coe import files
-from coe.gateway.rights import MODELS, PAGES
-from coe.serving.http.access import hashed
+from coe.gateway.access.permissions import MODELS, PAGES
 from coe.serving.http.protocol import Service
-from coe.serving.http.v2_messages import METHODS
+from coe.serving.http.v2.messages import METHODS
 from coe.serving.http.web import application
+from coe.storage import files
 from coe.types import Access, BearerTokens
+from coe.web.access import hashed
 from tests.gateway.tenants_case import STRANGERS, Tenants, tenants
 from tests.serving import live_case, test_grpc
 from tests.serving.web_case import NAME, items

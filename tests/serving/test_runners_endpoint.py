@@ -12,10 +12,10 @@ import numpy as np
 import pytest
 
 from coe.cascade.evaluate import route
+from coe.data.tensor_bytes import decoded, encoded
 from coe.errors import InvalidInput, Unavailable
 from coe.members.base import make_runner
-from coe.members.endpoint_runner import EndpointRunner
-from coe.members.tensor_bytes import decoded, encoded
+from coe.members.runners.endpoint_runner import EndpointRunner
 from coe.types import Access, Member, Pool
 from tests.serving.web_case import NAME, SHAPE, TABLE, Served, items, planned, served
 

@@ -26,8 +26,7 @@ from ray.serve.config import AutoscalingConfig, AutoscalingContext, AutoscalingP
 
 from coe.deploy.build import serve_config, write_folder
 from coe.errors import InvalidInput
-from coe.files import read, to_yaml
-from coe.router.scaling import Patience, replicas_for, upper_calls, wanted_by_ongoing, wanted_by_reach
+from coe.router.scaling import ScalingDelay, replicas_for, upper_calls, wanted_by_ongoing, wanted_by_reach
 from coe.serving.app import CascadeArgs, build
 from coe.serving.following import follow
 from coe.serving.scaling_policy import (
@@ -39,6 +38,7 @@ from coe.serving.scaling_policy import (
     rate,
     router_options,
 )
+from coe.storage.files import read, to_yaml
 from coe.types import Access, Plan, Scaling
 from tests.fleet_case import SETUP, aws_plan
 
@@ -106,7 +106,7 @@ def test_patience_lets_through_what_serves_delays_let_through(
 ) -> None:
     """Replicas may also change under the policy's hands, as when a node is lost."""
     scaling = Scaling(upscale_delay_s=up_s, downscale_delay_s=down_s)
-    ours, state, now_s, current = Patience(scaling), dict[str, Any](), 0.0, 2
+    ours, state, now_s, current = ScalingDelay(scaling), dict[str, Any](), 0.0, 2
     for wait_s, wanted, lost_to in steps:
         now_s += wait_s
         current = lost_to or current
@@ -119,7 +119,7 @@ def test_patience_lets_through_what_serves_delays_let_through(
 def test_policy_and_patience_together_are_serves_autoscaler(loads: list[float], up: int, down: int) -> None:
     """Serve bounds what its delays let through, we bound before; nothing comes of it."""
     scaling = Scaling(policy="ongoing", min_replicas=2, max_replicas=12, upscale_delay_s=up, downscale_delay_s=down)
-    serves_own, patience = _apply_autoscaling_config(POLICY), Patience(scaling)
+    serves_own, patience = _apply_autoscaling_config(POLICY), ScalingDelay(scaling)
     state: dict[str, Any] = {}
     current = theirs = 2
     with pytest.MonkeyPatch.context() as patch:

@@ -21,16 +21,16 @@ from ray.serve.context import _get_global_client
 from ray.serve.schema import ServeDeploySchema
 from tritonclient.utils import InferenceServerException
 
-from coe.bench import drive
 from coe.cascade.evaluate import route
+from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.data.dataset import DataSet
 from coe.deploy.build import live_config, serve_config
-from coe.files import to_yaml, write_predictions
 from coe.ledger import read_ledger
-from coe.members.data import DataSet
 from coe.planner.optimize import place
+from coe.project.classifiers.bench import drive
 from coe.report.live_view import LiveView
 from coe.report.summarise import summarise
-from coe.serving.labels import NODE_TYPE_LABEL
+from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, Audits, Fleet, Member, Plan, Pool
 from coe.types.records import Answer, Audit, BatchRun, Bench, NodeSpan, Record
 from coe.types.tables import PredictionTable

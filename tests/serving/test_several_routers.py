@@ -20,7 +20,7 @@ from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
 from coe.serving.active_plan import ActivePlan, Peers
 from coe.serving.live_totals import Told
-from coe.serving.shared_totals import Known
+from coe.serving.shared_totals import TotalsRequest
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Scaling, Tier
 from tests import report_case as case
@@ -55,7 +55,7 @@ class Routers:
         self.up[name].start()
         await asyncio.sleep(0.3)
 
-    async def _ask(self, router: str, known: Known) -> Told:
+    async def _ask(self, router: str, known: TotalsRequest) -> Told:
         self.calls += 1
         if router in self.silent or router not in self.up:
             return None

@@ -19,23 +19,23 @@ import tritonclient.http
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.bench import drive
 from coe.cascade.evaluate import route
+from coe.data.dataset import DataSet
+from coe.data.records import RecordReader
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
-from coe.members.data import DataSet
-from coe.members.endpoint_runner import EndpointRunner
-from coe.members.records import RecordReader
-from coe.serving.http import v2
-from coe.serving.http.access import FreshIds
+from coe.members.runners.endpoint_runner import EndpointRunner
+from coe.project.classifiers.bench import drive
 from coe.serving.http.predict_api import parsed_items, predict_schema
-from coe.serving.http.v2_messages import CLASSES
-from coe.serving.http.v2_rpc import inference
+from coe.serving.http.v2 import tensors as v2
+from coe.serving.http.v2.messages import CLASSES
+from coe.serving.http.v2.rpc import inference
 from coe.serving.member import answering
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 from coe.types import Access, Member
 from coe.types.pool import Column
+from coe.web.access import FreshIds
 from tests import factories
 from tests.serving.web_case import NAME, TABLE, Served, planned, served
 

@@ -18,16 +18,17 @@ from hypothesis import strategies as st
 from tritonclient.grpc import service_pb2
 from tritonclient.utils import InferenceServerException, serialize_byte_tensor
 
-from coe.bench import drive
 from coe.cascade.evaluate import route
+from coe.data import tensor_bytes
+from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
-from coe.members import tensor_bytes
-from coe.members.data import DataSet
-from coe.serving.http import v2, v2_binary
+from coe.project.classifiers.bench import drive
 from coe.serving.http.predict_api import parsed_items, predict_schema
 from coe.serving.http.protocol import MAX_TEXT_CHARS, TooLarge
-from coe.serving.http.v2_messages import CLASSES
-from coe.serving.http.v2_rpc import inference
+from coe.serving.http.v2 import binary as v2_binary
+from coe.serving.http.v2 import tensors
+from coe.serving.http.v2.messages import CLASSES
+from coe.serving.http.v2.rpc import inference
 from coe.types import Access
 from tests.serving import test_grpc
 from tests.serving.web_case import NAME, TABLE, Served, planned, served
@@ -121,7 +122,7 @@ def test_texts_have_an_end(service: Served) -> None:
 
 # --- Laws -------------------------------------------------------------------------------------------------------------
 
-MODEL = v2.ServedModel.of(planned(is_text=True))
+MODEL = tensors.ServedModel.of(planned(is_text=True))
 GOOD = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=9)
 
 
@@ -131,7 +132,7 @@ def ids() -> Iterator[str]:
 
 def of_json(request: Any, binary: bytes = b"", framed: bool = False) -> list[str]:
     head = json.dumps(request).encode()
-    asked = v2.parsed(head + binary, str(len(head)) if framed else None, MODEL, ids(), 50)
+    asked = tensors.parsed(head + binary, str(len(head)) if framed else None, MODEL, ids(), 50)
     return [str(one[0]) for one in asked.items.values()]
 
 
@@ -168,7 +169,7 @@ def test_bytes_that_are_no_texts_are_an_error_of_ours(data: bytes) -> None:
 
 def test_one_long_text_does_not_widen_the_others() -> None:
     tensor = {"name": "input", "datatype": "BYTES", "shape": [2, 1], "data": ["a", "b" * 1000]}
-    asked = v2.parsed(json.dumps({"inputs": [tensor]}).encode(), None, MODEL, ids(), 50)
+    asked = tensors.parsed(json.dumps({"inputs": [tensor]}).encode(), None, MODEL, ids(), 50)
     assert [one.nbytes for one in asked.items.values()] == [4, 4000]
 
 

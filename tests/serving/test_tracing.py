@@ -23,13 +23,13 @@ from coe.errors import Unavailable
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply
-from coe.serving.http.access import AccessPolicy
 from coe.serving.http.protocol import Service
-from coe.serving.http.v2_messages import CLASSES
+from coe.serving.http.v2.messages import CLASSES
 from coe.serving.http.web import application
 from coe.serving.telemetry import provider_of
 from coe.serving.tracing import QueryTracing, Traced, TracedRpc
 from coe.types import Access, Placement, Tracing
+from coe.web.access import AccessPolicy
 from tests.core_case import recorded, running, until_idle
 from tests.serving.web_case import TABLE, planned, row_numbers
 

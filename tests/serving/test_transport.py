@@ -20,7 +20,7 @@ from hypothesis.extra import numpy as hnp
 
 from coe.router.queries import MemberReply
 from coe.serving import wire
-from coe.serving.replica_server import MOST_HANDSHAKES, Answer, ReplicaServer, RouterSocket
+from coe.serving.replica_server import MAX_HANDSHAKES, Answer, ReplicaServer, RouterSocket
 from coe.serving.transport import (
     Address,
     ConnectionPool,
@@ -260,9 +260,9 @@ def test_a_stranger_at_the_port_of_an_ended_replica_is_not_believed() -> None:
 def test_silent_peers_keep_no_router_out_and_are_hung_up_on(monkeypatch: pytest.MonkeyPatch) -> None:
     async def asked(port: ReplicaServer, line: ReplicaConnection) -> None:
         there = await port.address(HERE)
-        silent = [await asyncio.open_connection(there.host, there.port) for _ in range(MOST_HANDSHAKES + 40)]
+        silent = [await asyncio.open_connection(there.host, there.port) for _ in range(MAX_HANDSHAKES + 40)]
         assert (await asyncio.wait_for(line.ask(BATCH), 1.0)).busy_s == 0.25
-        assert len(port._in_handshake) <= MOST_HANDSHAKES
+        assert len(port._in_handshake) <= MAX_HANDSHAKES
         ended = [asyncio.ensure_future(reader.read()) for reader, _ in silent]
         done, pending = await asyncio.wait(ended, timeout=5.0)
         assert not pending
@@ -276,7 +276,7 @@ def test_silent_peers_keep_no_router_out_and_are_hung_up_on(monkeypatch: pytest.
 
 
 def test_a_message_that_announces_too_much_is_not_awaited() -> None:
-    for sizes in ((wire.MOST_HEAD_BYTES + 1, 0), (2, wire.MAX_MESSAGE_BYTES + 1)):
+    for sizes in ((wire.MAX_HEAD_BYTES + 1, 0), (2, wire.MAX_MESSAGE_BYTES + 1)):
         with pytest.raises(wire.Malformed, match="too large"):
             received(wire.SIZES.pack(*sizes) + b"{}")
 

@@ -19,7 +19,8 @@ from coe.deploy.connection import connected
 from coe.deploy.local_cluster import ClusterState
 from coe.deploy.service import offers_of_cluster
 from coe.errors import InvalidInput, Unavailable
-from coe.project import deployment, gateway, service
+from coe.project import deployment, service
+from coe.project.gateway import routes as gateway
 from coe.project.starter import write_starter
 from coe.serving.following import running_replicas
 from tests.fleet_case import aws_plan

@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 from tritonclient.utils import InferenceServerException, deserialize_bytes_tensor, triton_to_np_dtype
 
 from coe.cascade.evaluate import route
+from coe.data.tensor_bytes import encoded
 from coe.errors import InvalidInput
-from coe.members.tensor_bytes import encoded
 from coe.router.queries import Overloaded
-from coe.serving.http import v2
+from coe.serving.http.v2 import tensors
 from coe.types import ABSTAINED, Access
 from tests.serving.web_case import NAME, SHAPE, TABLE, Served, item, items, planned, served
 
@@ -321,13 +321,13 @@ def test_too_many_items_and_bytes_are_413(service: Served, client: triton.Infere
 
 # --- Laws -------------------------------------------------------------------------------------------------------------
 
-MODEL = v2.ServedModel.of(planned())
+MODEL = tensors.ServedModel.of(planned())
 FINITE = st.floats(width=32, allow_nan=False, allow_infinity=False)
 BATCHES = st.integers(1, 4).flatmap(lambda n: st.lists(FINITE, min_size=4 * n, max_size=4 * n))
 
 
-def understood(body: bytes, header: str | None = None) -> v2.Inference:
-    return v2.parsed(body, header, MODEL, (f"fresh-{n}" for n in itertools.count()), MAX_ITEMS)
+def understood(body: bytes, header: str | None = None) -> tensors.Inference:
+    return tensors.parsed(body, header, MODEL, (f"fresh-{n}" for n in itertools.count()), MAX_ITEMS)
 
 
 @given(BATCHES)
@@ -393,6 +393,6 @@ def test_whatever_is_wrong_is_an_error_of_ours(
     try:
         got = understood(text + tail, None if moved is None else str(max(0, len(text) + min(moved, 0))))
     except InvalidInput as error:
-        json.dumps(v2.v2_error_body(error), allow_nan=False).encode()
+        json.dumps(tensors.v2_error_body(error), allow_nan=False).encode()
     else:
         assert all(one.shape == SHAPE and np.isfinite(one).all() for one in got.items.values())

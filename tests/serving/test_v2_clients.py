@@ -10,9 +10,9 @@ import httpx
 import numpy as np
 import pytest
 
-from coe.serving.http import v2
-from coe.serving.http.v2_messages import CLASSES
-from coe.serving.http.v2_rpc import parsed
+from coe.serving.http.v2 import tensors
+from coe.serving.http.v2.messages import CLASSES
+from coe.serving.http.v2.rpc import parsed
 from tests.serving.web_case import NAME, Served, item, planned, served
 
 ITEM = np.array([item(3)], dtype=np.float32)
@@ -94,6 +94,6 @@ def test_kserve_over_grpc(datatype: str, dtype: str, contents: str, is_raw: bool
         request.raw_input_contents.append(values.tobytes())
     else:
         getattr(tensor.contents, contents).extend(values.tolist())
-    found = parsed(request.SerializeToString(), v2.ServedModel.of(planned()), iter(["a"]), 5)
+    found = parsed(request.SerializeToString(), tensors.ServedModel.of(planned()), iter(["a"]), 5)
     assert found.items["a"].tolist() == [[3.0, 0.0], [5.0, -1.0]]
     assert found.items["a"].dtype == np.float32

@@ -12,8 +12,8 @@ from pathlib import Path
 import yaml
 
 from coe.project.file import ServiceSettings
-from coe.serving.http.access import RequestContext, log_line
 from coe.types import Access
+from coe.web.access import RequestContext, log_line
 from tests.serving.web_case import NAME, served
 
 DOC = (Path(__file__).parent.parent.parent / "docs/clients.md").read_text(encoding="utf-8")

@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe import files
 from coe.cascade.evaluate import evaluate
 from coe.cli.main import run
 from coe.cli.request_traces import read_trace
@@ -27,6 +26,7 @@ from coe.simulator.planning import plan, verified
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.trial import simulate as simulation
 from coe.simulator.verify import Verdict, judged, tightened, verdict
+from coe.storage import files
 from coe.types import Cascade, Failures, Link, NodeLoss, Plan, Profiles, Scenario, Sites, Tier, Workload
 from coe.types.records import Answer
 from tests import factories, hosted_case, plan_case

@@ -14,49 +14,42 @@ PACKAGE = ROOT / "coe"
 
 IMPORTS = {
     "errors": "",
-    "answers": "",
-    "backoff": "",
-    "compiled": "",
+    "utils": "errors",
     "types": "errors",
     "releases": "errors types",
-    "plugins": "errors",
-    "permissions": "",
-    "files": "errors types releases permissions",
-    "csv_files": "errors files",
-    "ledger": "errors types permissions",
-    "cost": "errors types plugins files csv_files",
-    "cascade": "errors compiled types plugins cost",
+    "storage": "errors types releases",
+    "llm": "errors types",
+    "data": "errors types storage",
+    "web": "errors types storage",
+    "ledger": "errors types storage",
+    "cost": "errors utils types storage data",
+    "cascade": "errors utils types cost",
     "planner": "errors types cost cascade",
-    "router": "errors backoff types cost cascade planner",
+    "router": "errors utils types cost cascade planner",
     "report": "errors types cost cascade planner router",
-    "gateway.routes": "errors answers types plugins cost cascade report",
-    "simulator": "errors compiled types cost cascade planner router report",
-    "methods": "errors types plugins files cost cascade",
-    "members": "errors backoff answers types plugins files csv_files cost planner",
-    "http_tunnel": "",
-    "http_client": "http_tunnel",
-    "load": "errors types http_client",
-    "bench": "errors types members load",
-    "servers": "errors backoff types permissions",
-    "serving": "errors compiled backoff types plugins permissions files ledger cost planner router report members servers",
-    "gateway": "errors backoff gateway.routes types plugins permissions files ledger cost report members http_client servers "
-    "serving",
-    "deploy": "errors types permissions files cost planner router report methods members servers serving gateway",
-    "project": "errors gateway.routes types permissions files csv_files ledger cost cascade planner router report simulator "
-    "members load bench servers serving gateway deploy",
-    "classifier": "errors types permissions files cost cascade members project",
-    "cli": "errors releases gateway.routes types files ledger cost cascade planner router report simulator methods members bench "
-    "servers serving gateway deploy project",
+    "gateway.routes": "errors utils types llm cost cascade report",
+    "simulator": "errors utils types cost cascade planner router report",
+    "servers.planning": "errors types storage cost planner report simulator",
+    "methods": "errors utils types storage cost cascade",
+    "members": "errors utils types storage llm data cost",
+    "profiling": "errors utils types storage cost planner members",
+    "cluster": "errors types cost",
+    "servers": "errors utils types storage cluster",
+    "serving": "errors utils types storage data web ledger cost router report members cluster",
+    "gateway": "errors utils types storage llm web ledger cost report gateway.routes cluster servers",
+    "deploy": "errors types storage web cost planner router methods members profiling cluster servers serving",
+    "project": "errors utils types storage llm data web ledger cost cascade planner router report gateway.routes simulator "
+    "servers.planning members profiling cluster servers serving gateway deploy",
+    "classifier": "errors types storage data cascade members profiling project",
+    "cli": "errors types releases storage data web ledger cost cascade planner router report gateway.routes simulator "
+    "servers.planning methods members profiling serving gateway deploy project",
     "serve": "errors serving deploy project cli",
-    "releases.verbs": "errors types releases files ledger cost cascade planner router report simulator methods members bench "
-    "deploy cli",
 }
 """Package -> the packages that it may import. Each names only packages above it, so there are no circles."""
 
 PURE = (
     "errors",
-    "answers",
-    "backoff",
+    "utils",
     "types",
     "cascade",
     "cost",
@@ -65,21 +58,31 @@ PURE = (
     "report",
     "gateway.routes",
     "simulator",
+    "servers.planning",
 )
 """Functions of their arguments: no disk, no clock, no Ray, no torch."""
-READS_FILES = ("coe.cost.sources",)
-"""Readers of other people's files, which live beside what they are read for."""
+READS_FILES = ("coe.cost.sources", "coe.servers.planning.model_files", "coe.servers.planning.timing")
+"""Readers of other people's files and servers, which live beside what they are read for."""
 HEAVY = {
-    "ray": ("coe/serving/", "coe/gateway/app.py", "coe/deploy/", "coe/serve.py", "deployments/"),
+    "ray": (
+        "coe/serving/",
+        "coe/cluster/",
+        "coe/servers/replica.py",
+        "coe/servers/heartbeats.py",
+        "coe/gateway/app.py",
+        "coe/deploy/",
+        "coe/serve.py",
+        "deployments/",
+    ),
     "torch": (
-        "coe/members/torch_runner.py",
-        "coe/members/transformers_runner.py",
+        "coe/members/runners/torch_runner.py",
+        "coe/members/runners/transformers_runner.py",
         "coe/members/hub/",
         "coe/deploy/profile.py",
         "coe/methods/",
         "deployments/",
     ),
-    "safetensors": ("coe/members/torch_runner.py", "coe/members/hub/", "coe/methods/", "deployments/"),
+    "safetensors": ("coe/members/runners/torch_runner.py", "coe/members/hub/", "coe/methods/", "deployments/"),
     "matplotlib": (
         "coe/report/drawing.py",
         "coe/report/front_plot.py",
@@ -88,17 +91,17 @@ HEAVY = {
     "fastapi": ("coe/serving/",),
     "opentelemetry": ("coe/serving/",),
     "httpx": (
-        "coe/project/gateway.py",
-        "coe/bench.py",
+        "coe/project/gateway/routes.py",
+        "coe/project/classifiers/bench.py",
         "coe/servers/",
-        "coe/members/server_timing.py",
-        "coe/members/openai_runner.py",
-        "coe/members/endpoint_runner.py",
+        "coe/servers/planning/timing.py",
+        "coe/members/runners/openai_runner.py",
+        "coe/members/runners/endpoint_runner.py",
         "coe/members/remote.py",
         "deployments/",
     ),
-    "scipy.optimize": ("coe/planner/milp.py", "coe/cascade/temperature.py", "coe/cost/roofline.py"),
-    "typer": ("coe/cli/", "coe/releases/verbs.py"),
+    "scipy.optimize": ("coe/planner/milp.py", "coe/cascade/temperature.py", "coe/profiling/roofline.py"),
+    "typer": ("coe/cli/", "coe/cli/legacy.py"),
     "sklearn": ("coe/classifier.py", "coe/members/prefit.py", "deployments/"),
 }
 """Package -> the only places that may import it."""
@@ -130,10 +133,9 @@ def imports(path: Path) -> frozenset[str]:
 
 
 def package(module: str) -> str:
-    """The package of `coe` that a module is in; '' outside of it. The gateway's pure half counts as one of its own, and so do the
-    verbs of an old release, which stand below all that they call."""
+    """The package of `coe` that a module is in; '' outside of it. Two pure subpackages count on their own."""
     parts = module.split(".")
-    if parts[:3] in (["coe", "gateway", "routes"], ["coe", "releases", "verbs"]):
+    if parts[:3] in (["coe", "gateway", "routes"], ["coe", "servers", "planning"]):
         return ".".join(parts[1:3])
     return parts[1] if parts[0] == "coe" and len(parts) > 1 else ""
 
@@ -155,6 +157,10 @@ def test_packages_import_only_what_the_table_allows_them() -> None:
             found[importer] |= {package(module) for module in imports(path)} - {"", importer, "__version__"}
     wrong = {name: sorted(used - set(IMPORTS[name].split())) for name, used in found.items()}
     assert not any(wrong.values()), {name: used for name, used in wrong.items() if used}
+
+
+def test_only_public_modules_lie_at_the_top() -> None:
+    assert {path.stem for path in PACKAGE.glob("*.py")} == {"__init__", "classifier", "errors", "serve"}
 
 
 def test_the_table_has_no_circles() -> None:

@@ -14,8 +14,8 @@ from coe.cost.rentals import named_offers
 from coe.cost.sources import fullstack, gpuhunt, litellm, owned, plain, skypilot
 from coe.cost.sources.options import PriceOptions, PriceReading
 from coe.errors import InvalidInput, Problem
-from coe.plugins import resolve
 from coe.types import Offer, Prices
+from coe.utils.plugins import resolve
 
 Reader = Callable[[Path, PriceOptions], PriceReading]
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coe.errors import InvalidInput, Problem
-from coe.files import read_text
+from coe.storage.files import read_text
 
 _DAY = re.compile(r"// generated at (\d{4}-\d{2}-\d{2})T")
 _REGION = re.compile(r'"([\w-]+)": \{([^}]*)\}')

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from coe import files
 from coe.cost import accelerators
 from coe.cost.rentals import Rental
 from coe.cost.sources.options import PriceOptions, PriceReading
+from coe.storage import files
 from coe.types import Offer
 
 

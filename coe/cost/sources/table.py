@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from coe.csv_files import csv_records
+from coe.data.csv_files import csv_records
 from coe.errors import InvalidInput, Problem
 
 

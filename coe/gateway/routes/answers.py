@@ -23,11 +23,11 @@ from typing import Any, Literal
 
 import numpy as np
 
-from coe.answers import as_short_text, read_choice, read_quantity
 from coe.gateway.routes import facts
-from coe.gateway.routes.schema import MOST_STEPS, allows, canonical
-from coe.plugins import import_path
+from coe.gateway.routes.schema import MAX_STEPS, allows, canonical
+from coe.llm.answers import as_short_text, read_choice, read_quantity
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray
+from coe.utils.plugins import import_path
 
 Kind = Literal["tool_calls", "json", "number", "choice", "short text", "text", "facts"]
 Json = Mapping[str, Any]
@@ -185,7 +185,7 @@ class Comparison:
         written = []
         for call in calls:
             name, arguments = call["function"]["name"], call["function"].get("arguments") or "{}"
-            steps = MOST_STEPS // len(calls)
+            steps = MAX_STEPS // len(calls)
             written.append(f"{name}({_canonical_json(arguments, self.tools[name], self.ignore, steps)})")
         return "\n".join(sorted(written))
 
@@ -390,7 +390,7 @@ def _reply_schema(request: Json) -> Json | None:
     return {} if wanted.get("type") == "json_object" else None
 
 
-def _canonical_json(text: str, schema: Json, ignore: frozenset[str], most_steps: int = MOST_STEPS) -> str:
+def _canonical_json(text: str, schema: Json, ignore: frozenset[str], most_steps: int = MAX_STEPS) -> str:
     """The canonical form of a JSON text; ValueError where it is not JSON, breaks the schema, or takes too long to check."""
     value = json.loads(text, parse_constant=_refuse_constant)
     if not allows(schema, value, most_steps):

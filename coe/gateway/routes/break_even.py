@@ -9,11 +9,11 @@ from coe.cost.tokens import TokenUsage, call_usd
 from coe.gateway.routes.savings import Cost
 from coe.report import formatting
 from coe.report.sections import Table, TableRow
-from coe.types import Noun, TokenPrice
+from coe.types import FrozenModel, TokenPrice
 from coe.types.base import significant
 
 
-class ServerBill(Noun):
+class ServerBill(FrozenModel):
     """One model's own servers, beside the price of the same tokens at a provider."""
 
     name: str

@@ -28,7 +28,7 @@ from pydantic import TypeAdapter
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S", bound="Shared")
-MOST_GATEWAYS = 1_000
+MAX_GATEWAYS = 1_000
 """The most gateway processes whose latest event a state names."""
 Tell = Callable[[Any, str, tuple[Any, ...], Any], None]
 
@@ -45,7 +45,7 @@ class Shared:
         """Record that a gateway's events up to this one are in this state."""
         self.counted.pop(gateway, None)  # the latest gateway stands last
         self.counted[gateway] = number
-        if len(self.counted) > MOST_GATEWAYS:
+        if len(self.counted) > MAX_GATEWAYS:
             del self.counted[next(iter(self.counted))]
 
     def repeat(self, name: str, arguments: tuple[Any, ...]) -> None:

@@ -6,16 +6,16 @@ import json
 from collections.abc import Iterable
 
 from coe.gateway.routes.money import Bill
-from coe.gateway.routes.prompts import LEAST_SHORT, Prompts, ReplyHistory
-from coe.types import Noun
+from coe.gateway.routes.prompts import MIN_SHORT, Prompts, ReplyHistory
+from coe.types import FrozenModel
 
-MOST_ROWS = 10
+MAX_ROWS = 10
 """The most kinds of requests that have a row; the others share one."""
 OTHERS = "others"
 TEAM = "send the header x-coe-team with the application's name"
 
 
-class Forwarded(Noun):
+class Forwarded(FrozenModel):
     """Requests of one kind that only the expensive model is asked."""
 
     name: str
@@ -39,9 +39,9 @@ def forwarded(prompts: Prompts, bill: Bill) -> tuple[Forwarded, ...]:
             found.setdefault(_explained(history), []).append(history)
     rows = [_row(explained, histories, paid) for explained, histories in found.items()]
     rows.sort(key=lambda row: (-row.usd, -row.requests))
-    if len(rows) > MOST_ROWS:
-        rare = [history for row in rows[MOST_ROWS - 1 :] for history in found[row.name, row.why, row.remedy]]
-        rows[MOST_ROWS - 1 :] = [_row((OTHERS, "many kinds of requests", ""), rare, paid)]
+    if len(rows) > MAX_ROWS:
+        rare = [history for row in rows[MAX_ROWS - 1 :] for history in found[row.name, row.why, row.remedy]]
+        rows[MAX_ROWS - 1 :] = [_row((OTHERS, "many kinds of requests", ""), rare, paid)]
     return tuple(rows)
 
 
@@ -58,9 +58,9 @@ def _explained(history: ReplyHistory) -> tuple[str, str, str]:
     if history.reason:
         return history.words, f"they {history.reason}", ""
     why, answers = "the replies are free text", "package.module:name"
-    if history.read > 1 - LEAST_SHORT:
+    if history.read > 1 - MIN_SHORT:
         return history.words, "some replies are short, and others free text", TEAM
-    if history.short >= LEAST_SHORT:
+    if history.short >= MIN_SHORT:
         why, answers = "the replies are short, but more than a word or a number", "short text"
     named = f"tasks: {{{json.dumps(history.words, ensure_ascii=False)}: {{answers: {answers}}}}}"
     return history.words, why, named if history.words else TEAM

@@ -47,9 +47,9 @@ class Estimate(NamedTuple):
     high: float
 
 
-MOST_SLOTS = 100
+MAX_SLOTS = 100
 """The most points of a month's course."""
-MOST_CLIENTS, OTHERS, NOBODY = 1_000, "others", ""
+MAX_CLIENTS, OTHERS, NOBODY = 1_000, "others", ""
 """The most clients with sums of their own in a month. Beyond that a client's teams share one sum, up to twice as many."""
 
 
@@ -139,7 +139,7 @@ class Moment(NamedTuple):
 
 @dataclass(slots=True)
 class Timeline:
-    """The sums of a month over time, in slots of one length. That doubles whenever there are more than `MOST_SLOTS`."""
+    """The sums of a month over time, in slots of one length. That doubles whenever there are more than `MAX_SLOTS`."""
 
     step_s: float = 60.0
     slots: dict[int, Month] = field(default_factory=dict)
@@ -148,7 +148,7 @@ class Timeline:
     def add(self, at_s: float, part: Month) -> None:
         """Add a part of a moment."""
         self.slots.setdefault(int(at_s // self.step_s), Month()).include(part)
-        while len(self.slots) > MOST_SLOTS:
+        while len(self.slots) > MAX_SLOTS:
             self.coarsen()
 
     def coarsen(self) -> None:
@@ -357,9 +357,9 @@ class Bill:
     def sums_of(self, month: str, client: str) -> Month:
         """The sums to which a client's requests of a month are added."""
         clients = self.by_client.setdefault(month, {})
-        if client not in clients and len(clients) >= MOST_CLIENTS:  # one client may name any number of teams
+        if client not in clients and len(clients) >= MAX_CLIENTS:  # one client may name any number of teams
             client = team_of(client)
-            client = client if client in clients or len(clients) < 2 * MOST_CLIENTS else OTHERS
+            client = client if client in clients or len(clients) < 2 * MAX_CLIENTS else OTHERS
         return clients.get(client) or clients.setdefault(client, Month())
 
     def _like(self, name: str, usage: TokenUsage | None) -> float:

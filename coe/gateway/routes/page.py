@@ -10,7 +10,7 @@ from coe.report import formatting
 from coe.report.html import page
 from coe.report.plots import Part, bar, bars
 
-MOST_BARS = 12
+MAX_BARS = 12
 """The most clients with a bar; the table has all."""
 ABOUT = "Estimates have a 95% interval. Everything that was charged is in it, comparisons too."
 
@@ -24,7 +24,7 @@ def as_page(report: RoutesReport) -> str:
         "savings": _paid_and_saved(
             [m.total.model_copy(update={"name": f"{m.total.name}, {m.month}"}) for m in report.months]
         ),
-        "clients": _paid_and_saved(sorted(clients, key=lambda cost: -cost.usd)[:MOST_BARS]),
+        "clients": _paid_and_saved(sorted(clients, key=lambda cost: -cost.usd)[:MAX_BARS]),
     }
     footer = "every figure here is in the JSON report too"
     return page(

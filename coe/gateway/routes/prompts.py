@@ -26,13 +26,13 @@ from coe.gateway.routes.answers import SHORT, Comparison, text_of
 
 LATEST = 0.1
 """The weight of the latest reply in the shares of a `ReplyHistory`."""
-LEAST_SHORT, LEAST_ASKED_FOR = 0.8, 0.2
+MIN_SHORT, MIN_ASKED_FOR = 0.8, 0.2
 """The least share of replies with an answer for which cheap models are asked. It is lower where the prompt asks for a number or a
 choice: a reply without one is then an exception, and not the prose of another application."""
-MOST_FORMS = 30
-MOST_HISTORIES = 100
+MAX_FORMS = 30
+MAX_HISTORIES = 100
 """The most prompts with a history of their own. The rarest ones beyond share one."""
-MOST_COUNTS = 1_000
+MAX_COUNTS = 1_000
 """The most beginnings and ends that are counted. Beyond that all counts are halved, and the rare ones go."""
 NEW = 20
 """The number of prompts like no other after which the next ones belong together."""
@@ -121,7 +121,7 @@ class ReplyHistory:
     @property
     def is_read(self) -> bool:
         """True where replies without an answer are exceptions."""
-        return self.read >= LEAST_SHORT
+        return self.read >= MIN_SHORT
 
     def add(self, reply: ReadReply) -> None:
         """Record a whole reply."""
@@ -133,7 +133,7 @@ class ReplyHistory:
         self.read += weight * (is_read - self.read)
         self.short += weight * (reply.is_short - self.short)
         if is_read and reply.form not in ("", *self.forms):
-            self.forms = [*self.forms, reply.form][-MOST_FORMS:]
+            self.forms = [*self.forms, reply.form][-MAX_FORMS:]
 
     def forward(self, reason: str, words: str, usd: float | None) -> None:
         """Record a request that was not compared, and its price."""
@@ -143,7 +143,7 @@ class ReplyHistory:
     def fitting(self, comparisons: Sequence[Comparison]) -> Comparison | None:
         """The comparison for the next request; None where its reply will hardly have an answer."""
         found = next((each for each in comparisons if each.kind == self.kind), None)
-        is_likely = self.is_read or (found is not None and found.source == "request" and self.read >= LEAST_ASKED_FOR)
+        is_likely = self.is_read or (found is not None and found.source == "request" and self.read >= MIN_ASKED_FOR)
         return found if is_likely else None
 
 
@@ -207,7 +207,7 @@ class Prompts:
         """Count a prompt with these marks."""
         for mark in marks:
             self.counts[mark] = self.counts.get(mark, 0) + 1
-        if len(self.counts) > MOST_COUNTS:
+        if len(self.counts) > MAX_COUNTS:
             self.counts = {mark: count // 2 for mark, count in self.counts.items() if count > 1}
 
     def record(self, histories: Sequence[str], reply: ReadReply) -> None:
@@ -219,7 +219,7 @@ class Prompts:
         """The history of one kind of prompt. Where there are too many, the rarest gives way."""
         if (known := self.replies.get(key)) is not None:
             return known
-        if len(self.replies) >= MOST_HISTORIES:
+        if len(self.replies) >= MAX_HISTORIES:
             rarest = min(self.replies, key=lambda each: self.replies[each].replies + self.replies[each].forwarded)
             gone = self.replies.pop(rarest)
             others = self.replies.setdefault(REST, ReplyHistory())

@@ -49,7 +49,7 @@ CHECKED = 0.02
 """The share of requests that is checked while a task saves."""
 FEWEST_SAMPLED = 10
 """The least number of such requests that tell whether a task is worth another attempt."""
-PATIENCE, LEAST_PATIENCE_S = 2.0, 1.0
+PATIENCE, MIN_PATIENCE_S = 2.0, 1.0
 """Multiple of the expensive model's usual time, and least seconds, after which it is asked beside undecided cheap ones."""
 FEWEST_TIMED = 50
 """The least number of requests before a task may be stopped because the cheap models are too slow."""
@@ -61,7 +61,7 @@ DRIFTS = (1.5, 3.0, 10.0)
 """The rates that the alarm looks for, as multiples of the promised one."""
 RECENT = 500
 """The approximate number of recent requests that decide whether asking the cheap models first still pays."""
-MOST_VERSIONS = 10
+MAX_VERSIONS = 10
 """The most names for one model's versions; with more, the names do not identify versions."""
 NEVER_COUNTED = 2**53
 """The number of replies without a price where that is unknown: more than there can be."""
@@ -170,7 +170,7 @@ class Proof:
         new = []
         for name, version in zip(names, versions, strict=False):
             known = self.versions.setdefault(name, set())
-            if version and version not in known and len(known) < MOST_VERSIONS:
+            if version and version not in known and len(known) < MAX_VERSIONS:
                 new += [version] if known else []
                 known.add(version)
         return new

@@ -25,12 +25,12 @@ from coe.gateway.routes.tasks import NO_SYSTEM_PROMPT
 from coe.report import formatting
 from coe.report.money import SAME
 from coe.report.sections import Section, Table, TableRow
-from coe.types import Noun, TokenPrice
+from coe.types import FrozenModel, TokenPrice
 from coe.types.records import BatchRun, NodeSpan, Record
 from coe.types.sums import CallSums
 
 
-class TaskReport(Noun):
+class TaskReport(FrozenModel):
     """One kind of request, and its status."""
 
     name: str
@@ -51,7 +51,7 @@ class TaskReport(Noun):
         return task_title(self.name, self.words)
 
 
-class RouteMonth(Noun):
+class RouteMonth(FrozenModel):
     """One route in one month."""
 
     month: str
@@ -67,7 +67,7 @@ class RouteMonth(Noun):
     """A sentence on the load from which its own servers pay."""
 
 
-class ModelCost(Noun):
+class ModelCost(FrozenModel):
     """One model's calls according to the ledger."""
 
     name: str
@@ -82,7 +82,7 @@ class ModelCost(Noun):
     rented_s: float = 0.0
 
 
-class RoutesReport(Noun):
+class RoutesReport(FrozenModel):
     """The report on all routes of a gateway."""
 
     months: tuple[RouteMonth, ...]

@@ -19,9 +19,9 @@ from pydantic import ConfigDict, Field
 
 from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.facts import FACTS, STRICTNESSES
-from coe.plugins import import_path
-from coe.types import Name, Noun, OpenFraction, Positive, Tier
-from coe.types.base import GrownNoun
+from coe.types import FrozenModel, Name, OpenFraction, Positive, Tier
+from coe.types.base import ExtendedModel
+from coe.utils.plugins import import_path
 
 _SHARE = re.compile(r"(?:at most\s+)?(\d+(?:\.\d+)?)\s*%")
 _NOT_ITS_IDENTITY = ("usd", "price", "key", "timeout")
@@ -42,7 +42,7 @@ class Ensemble(NamedTuple):
     strictness: float = 1.0
 
 
-class Route(GrownNoun):
+class Route(ExtendedModel):
     """One entry of `routes` in ``coe.yaml``. Its name is the model's name that applications send."""
 
     model_config = ConfigDict(populate_by_name=True)
@@ -193,7 +193,7 @@ def _share(text: Any) -> float | None:
 
 def _identity(model: Any) -> str:
     """Fingerprint of a model's entry, without its prices and the name of its key."""
-    if isinstance(model, Noun):
+    if isinstance(model, FrozenModel):
         model = model.model_dump(mode="json")
     if isinstance(model, Mapping):
         model = {key: value for key, value in model.items() if not str(key).startswith(_NOT_ITS_IDENTITY)}

@@ -20,9 +20,9 @@ JUDGED = 0.2
 """The share of the watched requests, at most, for which a judge is asked."""
 IN_ADVANCE, EVENED_OVER = 5, 20
 """So many may be asked at once in the beginning; the larger the second number, the more evenly they are spread over time."""
-LEAST_DOUBT = 0.4
+MIN_DOUBT = 0.4
 """The weight of a reply that says the same as the expensive model's, beside 1 for one that says something else."""
-MOST_WAITING = 100
+MAX_WAITING = 100
 """So many replies may wait for a judge. Beyond that the task is not watched, which would cost more than it can tell."""
 
 
@@ -50,7 +50,7 @@ def votes(
 
 def weight_of_judgement(proof: Proof, observation: Observation) -> int:
     """The number of requests for which the judge's answer on this one will count; 0 where he is not asked."""
-    doubt = (1 - observation.alike[-1]) ** 2 + LEAST_DOUBT
+    doubt = (1 - observation.alike[-1]) ** 2 + MIN_DOUBT
     share = doubt * (IN_ADVANCE + JUDGED * proof.seen - proof.questions) / EVENED_OVER
     weight = min(HEAVIEST, max(1, round(1 / share))) if share > 0 else HEAVIEST
     return weight if observation.chance < 1 / weight else 0

@@ -14,10 +14,10 @@ from coe.gateway.routes.proof import Proof
 from coe.report import formatting
 from coe.report.headline import Headline
 from coe.report.money import SAME, dollars
-from coe.types import Noun
+from coe.types import FrozenModel
 
 
-class Cost(Noun):
+class Cost(FrozenModel):
     """Dollars paid, and an estimate for the expensive model alone.
 
     alone: an estimate with a 95% interval; None where that is not known yet.

@@ -16,7 +16,7 @@ from typing import Any
 
 import orjson
 
-MOST_STEPS = 100_000
+MAX_STEPS = 100_000
 """The most steps for one value, about 50 ms. A thousand rows with five fields each take a third of them."""
 
 REMEMBERED = 20_000
@@ -27,7 +27,7 @@ class TooManySteps(ValueError):
     """A value could not be checked within its steps."""
 
 
-def allows(schema: Any, value: Any, most_steps: int = MOST_STEPS) -> bool:
+def allows(schema: Any, value: Any, most_steps: int = MAX_STEPS) -> bool:
     """True where the value follows the schema. Raises `TooManySteps`, and RecursionError for what is nested too deeply."""
     return not _is_schema(schema, most_steps) or _Check(schema, most_steps).follows(value, schema)
 
@@ -48,9 +48,7 @@ def _is_schema_text(text: bytes, most_steps: int) -> bool:
     return _Check(_SCHEMA_OF_SCHEMAS, most_steps).follows(orjson.loads(text), _SCHEMA_OF_SCHEMAS)
 
 
-def canonical(
-    value: Any, schema: Any = True, ignore: frozenset[str] = frozenset(), most_steps: int = MOST_STEPS
-) -> str:
+def canonical(value: Any, schema: Any = True, ignore: frozenset[str] = frozenset(), most_steps: int = MAX_STEPS) -> str:
     """A text that is the same for equal values alone: whole numbers are integers, the schema's defaults are filled in, and the
     fields in `ignore` left out. Raises `TooManySteps`, and RecursionError."""
     return json.dumps(_Check(schema, most_steps).filled(value, schema, ignore), sort_keys=True, allow_nan=False)

@@ -43,7 +43,7 @@ from coe.gateway.routes.proof import (
 from coe.gateway.routes.rent import RentPart
 from coe.gateway.routes.route import Ensemble, Route
 from coe.gateway.routes.routing import Asked, Observation, Routing, agreed_answer
-from coe.gateway.routes.sampling import MOST_WAITING, votes, weight_of_judgement
+from coe.gateway.routes.sampling import MAX_WAITING, votes, weight_of_judgement
 from coe.gateway.routes.tasks import KEPT, NAMED_AFTER, Tasks
 from coe.gateway.routes.verdict import (
     checked_share,
@@ -59,9 +59,9 @@ ASKED_AGAIN = 0.01
 """The share of requests that the expensive model is asked twice while a task is watched."""
 LOOK_EVERY = 10
 """Requests between two evaluations of a proof."""
-MOST_PENDING = 1_000
+MAX_PENDING = 1_000
 """The most requests that wait for a judge. Beyond that the oldest counts as worse permanently."""
-MOST_TASKS = 32
+MAX_TASKS = 32
 """The most tasks with a proof of their own. More system prompts are no templates, but texts that change with every request."""
 SECONDS_PER_DAY = 86_400
 _NEEDS_NEW_PROOF = {
@@ -150,7 +150,7 @@ class RouteState(Shared):
             )
         share = 1.0 if proof.seen < WATCHED_AT_FIRST else WATCHED_LATER
         share = {"proved": 0.0, "stopped": sampled_share(proof)}.get(proof.status, share)
-        is_held_up = proof.strictnesses and len(self.unjudged) >= MOST_WAITING
+        is_held_up = proof.strictnesses and len(self.unjudged) >= MAX_WAITING
         if chance >= share or is_held_up or not self._has_money(now_s):
             return routing
         repeat = chance < ASKED_AGAIN * share and not proof.strictnesses
@@ -171,7 +171,7 @@ class RouteState(Shared):
 
     def _with_room(self, routing: Routing) -> Routing:
         """The routing with the common task of all prompts of its kind, where there are too many tasks."""
-        if routing.comparison is None or routing.task in self.proofs or len(self.proofs) < MOST_TASKS:
+        if routing.comparison is None or routing.task in self.proofs or len(self.proofs) < MAX_TASKS:
             return routing
         unused = next((task for task in self.proofs if task not in self.requests), None)
         if unused is None:
@@ -337,7 +337,7 @@ class RouteState(Shared):
         """
         if request_id not in self.unjudged:
             self.outcomes[_reported_by(team, request_id)] = is_good
-            if len(self.outcomes) > MOST_PENDING:
+            if len(self.outcomes) > MAX_PENDING:
                 del self.outcomes[next(iter(self.outcomes))]
             return []
         changes: list[Change] = []
@@ -437,7 +437,7 @@ class RouteState(Shared):
             if reported in self.outcomes:
                 return [*self.report(request_id, self.outcomes.pop(reported), now_s)]
         events: list[Question | Change] = [Question(request_id, member) for member in waiting]
-        if len(self.unjudged) > MOST_PENDING:
+        if len(self.unjudged) > MAX_PENDING:
             oldest = next(iter(self.unjudged))
             for member in list(self.unjudged[oldest]):
                 events += self.judge(oldest, member, "worse", now_s)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from coe.gateway.routes.proof import (
     CHECKED,
     FEWEST_TIMED,
-    LEAST_PATIENCE_S,
+    MIN_PATIENCE_S,
     PATIENCE,
     SAVES_AT_LEAST,
     WATCHED_AT_FIRST,
@@ -108,9 +108,7 @@ def lateness(proof: Proof, route: Route, ensembles: Sequence[int]) -> str:
     slow = set[str]()
     for number in ensembles:
         tier = route.ask[number % len(route.ask)]
-        in_time = [
-            name for name in tier.members if usual.get(name, 0.0) <= max(LEAST_PATIENCE_S, PATIENCE * expensive_s)
-        ]
+        in_time = [name for name in tier.members if usual.get(name, 0.0) <= max(MIN_PATIENCE_S, PATIENCE * expensive_s)]
         if len(in_time) >= (tier.quorum or len(tier.members)):
             return ""
         slow |= set(tier.members) - set(in_time)

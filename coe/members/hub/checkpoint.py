@@ -19,7 +19,7 @@ from huggingface_hub.utils.tqdm import are_progress_bars_disabled, enable_progre
 
 from coe.errors import CoeError, InvalidInput
 from coe.members.hub.source import CONFIG, Source, in_a_line, saved
-from coe.members.torch_runner import MADE_ANEW
+from coe.members.runners.torch_runner import MADE_ANEW
 
 LOCAL = {"local_files_only": True, "trust_remote_code": False}
 NO_LIMIT = 10**9

@@ -10,12 +10,12 @@ import torch
 import transformers
 from numpy.typing import NDArray
 
+from coe.data.labels import spelled
 from coe.errors import Unavailable
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.tasks import Network, Texts, Tokens
-from coe.members.labels import spelled
-from coe.members.sklearn_runner import SklearnRunner, read_estimator
+from coe.members.runners.sklearn_runner import SklearnRunner, read_estimator
 from coe.types import Member, Pool, Probabilities
 
 try:

@@ -25,11 +25,12 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from coe import __version__, files
+from coe import __version__
 from coe.errors import CoeError
-from coe.members.here import cpu_name
 from coe.members.hub.source import in_a_line
+from coe.members.local_hardware import cpu_name
 from coe.members.remote import cache_folder, locked
+from coe.storage import files
 
 log = logging.getLogger("coe.member")
 
@@ -88,7 +89,7 @@ def in_torch(network: Any, *, compiled: bool = False) -> Engine:
 
 def in_onnxruntime(graph: Path) -> Engine:
     """A graph in ONNX Runtime. It gets the inputs that it declares, in their types; its output is `logits`, or the first."""
-    from coe.members.onnx_runner import session_of
+    from coe.members.runners.onnx_runner import session_of
 
     session = session_of(graph)
     types = {one.name: one.type[len("tensor(") : -1] for one in session.get_inputs()}

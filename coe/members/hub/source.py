@@ -14,10 +14,10 @@ from typing import Any, Literal
 
 from pydantic import ConfigDict, ValidationError
 
-from coe import files
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.members.remote import cache_folder, resolved
-from coe.types import Member, Noun, Pool, PositiveCount
+from coe.storage import files
+from coe.types import FrozenModel, Member, Pool, PositiveCount
 
 HUB_S = 10.0
 CONFIG, ADAPTER_CONFIG, ADAPTER_WEIGHTS = "config.json", "adapter_config.json", "adapter_model.safetensors"
@@ -32,7 +32,7 @@ _COMMIT = re.compile("[0-9a-f]{7,40}")
 _NAME = re.compile(r"\w[\w.-]*(/\w[\w.-]*)?")
 
 
-class HubOptions(Noun):
+class HubOptions(FrozenModel):
     """The options of the runner `transformers`."""
 
     model_config = ConfigDict(coerce_numbers_to_str=True)

@@ -16,22 +16,22 @@ import torch
 import transformers
 from numpy.typing import NDArray
 
-from coe.members import pictures
+from coe.data import images
+from coe.data.labels import listed, softmax, spelled
 from coe.members.base import fingerprint
 from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs
 from coe.members.hub.lengths import groups
 from coe.members.hub.source import Source
-from coe.members.labels import listed, softmax, spelled
 from coe.types import Pool, Probabilities
 
 Tokens = Mapping[str, list[list[int]]]
 
 CALL_TOKENS = {"cpu": 8, "cuda": 512}
 """The fixed cost of a call, in tokens: measured with DistilBERT on a CPU, and assumed for GPUs."""
-MOST_TOKENS = {"cpu": 1024, "cuda": 32_768}
-MOST_PICTURES = {"cpu": 1, "cuda": 64}
+MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
+MAX_PICTURES = {"cpu": 1, "cuda": 64}
 """Pictures of one call; a CPU gains little by more."""
 SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
 
@@ -163,20 +163,20 @@ class Pictures(Task):
         self._processor = checkpoint.read_processor(source, self.config)
 
     def made_up(self) -> list[Any]:
-        return [pictures.made_up(number) for number in range(2)]
+        return [images.made_up(number) for number in range(2)]
 
     def _trials(self) -> list[Inputs]:
         return [{"pixel_values": self._pixels(item)} for item in self.made_up()]
 
     def _pixels(self, item: Any) -> NDArray[Any]:
         """(1, 3, height, width). Photos are decoded one at a time: each may take a hundred megabytes."""
-        picture = pictures.decoded(item) if isinstance(item, bytes) else _opened(item)
+        picture = images.decoded(item) if isinstance(item, bytes) else _opened(item)
         return np.ascontiguousarray(self._processor(picture, return_tensors="pt")["pixel_values"].numpy())
 
     def scores(self, items: Sequence[Any]) -> Probabilities:
         logits = []
         for _, alike in itertools.groupby(map(self._pixels, items), key=np.shape):
-            while part := list(itertools.islice(alike, MOST_PICTURES[self.device])):
+            while part := list(itertools.islice(alike, MAX_PICTURES[self.device])):
                 logits.append(self._run({"pixel_values": np.concatenate(part)}))
         return softmax(np.concatenate(logits))
 
@@ -258,7 +258,7 @@ class Texts(Task):
     def _outputs(self, texts: Sequence[str], *, alone: bool = False) -> NDArray[np.float32]:
         """The network's outputs in the order of the texts."""
         tokens = self._tokens(texts)
-        most = MOST_TOKENS[self.device] if self._may_group and not alone else 1
+        most = MAX_TOKENS[self.device] if self._may_group and not alone else 1
         if (
             self.config.is_encoder_decoder
             and len({ids.count(self.config.eos_token_id) for ids in tokens["input_ids"]}) > 1

@@ -12,7 +12,7 @@ from pathlib import Path
 from coe.errors import InvalidInput, Problem
 from coe.members.recorded import plain
 from coe.members.recorded.common import PredictionOptions, Recorded
-from coe.plugins import import_path
+from coe.utils.plugins import import_path
 
 READERS: dict[str, Callable[[Path, PredictionOptions], Recorded]] = {
     "plain": plain.read,

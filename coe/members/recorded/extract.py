@@ -5,9 +5,9 @@ from __future__ import annotations
 import string
 from collections.abc import Callable
 
-from coe.answers import as_number, as_words, boxed, read_choice, read_number
-from coe.members.labels import spelled
-from coe.plugins import resolve
+from coe.data.labels import spelled
+from coe.llm.answers import as_number, as_words, boxed, read_choice, read_number
+from coe.utils.plugins import resolve
 
 Extract = Callable[[str], str | None]
 """A function from a text to the answer in it, or None where there is none: the model abstains."""

@@ -19,7 +19,7 @@ from coe.methods.freeze_inference.blocks import Blocks, check_same_function, dev
 from coe.methods.freeze_inference.choice import ExitOutputs, choose, promised
 from coe.methods.freeze_inference.exits import Exit, fit, summary
 from coe.methods.freeze_inference.frozen_model import Frozen
-from coe.types import Fraction, IntArray, NotNegative, Noun, PositiveCount
+from coe.types import Fraction, FrozenModel, IntArray, NotNegative, PositiveCount
 
 DELTA = 0.05
 AT_ONCE = 250
@@ -141,7 +141,7 @@ def _timed(call: Callable[[Tensor], Tensor], batch: Tensor) -> tuple[float, Tens
     return clock() - start, found
 
 
-class Measured(Noun):
+class Measured(FrozenModel):
     """A comparison of a frozen network with the same one without exits, on new items."""
 
     items: PositiveCount

@@ -16,16 +16,17 @@ from typing import TYPE_CHECKING, ClassVar
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE
 
 from coe.serving.http.in_place import InPlaceReader
-from coe.serving.http.web_server import BODY_S, BufferedProtocol
+from coe.web.short_path import ServeProtocol
+from coe.web.web_server import BODY_S
 
-if TYPE_CHECKING:  # gateways have this protocol, too, and need none of that
+if TYPE_CHECKING:
     from coe.serving.http.direct_routes import DirectRequest, DirectRoutes
     from coe.serving.http.questions import Reply
 
-MOST_HEAD_BYTES = 4096
+MAX_HEAD_BYTES = 4096
 
 
-class DirectProtocol(BufferedProtocol):
+class DirectProtocol(ServeProtocol):
     """uvicorn's protocol, which answers plain requests by itself, one at a time."""
 
     routes: ClassVar[DirectRoutes | None] = None
@@ -48,7 +49,7 @@ class DirectProtocol(BufferedProtocol):
         """asyncio: the next part of the client's data."""
         request, start = self._request, 0
         if request is None:
-            start = data.find(b"\r\n\r\n", 0, MOST_HEAD_BYTES) + 4
+            start = data.find(b"\r\n\r\n", 0, MAX_HEAD_BYTES) + 4
             request = self._request = self._begun(data[: start - 4]) if start > 4 else None
             if request is None:
                 self._leave_to_uvicorn(data)

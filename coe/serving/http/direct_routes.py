@@ -15,13 +15,13 @@ from starlette.responses import Response
 
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import Answers, Overloaded, Submit
-from coe.serving.http.access import AccessMiddleware, RequestContext, error_response
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.in_place import Body
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, TooSlow
 from coe.serving.http.questions import FAULT, Form, Forms, overloaded
-from coe.serving.http.web_server import BODY_S
+from coe.web.access import AccessMiddleware, RequestContext, error_response
+from coe.web.web_server import BODY_S
 
 log = logging.getLogger("coe.router")
 

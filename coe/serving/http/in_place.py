@@ -9,13 +9,13 @@ LONG_BYTES = 2**17
 """Bytes of a body from which that is faster; shorter ones often arrive in one part."""
 HEAD_BYTES = 4096
 """Bytes that are read at once between two bodies."""
-MOST_BODIES = 64
+MAX_BODIES = 64
 """Bodies at once that get their memory before they have arrived; a client may announce one and never send it."""
 
 Body = bytes | bytearray
 """The body of a request. A bytearray is only lent: its reader copies what it keeps."""
 
-_spare = [bytearray() for _ in range(MOST_BODIES)]
+_spare = [bytearray() for _ in range(MAX_BODIES)]
 """Memory for bodies, the latest at the end: it need not be cleared, and may still be in the processor's caches."""
 
 

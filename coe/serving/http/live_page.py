@@ -20,10 +20,10 @@ from coe.report.live_types import LiveView
 from coe.report.types import Report
 from coe.serving.http import protocol
 from coe.serving.http.all_routers import is_for_one, merged
-from coe.serving.http.prometheus import CONTENT_TYPE
 from coe.serving.http.protocol import error_body, refused
-from coe.serving.http.static_page import page
 from coe.serving.live_totals import LiveTotals
+from coe.web.prometheus import CONTENT_TYPE
+from coe.web.static_page import page
 
 AllMetrics = Callable[[], Awaitable[Iterable[bytes]]]
 FORMATS = ("json", "html")
@@ -40,7 +40,7 @@ def mount(
 
     all_metrics: gives the metrics of every router of the service; None where there is one.
     """
-    html, policy = page()
+    html, policy = page("coe.serving.http")
     headers = {"content-security-policy": policy, "cache-control": "no-cache", "x-content-type-options": "nosniff"}
 
     async def live_page() -> Response:

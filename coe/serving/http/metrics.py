@@ -18,7 +18,7 @@ from coe.ledger import LedgerState
 from coe.report.audits import Audited
 from coe.report.live_types import LiveView
 from coe.report.running_totals import RunningTotals
-from coe.serving.http.prometheus import as_text
+from coe.web.prometheus import as_text
 
 Labels = tuple[str, ...]
 

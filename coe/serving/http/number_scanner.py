@@ -11,7 +11,6 @@ from typing import Any
 
 import numpy as np
 
-from coe.compiled import compiled
 from coe.serving.http.in_place import Body
 from coe.serving.http.vector_instructions import (
     DIGITS,
@@ -30,19 +29,20 @@ from coe.serving.http.vector_instructions import (
     padded_value,
     without_lowest,
 )
+from coe.utils.compiled import compiled
 
 MARGIN = 128
 """Bytes from the beginning of a number that may be looked at."""
 RUN = 256
 """Numbers that are gathered before they are converted; they stay in the processor's nearest cache."""
-MOST_PAUSE = 255
+MAX_PAUSE = 255
 """Numbers that are read one by one where too few could be read together, as among whole numbers or in short lists."""
-MOST_DEPTH = 8
-MOST_UNSURE = 256
-MOST_EXPONENT = 60
+MAX_DEPTH = 8
+MAX_UNSURE = 256
+MAX_EXPONENT = 60
 LARGEST = 3e38
 """A little less than the largest float32."""
-POWERS = np.array([float(f"1e{exponent}") for exponent in range(-MOST_EXPONENT, MOST_EXPONENT + 1)])
+POWERS = np.array([float(f"1e{exponent}") for exponent in range(-MAX_EXPONENT, MAX_EXPONENT + 1)])
 SIGNS = np.array([1, -1], np.float32)
 OPEN, CLOSE, COMMA, SPACE, MINUS, PLUS, POINT, ZERO, E = b"[], -+.0e"
 TAB, NEWLINE, RETURN = b"\t\n\r"
@@ -74,9 +74,9 @@ def _number(at: int) -> tuple[int, np.float32, bool]:
         count, exponent = digit_count(at), 0
         for place in range(min(count, 3)):
             exponent = 10 * exponent + byte_at(at + place) - ZERO
-        if not 1 <= count <= 3 or exponent > MOST_EXPONENT:
+        if not 1 <= count <= 3 or exponent > MAX_EXPONENT:
             return 0, np.float32(0), False
-        scale = POWERS[MOST_EXPONENT + (-exponent if sign == MINUS else exponent)]
+        scale = POWERS[MAX_EXPONENT + (-exponent if sign == MINUS else exponent)]
         value, cut, error = value * scale, cut * scale, ERROR
         if value + cut > LARGEST:
             return 0, np.float32(0), False
@@ -176,7 +176,7 @@ def _scan(text: Any, start: int, values: Any, notes: Any) -> tuple[int, int, int
             at, depth = at + 1, depth - 1
             if depth == 0:
                 return int(at - base), deepest, count, doubts
-        elif found == OPEN and depth < MOST_DEPTH:
+        elif found == OPEN and depth < MAX_DEPTH:
             shape[1, depth] += 1
             at, depth = at + 1, depth + 1
         elif depth == 0 or (deepest and depth != deepest):
@@ -186,7 +186,7 @@ def _scan(text: Any, start: int, values: Any, notes: Any) -> tuple[int, int, int
             while wants_value and at <= limit and byte_at(at) > SPACE:  # numbers in a row, as most programs write them
                 end, value, is_sure = _number(at)
                 if not is_sure:
-                    if end == 0 or doubts == MOST_UNSURE:
+                    if end == 0 or doubts == MAX_UNSURE:
                         return 0, 0, 0, 0
                     unsure[doubts, 0], unsure[doubts, 1], unsure[doubts, 2] = count, at - base, end - base
                     doubts += 1
@@ -197,7 +197,7 @@ def _scan(text: Any, start: int, values: Any, notes: Any) -> tuple[int, int, int
                     at += 1
                     if count >= next_try:
                         at, reached = _decimals(end, limit, values, count, points, texts)
-                        pause = 0 if reached - count >= LANES // 2 else min(2 * pause + 1, MOST_PAUSE)
+                        pause = 0 if reached - count >= LANES // 2 else min(2 * pause + 1, MAX_PAUSE)
                         count, next_try = reached, reached + pause
                     at += byte_at(at) == SPACE
             if count == before:
@@ -209,7 +209,7 @@ class Scanner:
     """A reader for one thread; it keeps its memory for the next list."""
 
     def __init__(self) -> None:
-        self._values, self._notes = np.empty(0, np.float32), np.empty((2 + MOST_UNSURE, MOST_DEPTH + 1), np.int64)
+        self._values, self._notes = np.empty(0, np.float32), np.empty((2 + MAX_UNSURE, MAX_DEPTH + 1), np.int64)
         self.array_at(b"[0]", 0)  # compiles
 
     def array_at(self, body: Body, start: int) -> tuple[np.ndarray, int] | None:

@@ -13,8 +13,7 @@ from pydantic import Field
 
 from coe.errors import InvalidInput
 from coe.router.queries import Overloaded
-from coe.serving.http import chat, protocol, v2
-from coe.serving.http.access import openai_error
+from coe.serving.http import chat, protocol
 from coe.serving.http.protocol import (
     Service,
     answer_headers,
@@ -26,7 +25,9 @@ from coe.serving.http.protocol import (
     status_of,
     wants_details,
 )
+from coe.serving.http.v2 import tensors
 from coe.types.records import Answer
+from coe.web.access import openai_error
 
 
 class OpenAIApi:
@@ -37,7 +38,7 @@ class OpenAIApi:
         self._service = service
         self._clock = clock
         self._since_s = clock()
-        self._served = v2.ServedCascade(lambda: service.plan)
+        self._served = tensors.ServedCascade(lambda: service.plan)
 
     @property
     def _name(self) -> str:

@@ -24,13 +24,12 @@ from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 from pydantic import Field
 
+from coe.data.records import RecordReader
 from coe.errors import InvalidInput
-from coe.members.records import RecordReader
 from coe.router.queries import Unanswered
 from coe.serving.http import number_arrays, protocol
-from coe.serving.http.access import FreshIds
+from coe.serving.http.image_items import PictureReader, with_pictures
 from coe.serving.http.in_place import Body
-from coe.serving.http.picture_items import PictureReader, with_pictures
 from coe.serving.http.protocol import (
     Handler,
     ObjectKeys,
@@ -56,6 +55,7 @@ from coe.serving.http.protocol import (
 from coe.serving.http.questions import JSON, Reply, answer_lines, answered
 from coe.types.pool import Column
 from coe.types.records import Answer
+from coe.web.access import FreshIds
 
 BODY = ObjectKeys(required=frozenset({"items"}))
 ITEM = ObjectKeys(required=frozenset({"input"}), optional=frozenset({"id"}))

@@ -23,19 +23,19 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.types import Receive
 
+from coe.data.images import MAX_FILE_BYTES
+from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
-from coe.members.pictures import MOST_FILE_BYTES
-from coe.members.records import RecordReader
 from coe.router.queries import Answers, QueryCost, Unanswered
 from coe.serving.http import number_arrays
-from coe.serving.http.access import RequestContext
 from coe.serving.http.in_place import Body
 from coe.serving.http.large_bodies import BodyParser
-from coe.serving.http.web_server import BODY_IS_WHOLE, BODY_S
 from coe.serving.live_totals import LiveTotals
 from coe.types import Access, Plan, Pool
 from coe.types.pool import Column
 from coe.types.records import Answer
+from coe.web.access import RequestContext
+from coe.web.web_server import BODY_IS_WHOLE, BODY_S
 
 JsonSchema = dict[str, Any]
 
@@ -178,7 +178,7 @@ def most_bytes(pool: Pool, max_items: int) -> int:
     """The largest size of a request's body: `max_items` items of numbers, or texts together as long as the longest may be."""
     others = ITEM_BYTES * (1 + max_items)
     if pool.is_picture:
-        return others + max_items * 2 * MOST_FILE_BYTES
+        return others + max_items * 2 * MAX_FILE_BYTES
     if pool.input_dtype != "float32":
         names = sum(CHAR_BYTES * len(column.name) + NUMBER_BYTES for column in pool.columns)
         return others + max_items * names + CHAR_BYTES * MAX_TEXT_CHARS

@@ -16,7 +16,7 @@ from coe.gateway.routes.facts import LONGEST, STRICTNESSES, new_words, resemblan
 from coe.gateway.routes.judging import Question
 from coe.gateway.routes.route import Route, route_from
 from coe.gateway.routes.routing import Observation
-from coe.gateway.routes.sampling import MOST_WAITING
+from coe.gateway.routes.sampling import MAX_WAITING
 from coe.gateway.routes.state import Change, RouteState
 from coe.types import ABSTAINED, MISSING_VOTE
 
@@ -188,7 +188,7 @@ def test_nothing_is_watched_while_many_replies_wait_for_a_person() -> None:
     world = World(RouteState(route(judge="person")))
     world.judges = False
     world.send(3_000)
-    assert len(world.state.unjudged) == MOST_WAITING
+    assert len(world.state.unjudged) == MAX_WAITING
     assert world.watched < 1_000
     assert world.changes == []  # neither saving nor stopped: nobody has judged yet
     world.judges = True

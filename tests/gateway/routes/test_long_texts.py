@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from coe.answers import read_choice, read_quantity
 from coe.gateway.routes.answers import comparison_of
+from coe.llm.answers import read_choice, read_quantity
 
 PIECES = (
     *(

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from coe.cost.tokens import TokenUsage, call_usd
-from coe.gateway.routes.money import MOST_CLIENTS, Bill, Estimate, Month
+from coe.gateway.routes.money import MAX_CLIENTS, Bill, Estimate, Month
 from coe.types import TokenPrice
 
 DEAR = TokenPrice(usd_per_million_prompt_tokens=2.5, usd_per_million_completion_tokens=10)
@@ -114,12 +114,12 @@ def test_nothing_is_said_where_nothing_is_known() -> None:
 
 def test_a_client_with_countless_teams_hides_nobody_else() -> None:
     bill = Bill()
-    for number in range(2 * MOST_CLIENTS):
+    for number in range(2 * MAX_CLIENTS):
         bill.add_forwarded(1.0, 0.0, client=f"anna · {number}")
     bill.add_forwarded(3.0, 0.0, client="ben · checkout")
     clients = bill.by_client["1970-01"]
-    assert (clients["anna"].requests, clients["ben"].usd) == (MOST_CLIENTS, 3.0)
-    for number in range(2 * MOST_CLIENTS):
+    assert (clients["anna"].requests, clients["ben"].usd) == (MAX_CLIENTS, 3.0)
+    for number in range(2 * MAX_CLIENTS):
         bill.add_forwarded(1.0, 0.0, client=f"key-{number}")
-    assert len(clients) == 2 * MOST_CLIENTS + 1
+    assert len(clients) == 2 * MAX_CLIENTS + 1
     assert clients["others"].requests > 0

@@ -23,7 +23,7 @@ from coe.gateway.routes.proof import Judgement, Proof, Tally
 from coe.gateway.routes.report import waits_for_consent
 from coe.gateway.routes.route import Route, route_from
 from coe.gateway.routes.routing import Observation
-from coe.gateway.routes.state import MOST_PENDING, MOST_TASKS, Change, RouteState
+from coe.gateway.routes.state import MAX_PENDING, MAX_TASKS, Change, RouteState
 from coe.types import ABSTAINED, MISSING_VOTE, Tier, TokenPrice
 
 MODELS = {"mini": {"openai": "mini-1"}, "llama": {"openai": "llama-8b"}, "flash": {}, "dear": {"openai": "large-1"}}
@@ -347,9 +347,9 @@ def test_talk_in_place_of_a_tool_call_is_passed_on_unless_a_function_has_judged_
 
 def test_replies_that_nobody_judges_are_not_kept_for_ever() -> None:
     state = RouteState(route(judge="person"))
-    for number in range(MOST_PENDING + 5):
+    for number in range(MAX_PENDING + 5):
         watched(state, 0, 0, 1, request_id=str(number))
-    assert len(state.unjudged) == MOST_PENDING
+    assert len(state.unjudged) == MAX_PENDING
     assert only(state).tallies[0].judged_worse == 5
 
 
@@ -383,9 +383,9 @@ def test_each_system_prompt_has_its_own_proof_unless_they_never_repeat() -> None
     assert state.routing_for(with_system("Today is 2026-12-17."), 0.0, 0.5).task == (
         state.routing_for(with_system("Today is 2026-12-18."), 0.0, 0.5).task
     )
-    for number in range(5 * MOST_TASKS):
+    for number in range(5 * MAX_TASKS):
         state.routing_for(with_system("You help " + "x" * number), 0.0, 0.5)
-    assert len(state.proofs) == MOST_TASKS + 1
+    assert len(state.proofs) == MAX_TASKS + 1
 
 
 @settings(max_examples=10)

@@ -7,7 +7,7 @@ from functools import reduce
 
 import pytest
 
-from coe.gateway.routes.money import MOST_SLOTS, Bill, Estimate, Month
+from coe.gateway.routes.money import MAX_SLOTS, Bill, Estimate, Month
 from coe.gateway.routes.proof import Proof, Tally
 from coe.gateway.routes.savings import Cost, added_up, headline, safety
 
@@ -72,7 +72,7 @@ def test_the_course_of_a_month_ends_at_its_sums() -> None:
         assert [moment.at_s for moment in course] == sorted(moment.at_s for moment in course)
         assert [moment.usd for moment in course] == sorted(moment.usd for moment in course)
         line = bill.over_time[month]
-        assert len(line.slots) <= MOST_SLOTS
+        assert len(line.slots) <= MAX_SLOTS
         assert reduce(Month.__add__, line.slots.values()).failed == bill.months[month].failed > 0
 
 

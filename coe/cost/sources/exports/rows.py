@@ -21,7 +21,7 @@ from typing import IO, Any
 
 import orjson
 
-from coe.csv_files import SEPARATORS
+from coe.data.csv_files import SEPARATORS
 from coe.errors import InvalidInput, Problem, Unavailable
 
 AS_DELIVERED = "give the file as the cloud delivered it"

@@ -1,0 +1,559 @@
+"""The verbs of release 0.1.0 that went from file to file, each a call or two of the library of today.
+
+`coe` comes here for verbs that it has no more, and for arguments that only they took (`coe.releases.goes_by_files`). They take
+the files and options that the guide of 0.1.0 named. New work begins with a `coe.yaml`.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import typer
+
+from coe.cli.console import Out, place, say, steps, today, with_common_flags, wrote
+from coe.errors import GateExceeded, InvalidInput, Problem
+from coe.storage import files
+from coe.types import (
+    Access,
+    Audits,
+    Cascade,
+    Claim,
+    Costs,
+    Fleet,
+    Front,
+    LedgerLimits,
+    Plan,
+    Pool,
+    Profiles,
+    Scaling,
+    Scenario,
+    Tracing,
+    Workload,
+)
+from coe.types.records import Bench
+from coe.types.tables import PredictionTable
+
+INSTEAD = {
+    "gears": "let replicas follow the load (coe.yaml: `service: {scaling: {policy: reach}}`), or plan for the load of the rush",
+    "rehearse": "write `machines: laptop` in coe.yaml, then: coe up",
+}
+"""Verb that is gone -> its equivalent."""
+
+PoolFile = Annotated[Path, typer.Option("--pool")]
+Predictions = Annotated[Path, typer.Option("--predictions")]
+ProfilesFile = Annotated[Path, typer.Option("--profiles")]
+PricesFile = Annotated[Path, typer.Option("--prices")]
+WorkloadFile = Annotated[Path, typer.Option("--workload")]
+Reference = Annotated[str | None, typer.Option("--reference")]
+Epsilon = Annotated[float | None, typer.Option("--epsilon")]
+Delta = Annotated[float | None, typer.Option("--delta")]
+ClaimName = Annotated[Claim, typer.Option("--claim")]
+Picture = Annotated[Path | None, typer.Option("--plot", callback=place)]
+FilePath = Path | None
+State = Annotated[Path, typer.Option("--state")]
+
+
+# --- Models -----------------------------------------------------------------------------------------------------------
+
+
+def predict(
+    pool: Annotated[Path, typer.Argument()],
+    data: Annotated[Path, typer.Option("--data")],
+    out: Out = Path("predictions.npz"),
+) -> None:
+    """Every member's answers on a data file. Today: coe check."""
+    from coe.data.dataset import read_data
+    from coe.members.predict import predict as ask
+
+    table = ask(files.read(pool, Pool), pool.resolve().parent, read_data(data))
+    files.write_predictions(out, table)
+    wrote(out, f"{len(table.members)} members on {len(table)} items")
+
+
+def profile(
+    pool: Annotated[Path, typer.Argument()],
+    prices: PricesFile,
+    address: Annotated[str | None, typer.Option("--address", envvar="RAY_ADDRESS")] = None,
+    data: Annotated[FilePath, typer.Option("--data")] = None,
+    batch_sizes: Annotated[str, typer.Option("--batch-sizes")] = "1,2,4,8,16,32",
+    min_runs: Annotated[int, typer.Option("--min-runs", min=3)] = 100,
+    max_seconds: Annotated[float, typer.Option("--max-seconds", min=0.01)] = 2.0,
+    out: Out = Path("profiles.yaml"),
+) -> None:
+    """Time members on the nodes of a cluster. Today: coe plan --measure ADDRESS."""
+    from coe.data.dataset import read_data
+    from coe.deploy.local_cluster import current
+    from coe.deploy.profile import profile_members
+
+    if address is None and (cluster := current()) is not None:
+        address = cluster.address
+    if address is None:
+        raise InvalidInput(Problem("--address", "no Ray cluster is known", remedy="start one: coe cluster up FLEET"))
+    found = profile_members(
+        files.read(pool, Pool),
+        pool.resolve().parent,
+        files.read_prices(prices),
+        address,
+        batch_sizes=sorted({int(size) for size in batch_sizes.split(",")}),
+        min_runs=min_runs,
+        max_s=max_seconds,
+        today=today(),
+        sample=None if data is None else read_data(data).x,
+    )
+    files.write(out, found, f"Measured on {today()}.")
+    wrote(out, f"{len(found.profiles)} profiles")
+
+
+# --- Cascades ---------------------------------------------------------------------------------------------------------
+
+
+def search(
+    predictions: Annotated[Path, typer.Argument()],
+    profiles: Annotated[FilePath, typer.Option("--profiles")] = None,
+    prices: Annotated[FilePath, typer.Option("--prices")] = None,
+    workload: Annotated[FilePath, typer.Option("--workload")] = None,
+    costs: Annotated[FilePath, typer.Option("--costs")] = None,
+    pool: Annotated[FilePath, typer.Option("--pool")] = None,
+    reference: Reference = None,
+    epsilon: Epsilon = None,
+    delta: Delta = None,
+    claim: ClaimName = "excess",
+    out: Out = Path("front.json"),
+    cascade: Annotated[FilePath, typer.Option("--cascade", callback=place)] = None,
+    plot: Picture = None,
+    tiers: Annotated[int, typer.Option("--tiers", min=2, max=3)] = 2,
+    first: Annotated[int, typer.Option("--first", min=1, max=5)] = 3,
+    last: Annotated[int, typer.Option("--last", min=1, max=3)] = 2,
+) -> None:
+    """The front of accuracy and cost. Today: coe check --svg."""
+    from coe.cascade.search import search as find
+    from coe.cascade.space import Space
+    from coe.planner.call_prices import call_prices
+
+    table, work = files.read_predictions(predictions), None if workload is None else files.read(workload, Workload)
+    if costs is not None:
+        unit: Any = files.read(costs, Costs)
+    elif profiles is None or prices is None or work is None:
+        raise InvalidInput(Problem("search", "give --profiles, --prices and --workload, or --costs"))
+    else:
+        models = None if pool is None else files.read(pool, Pool)
+        batch = max(1.0, 1 + work.rate_per_s * work.batch_wait_s)
+        unit = call_prices(table, models, files.read(profiles, Profiles), files.read_prices(prices), work, batch)
+    space = Space(tiers=3 if tiers == 3 else 2, first_members=first, last_members=last)
+    with steps():
+        front = find(table, unit, *_promise(work, reference, epsilon, delta), space, claim=claim)
+    files.write(out, front)
+    wrote(out, f"{front.evaluated} configurations, {len(front.points)} on the front")
+    if plot is not None:
+        from coe.report.front_plot import front_plot
+
+        files.write_text(plot, front_plot(front))
+    if cascade is not None:
+        chosen = front.chosen.cascade.model_copy(update={"chosen_on": (front.chosen_on,)})
+        files.write(cascade, chosen, front.verdict)
+        wrote(cascade, chosen.in_words)
+    print(front.verdict)
+
+
+def calibrate(
+    shape: Annotated[Path, typer.Argument(metavar="CASCADE")],
+    predictions: Predictions,
+    workload: Annotated[FilePath, typer.Option("--workload")] = None,
+    reference: Reference = None,
+    epsilon: Epsilon = None,
+    delta: Delta = None,
+    claim: ClaimName = "excess",
+    out: Out = Path("cascade.calibrated.yaml"),
+) -> None:
+    """Thresholds and a certificate. Today: coe check."""
+    from coe.cascade.calibrate import calibrate as choose
+    from coe.cascade.certify import certify
+    from coe.cascade.search import search as find
+
+    work = None if workload is None else files.read(workload, Workload)
+    promise, table, found = (
+        _promise(work, reference, epsilon, delta),
+        files.read_predictions(predictions),
+        files.read_any(shape),
+    )
+    if isinstance(found, Front):  # with the promise of today's call, and rows that the search is known to have seen
+        costs = Costs(unit=found.cost_unit, source=found.cost_source, per_call=found.unit_cost)
+        certified = certify(find(table, costs, *promise, claim=claim), table)
+    elif isinstance(found, Cascade):
+        certified = choose(found, table, *promise, claim)
+    else:
+        raise InvalidInput(Problem(str(shape), "must be a cascade or a front"))
+    files.write(out, certified, f"Certified on {today()}.")
+    wrote(out, str(certified.certificate))
+
+
+def _promise(
+    work: Workload | None, reference: str | None, epsilon: float | None, delta: float | None
+) -> tuple[str, float, float]:
+    """Reference, epsilon and delta: from options first, then from the workload."""
+    if work is not None:
+        reference = reference or work.reference
+        epsilon = work.max_accuracy_loss if epsilon is None else epsilon
+        delta = work.delta if delta is None else delta
+    if reference is None or epsilon is None:
+        raise InvalidInput(Problem("promise", "give --workload, or --reference and --epsilon"))
+    return reference, epsilon, 0.05 if delta is None else delta
+
+
+def train_gate(
+    shape: Annotated[Path, typer.Argument(metavar="CASCADE")],
+    predictions: Predictions,
+    out: Annotated[Path, typer.Option("--out", "-o")],
+    method: Annotated[
+        Literal["idk-cost-aware", "idk-cross-entropy", "policy-exact", "policy-reinforce"], typer.Option("--method")
+    ] = "idk-cost-aware",
+    trade: Annotated[float, typer.Option("--trade", min=0)] = 0.1,
+    costs: Annotated[str | None, typer.Option("--costs", help="small=1,large=12.5")] = None,
+    split: Annotated[Literal["train", "calibration"], typer.Option("--split")] = "train",
+) -> None:
+    """A trained gate for every tier but the last. Today: coe.methods, see docs/papers.md."""
+    from coe.methods.idk_cascades import neural_gates
+    from coe.methods.learned_selection import policy
+    from coe.methods.stages import cascade_of, stages_of
+
+    cascade, part = files.read(shape, Cascade), files.read_predictions(predictions).split(split)
+    if costs is None and method != "idk-cross-entropy":
+        raise InvalidInput(Problem("--costs", f"method {method} needs them", remedy="--costs small=1,large=12.5"))
+    pairs = [pair.partition("=") for pair in (costs or ",".join(f"{m}=1" for m in cascade.members)).split(",")]
+    stages = stages_of(cascade, part, {name.strip(): float(number) for name, _, number in pairs})
+    if method == "idk-cost-aware":
+        trained = neural_gates.train(stages, trade, objective="cost_aware")
+    elif method == "idk-cross-entropy":
+        trained = neural_gates.train(stages, trade, objective="cross_entropy")
+    else:
+        trained = policy.train(stages, trade, trainer="exact" if method == "policy-exact" else "reinforce")
+    out.mkdir(exist_ok=True)
+    files.write(out / "cascade.yaml", cascade_of(trained, cascade, part, out), f"Gates trained on {today()}.")
+    wrote(out / "cascade.yaml", "calibrate it next")
+
+
+# --- Plans ------------------------------------------------------------------------------------------------------------
+
+
+def plan(
+    cascades: Annotated[list[Path], typer.Argument(metavar="CASCADE...")],
+    pool: PoolFile,
+    predictions: Predictions,
+    profiles: ProfilesFile,
+    prices: PricesFile,
+    workload: WorkloadFile,
+    uncertified: Annotated[bool, typer.Option("--uncertified")] = False,
+    what_if: Annotated[list[str] | None, typer.Option("--what-if", metavar="KEY=VALUE")] = None,
+    rates: Annotated[str | None, typer.Option("--rates")] = None,
+    out: Annotated[Path, typer.Option("--out", "-o", callback=place)] = Path("plan.yaml"),
+) -> None:
+    """The cheapest placement. Today: coe plan, in a folder with a coe.yaml."""
+    from coe.planner.diff import as_text, diff
+    from coe.planner.what_if import changed
+    from coe.simulator.planning import plan as place_models
+
+    if rates is not None:
+        raise _gone("gears")
+    table, models = files.read_predictions(predictions), files.read(pool, Pool)
+    offers, work = files.read_prices(prices), files.read(workload, Workload)
+
+    def found(prices: Any, workload: Workload) -> Plan:
+        with steps():
+            return place_models(
+                [files.read(path, Cascade) for path in cascades],
+                table,
+                models,
+                files.read(profiles, Profiles),
+                prices,
+                workload,
+                uncertified=uncertified,
+                python_path=str(pool.resolve().parent),
+            )
+
+    now = found(offers, work)
+    if what_if:
+        settings = dict(setting.split("=", 1) for setting in what_if)
+        print(as_text(diff(now, found(*changed(settings, offers, work)), ("as it is", ", ".join(what_if)))), end="")
+        return
+    files.write(out, now, f"Found on {today()}.")
+    wrote(out, f"${now.cost.usd_per_hour_allocation:.3f} per hour, {sum(n.count for n in now.nodes)} nodes")
+
+
+def explain(
+    plan: Annotated[Path, typer.Argument()],
+    profiles: Annotated[FilePath, typer.Option("--profiles")] = None,
+    plot: Picture = None,
+) -> None:
+    """The bill of a plan, and why it was chosen. Today: coe plan."""
+    found = files.read(plan, Plan)
+    print(found.explain(None if profiles is None else files.read(profiles, Profiles), today()), end="")
+    if plot is not None:
+        from coe.report.plan_plot import plan_plot
+
+        files.write_text(plot, plan_plot(found))
+        wrote(plot, "the plan as a picture")
+
+
+def diff(
+    before: Annotated[Path, typer.Argument()],
+    after: Annotated[Path, typer.Argument()],
+    form: Annotated[Literal["text", "json", "markdown"], typer.Option("--format")] = "text",
+    at_most: Annotated[str | None, typer.Option("--fail-if-cost-increases", metavar="P%")] = None,
+) -> None:
+    """Two plans side by side. Today: coe plan --against OLD."""
+    import json
+    from dataclasses import asdict
+
+    from coe.planner.diff import as_text
+    from coe.planner.diff import diff as compare
+
+    found = compare(files.read(before, Plan), files.read(after, Plan), (str(before), str(after)))
+    text = as_text(found)
+    print(
+        {"text": text, "json": json.dumps(asdict(found), indent=2) + "\n", "markdown": f"```\n{text}```\n"}[form],
+        end="",
+    )
+    if at_most is not None:
+        allowed = float(at_most.removesuffix("%")) / (100 if at_most.endswith("%") else 1)
+        if found.cost_increase > allowed + 1e-12:
+            raise GateExceeded([f"a query costs {found.cost_increase:.1%} more, allowed are {allowed:.1%}"])
+
+
+def simulate(
+    plan: Annotated[Path, typer.Argument()],
+    predictions: Predictions,
+    profiles: ProfilesFile,
+    rate: Annotated[float | None, typer.Option("--rate", min=1e-6)] = None,
+    duration: Annotated[float, typer.Option("--duration", min=0.001)] = 300.0,
+    scenario: Annotated[FilePath, typer.Option("--scenario")] = None,
+    split: Annotated[str, typer.Option("--split")] = "test",
+    seed: Annotated[int, typer.Option("--seed", min=0)] = 0,
+    replications: Annotated[int, typer.Option("--replications", min=1)] = 1,
+    ledger: Annotated[FilePath, typer.Option("--ledger", callback=place)] = None,
+    gate: Annotated[bool, typer.Option("--gate")] = False,
+) -> None:
+    """A plan on a simulated clock. Today: coe simulate, in a folder with a coe.yaml."""
+    from coe.ledger import write_ledger
+    from coe.simulator.arrivals import poisson, stream
+    from coe.simulator.trial import Simulation, Trial
+
+    served, table = files.read(plan, Plan), files.read_predictions(predictions).split(split)
+    given = None if scenario is None else files.read(scenario, Scenario)
+    trial, rate_per_s = Trial(served, files.read(profiles, Profiles), table, given), rate or served.workload.rate_per_s
+    runs = [
+        trial.run(poisson(stream(s, "arrivals"), rate_per_s, duration), seed=s, with_records=ledger is not None)
+        for s in range(seed, seed + replications)
+    ]
+    found = Simulation(served, tuple(runs))
+    if ledger is not None:
+        ledger.unlink(missing_ok=True)
+        write_ledger(ledger, served.fingerprint(), 0.0, runs[0].records)
+        wrote(ledger, f"{runs[0].figures.queries} queries")
+    print(found)
+    if gate and not found.verdict.kept:
+        raise GateExceeded([str(found.verdict)])
+
+
+# --- The service ------------------------------------------------------------------------------------------------------
+
+
+def build(
+    plan: Annotated[Path, typer.Argument()],
+    predictions: Annotated[FilePath, typer.Option("--predictions")] = None,
+    uncertified: Annotated[bool, typer.Option("--uncertified")] = False,
+    ledger: Annotated[str | None, typer.Option("--ledger")] = None,
+    ledger_limits: Annotated[FilePath, typer.Option("--ledger-limits")] = None,
+    access: Annotated[FilePath, typer.Option("--access")] = None,
+    live: Annotated[FilePath, typer.Option("--live")] = None,
+    scaling: Annotated[FilePath, typer.Option("--scaling")] = None,
+    audits: Annotated[FilePath, typer.Option("--audits")] = None,
+    tracing: Annotated[FilePath, typer.Option("--tracing")] = None,
+    host: Annotated[str, typer.Option("--host")] = "127.0.0.1",
+    port: Annotated[int, typer.Option("--port", min=1, max=65535)] = 8000,
+    grpc_port: Annotated[int | None, typer.Option("--grpc-port", min=1, max=65535)] = None,
+    out: Annotated[Path, typer.Option("--out", "-o")] = Path("serve.yaml"),
+) -> None:
+    """The serve.yaml of a plan, or a folder of cluster files. Today: coe up, coe plan --write DIR."""
+    from coe.cascade.certify import verify_certificate
+    from coe.deploy.build import header, live_config, serve_config, setup_here, write_folder
+    from coe.router.audits import with_alarm
+
+    found, table = files.read(plan, Plan), None if predictions is None else files.read_predictions(predictions)
+    if not uncertified:
+        verify_certificate(found.cascade, table)
+    if live is not None:
+        config = live_config(found, files.yaml_mapping(live))
+    else:
+        limits = None if access is None else files.read(access, Access)
+        if access is not None and limits is not None and limits.tokens is not None:
+            limits = limits.model_copy(update={"tokens": str((access.parent / limits.tokens).resolve())})
+        config = serve_config(
+            found,
+            ledger_dir=ledger,
+            ledger=None if ledger_limits is None else files.read(ledger_limits, LedgerLimits),
+            access=limits,
+            scaling=None if scaling is None else files.read(scaling, Scaling),
+            audits=None if audits is None else with_alarm(files.read(audits, Audits), found, _needed(table)),
+            tracing=None if tracing is None else files.read(tracing, Tracing),
+            host=host,
+            port=port,
+            grpc_port=grpc_port,
+        )
+    if out.suffix in (".yaml", ".yml"):
+        comment = "".join(f"# {line}\n" for line in header(found).splitlines())
+        files.write_text(out, comment + files.to_yaml(config))
+        wrote(out, f"{len(found.placements)} deployments and the router; run it with: serve run {out}")
+        return
+    for note in write_folder(found, config, out, setup_here(is_traced=tracing is not None)):
+        say(note)
+    wrote(out, ", ".join(sorted(path.name for path in out.glob("*.yaml"))))
+
+
+def _needed(table: PredictionTable | None) -> PredictionTable:
+    if table is None:
+        raise InvalidInput(Problem("--predictions", "are needed to say from which rate on audits alarm"))
+    return table
+
+
+def bench(
+    url: Annotated[str, typer.Argument()],
+    data: Annotated[Path, typer.Option("--data")],
+    split: Annotated[str, typer.Option("--split")] = "test",
+    workload: Annotated[FilePath, typer.Option("--workload")] = None,
+    rate: Annotated[float | None, typer.Option("--rate", min=0.001)] = None,
+    seed: Annotated[int, typer.Option("--seed")] = 0,
+    token: Annotated[str | None, typer.Option("--token", envvar="COE_TOKEN")] = None,
+    out: Out = Path("bench.json"),
+) -> None:
+    """A labelled split sent to a service. Today: coe bench, in a folder with a coe.yaml."""
+    from coe.data.dataset import read_data
+    from coe.project.classifiers.bench import drive
+
+    if rate is None and workload is None:
+        raise InvalidInput(Problem("--rate", "is missing", remedy="give it, or --workload"))
+    rate_per_s = files.read(workload, Workload).rate_per_s if rate is None and workload is not None else rate or 0.0
+    source = f"{data.name}:{split}"
+    found = drive(url, read_data(data).split(split), rate_per_s=rate_per_s, seed=seed, source=source, token=token)
+    files.write(out, found)
+    wrote(out, f"{len(found.answers)} queries")
+
+
+def report(
+    plan: Annotated[Path, typer.Option("--plan")],
+    ledger: Annotated[Path, typer.Option("--ledger")],
+    bench: Annotated[FilePath, typer.Option("--bench")] = None,
+    predictions: Annotated[FilePath, typer.Option("--predictions")] = None,
+    form: Annotated[Literal["text", "json", "markdown", "html"], typer.Option("--format")] = "text",
+    gate: Annotated[bool, typer.Option("--gate")] = False,
+    out: Annotated[FilePath, typer.Option("--out", "-o", callback=place)] = None,
+) -> None:
+    """The bill of a ledger. Today: coe report, in a folder with a coe.yaml."""
+    from coe.ledger import LedgerReader
+    from coe.releases.files import plan_fingerprint
+    from coe.report.summarise import gather, summarised
+    from coe.report.text import render_text
+
+    found = files.read(plan, Plan)
+    own = (found.fingerprint(), plan_fingerprint(found, files.parsed(plan)))
+    written = LedgerReader(ledger, own[1])
+    if written.plan_fingerprint not in own:
+        rule, remedy = f"is the ledger of another plan than {plan}", "give the plan that was served"
+        raise InvalidInput(Problem(str(ledger), rule, written.plan_fingerprint[:12], remedy))
+    run = None if bench is None else files.read(bench, Bench)
+    table = None if predictions is None else files.read_predictions(predictions)
+    totals = gather(found, written, bench=run, table=table)
+    bill = summarised(
+        found, totals, bench=run, table=table, unaccounted=written.unaccounted, ledger_notes=written.notes
+    )
+    if form == "html":
+        from coe.report.html import render_html
+
+        text = render_html(bill)
+    else:
+        text = bill.model_dump_json(indent=1) + "\n" if form == "json" else render_text(bill)
+        text = f"```\n{text}```\n" if form == "markdown" else text
+    if out is None:
+        print(text, end="")
+    else:
+        files.write_text(out, text)
+        wrote(out, f"report on {bill.served.answered} answers")
+    if gate and bill.missed:
+        raise GateExceeded(bill.missed)
+
+
+# --- Files and machines -----------------------------------------------------------------------------------------------
+
+
+def validate(paths: Annotated[list[Path], typer.Argument(metavar="FILE...")]) -> None:
+    """Files of ours, each by itself. Today every verb checks coe.yaml."""
+    problems: list[Problem] = []
+    for path in paths:
+        try:
+            found = files.read_any(path)
+        except InvalidInput as error:
+            problems += error.problems
+        else:
+            print(f"{path}: ok ({getattr(found, 'kind', 'predictions')})")
+    if problems:
+        raise InvalidInput(problems)
+
+
+def prices(
+    path: Annotated[Path, typer.Argument(metavar="PRICES")],
+    sort: Annotated[Literal["price", "name"], typer.Option("--sort")] = "price",
+) -> None:
+    """The offers of a price list or fleet. Today: coe.machines."""
+    offers = files.read_prices(path).offers
+    for offer in sorted(offers, key=lambda o: (o.usd_per_hour if sort == "price" else 0.0, o.node_type)):
+        what = (
+            f"{offer.accelerators_per_node} x {offer.accelerator}" if offer.accelerators_per_node else "no accelerator"
+        )
+        print(f"{offer.node_type:<24} ${offer.usd_per_hour:.4f} per hour  {what}, {offer.vcpus:g} vCPUs, {offer.date}")
+
+
+def cluster_up(fleet: Annotated[Path, typer.Argument()], state: State = Path(".coe")) -> None:
+    """A local cluster that plays a fleet. Today: machines: laptop, and coe up."""
+    from coe.deploy import local_cluster
+
+    running = local_cluster.up(files.read(fleet, Fleet), state)
+    say(f"{len(running.nodes)} nodes are up. To use them:")
+    print(f"export RAY_ADDRESS={running.address}")
+    if (token := local_cluster.token_of(running.address)) is not None:
+        print(f"export RAY_AUTH_MODE=token RAY_AUTH_TOKEN_PATH={shlex.quote(str(token))}")
+
+
+def cluster_down(state: State = Path(".coe")) -> None:
+    """End the cluster that `up` started. Today: coe down."""
+    from coe.deploy import local_cluster
+
+    count = local_cluster.down(state)
+    say(f"ended {count} nodes" if count else "no cluster was up")
+
+
+def _gone(verb: str) -> InvalidInput:
+    return InvalidInput(Problem(f"coe {verb}", "is gone with release 0.2.0", remedy=INSTEAD[verb]))
+
+
+OPTIONS: dict[str, Any] = {"rich_markup_mode": None, "pretty_exceptions_enable": False, "add_completion": False}
+app = typer.Typer(help=__doc__, **OPTIONS)
+for verb in (
+    *(predict, profile, search, calibrate, plan, explain, diff, simulate, build, bench, report, validate, prices),
+    train_gate,
+):
+    app.command()(with_common_flags(verb))
+cluster = typer.Typer(help="A local Ray cluster that plays a fleet.", **OPTIONS)
+cluster.command("up")(with_common_flags(cluster_up))
+cluster.command("down")(with_common_flags(cluster_down))
+app.add_typer(cluster, name="cluster")
+
+
+def run(arguments: list[str]) -> object:
+    """Run a verb of 0.1.0. Raises `InvalidInput` with today's equivalent for one that is gone."""
+    verb = next(word for word in arguments if not word.startswith("-"))
+    if verb in INSTEAD:
+        raise _gone(verb)
+    os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
+    return app(arguments, prog_name="coe", standalone_mode=False)

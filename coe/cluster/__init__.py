@@ -1,0 +1,1 @@
+"""What all code on a Ray cluster shares: node labels, instance types of nodes, and versions of deployments."""

@@ -1,0 +1,30 @@
+"""The deployment that keeps a project's code packages in Ray while replicas restart."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ray import serve
+from ray.serve import Application
+
+from coe.cluster.versions import versioned
+
+KEEPER = "packages"
+"""Name of the deployment that keeps code in Ray."""
+BESIDE = 100
+"""Per cent of a deployment's replicas that may start before older ones end, where there is room: otherwise Serve would wait for
+ever."""
+
+
+class Keeper:
+    """A process that only uses packages: Ray deletes those that none uses, also where the one that did is about to start anew."""
+
+
+def keeper_of(uris: Iterable[str]) -> dict[str, Application]:
+    """A deployment that keeps the packages that are in Ray itself; none where they are elsewhere."""
+    packages = sorted({uri for uri in uris if uri.startswith("gcs://")})
+    if not packages:
+        return {}
+    options = {"num_cpus": 0, "runtime_env": {"py_modules": packages}}
+    deployment = serve.deployment(Keeper).options(name=KEEPER, max_surge_percent=BESIDE, ray_actor_options=options)
+    return {KEEPER: versioned(deployment).bind()}

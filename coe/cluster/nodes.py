@@ -1,0 +1,244 @@
+"""The nodes of a Ray cluster, matched with the instance types of a plan.
+
+A node with the label `coe.dev/node-type` has that type. Any other node is identified by what Ray reports: its GPU type, and
+its numbers of GPUs and CPUs. A node that could be either of two instance types is not used, since its price would be a guess.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from coe.cluster.labels import (
+    ACCELERATOR_LABEL,
+    NODE_TYPE_LABEL,
+    accelerator_resource,
+    label_value,
+    node_cpus,
+    whole_node_options,
+)
+from coe.cost import accelerators
+from coe.cost.machines import name_of
+from coe.types import Offer, Plan
+
+HEAD = "node:__internal_head__"
+"""The resource by which Ray marks the head node."""
+NODE_ID_LABEL = "ray.io/node-id"
+MARKET_LABEL = "ray.io/market-type"
+_GPU_TYPES = frozenset(kind.ray_type for kind in accelerators.ACCELERATORS if kind.ray_type)
+
+Selector = dict[str, str]
+Options = dict[str, Any]
+"""Ray actor options."""
+
+
+class Places(Protocol):
+    """An assignment of a plan's replicas to nodes."""
+
+    def selector(self, node_type: str) -> Selector:
+        """The label selector for replicas of a node type."""
+
+    def router_options(self, routers: int) -> Options:
+        """The options of a router, where there are up to so many."""
+
+
+@dataclass(frozen=True)
+class OneNode:
+    """Every replica on one node, whatever its type."""
+
+    id: str
+
+    def selector(self, node_type: str) -> Selector:
+        """That node."""
+        del node_type
+        return {NODE_ID_LABEL: self.id}
+
+    def router_options(self, routers: int) -> Options:
+        """No claim on CPUs, which the models need."""
+        del routers
+        return {"num_cpus": 0, "label_selector": {NODE_ID_LABEL: self.id}}
+
+
+@dataclass(frozen=True)
+class Node:
+    """A living node of a Ray cluster."""
+
+    id: str
+    address: str
+    labels: Mapping[str, str]
+    resources: Mapping[str, float]
+
+    @property
+    def node_type(self) -> str:
+        """The instance type that its label names; empty without that label."""
+        return self.labels.get(NODE_TYPE_LABEL, "")
+
+    @property
+    def accelerator(self) -> str:
+        """Its GPU type, from Ray's label or Ray's resource; empty where it states none."""
+        prefix = accelerator_resource("")
+        declared = (name.removeprefix(prefix) for name in self.resources if name.startswith(prefix))
+        return self.labels.get(ACCELERATOR_LABEL) or next(declared, "")
+
+    @property
+    def gpus(self) -> int:
+        """The number of its GPUs."""
+        return int(self.resources.get("GPU", 0))
+
+    @property
+    def cpus(self) -> int:
+        """The number of CPUs that it declares to Ray."""
+        return int(self.resources.get("CPU", 0))
+
+    @property
+    def is_head(self) -> bool:
+        """True for the head node."""
+        return HEAD in self.resources
+
+    @property
+    def hardware(self) -> str:
+        """``1 T4 and 4 CPUs``."""
+        gpus = f"{self.gpus} {self.accelerator or 'GPU of unknown type'}" if self.gpus else "no GPU"
+        return f"{gpus} and {self.cpus} CPU{'' if self.cpus == 1 else 's'}"
+
+
+def living(nodes: Iterable[Mapping[str, Any]]) -> tuple[Node, ...]:
+    """The living ones among the result of `ray.nodes()`."""
+    return tuple(
+        Node(n["NodeID"], n["NodeManagerAddress"], {NODE_ID_LABEL: n["NodeID"], **n["Labels"]}, n["Resources"])
+        for n in nodes
+        if n["Alive"]
+    )
+
+
+def is_selected(labels: Mapping[str, str], selector: Mapping[str, str]) -> bool:
+    """True where a node's labels satisfy a label selector of Ray: ``a``, ``!a``, ``in(a,b)`` or ``!in(a,b)`` for each key."""
+
+    def holds(key: str, wanted: str) -> bool:
+        values = wanted.removeprefix("!").removeprefix("in(").removesuffix(")").split(",")
+        return (labels.get(key) in values) != wanted.startswith("!")
+
+    return all(holds(key, wanted) for key, wanted in selector.items())
+
+
+def possible_offers(node: Node, offers: Sequence[Offer], router_type: str = "") -> list[Offer]:
+    """The offers that a node may be: none, exactly one, or several that Ray's facts do not tell apart."""
+    if node.node_type:
+        return [offer for offer in offers if offer.node_type == node.node_type]
+    found = [offer for offer in offers if _fits(node, offer)]
+    is_spot = node.labels.get(MARKET_LABEL) == "spot"
+    preferences: list[Callable[[Offer], bool]] = [
+        lambda offer: node_cpus(offer) == node.cpus,
+        lambda offer: MARKET_LABEL in node.labels and (offer.market == "spot") == is_spot,
+        lambda offer: offer.node_type == router_type if node.is_head else not offer.for_routers,
+    ]
+    for is_preferred in preferences:
+        found = [offer for offer in found if is_preferred(offer)] or found
+    return found
+
+
+def _fits(node: Node, offer: Offer) -> bool:
+    if node.gpus != offer.accelerators_per_node:
+        return False
+    if node.gpus:
+        return bool(node.accelerator) and accelerators.is_called(offer.accelerator, node.accelerator)
+    return node.is_head or offer.for_routers or node.cpus >= node_cpus(offer)  # a head often declares no CPUs
+
+
+class Matching:
+    """The nodes of a cluster on which each node type of a plan runs.
+
+    Nodes without the label `coe.dev/node-type` are used only where those with it are not enough.
+    """
+
+    def __init__(self, plan: Plan, nodes: Sequence[Node], others: Sequence[Offer] = ()) -> None:
+        """others: further instance types that the project's nodes may have."""
+        planned = {offer.node_type for offer in plan.offers}
+        offers = [*plan.offers, *(offer for offer in others if offer.node_type not in planned)]
+        self.plan, self._nodes = plan, nodes
+        self._possible = {node.id: possible_offers(node, offers, plan.router.node_type) for node in nodes}
+        self.nodes: dict[str, list[Node]] = {}
+        """Node type of the plan -> its nodes."""
+        for wanted in plan.nodes:
+            own = [n for n in nodes if [offer.node_type for offer in self._possible[n.id]] == [wanted.node_type]]
+            labelled = [node for node in own if node.node_type]
+            self.nodes[wanted.node_type] = labelled if len(labelled) >= wanted.count else own
+
+    def missing(self) -> dict[str, int]:
+        """Node type -> the number of nodes that the plan needs beyond those of the cluster."""
+        lacking = {n.node_type: n.count - len(self.nodes[n.node_type]) for n in self.plan.nodes}
+        return {node_type: count for node_type, count in lacking.items() if count > 0}
+
+    def selector(self, node_type: str) -> Selector:
+        """The label selector for replicas of a node type. It also fits nodes that replace the present ones."""
+        own, offer = self.nodes[node_type], self.plan.offer(node_type)
+        if all(node.node_type for node in own) and (own or not self._nodes or any(n.node_type for n in self._nodes)):
+            return {NODE_TYPE_LABEL: label_value(node_type)}
+        if offer.accelerators_per_node:
+            named = {node.accelerator for node in own} or {
+                accelerators.ray_type(offer.accelerator) or offer.accelerator
+            }
+            selector = {ACCELERATOR_LABEL: _one_of(named)}
+        else:
+            selector = {
+                ACCELERATOR_LABEL: "!" + _one_of(_GPU_TYPES | {n.accelerator for n in self._nodes if n.gpus} - {""})
+            }
+        if not all(is_selected(node.labels, selector) for node in own):  # some state their GPU as a resource only
+            return {NODE_ID_LABEL: _one_of(node.id for node in own)}
+        strangers = [node.id for node in self._nodes if node not in own and is_selected(node.labels, selector)]
+        return selector | ({NODE_ID_LABEL: "!" + _one_of(strangers)} if strangers else {})
+
+    def router_nodes(self, routers: int) -> list[Node]:
+        """The nodes that routers may run on. A single one stays on a head without our label, beside Serve's proxy."""
+        own = self.nodes[self.plan.router.node_type]
+        return [node for node in own if routers == 1 and node.is_head and not node.node_type] or own
+
+    def router_options(self, routers: int) -> Options:
+        """The options of a router. It claims the CPUs of its node type, or as many as its nodes declare."""
+        node_type, own = self.plan.router.node_type, self.router_nodes(routers)
+        options = whole_node_options(self.plan.offer(node_type))
+        options["label_selector"] = self.selector(node_type)
+        options["num_cpus"] = min([options["num_cpus"], *(node.cpus for node in own if not node.node_type)])
+        return options if own == self.nodes[node_type] else options | {"resources": {HEAD: 0.001}}
+
+    def assumptions(self) -> Iterator[str]:
+        """A sentence on the prices at which nodes without the label are billed; nothing where no such node is used."""
+        parts = []
+        for node_type, own in self.nodes.items():
+            offer = self.plan.offer(node_type)
+            for hardware in dict.fromkeys(node.hardware for node in own if not node.node_type):
+                parts.append(f"{hardware} as {node_type} (${offer.usd_per_hour:.4g} per hour)")
+        if parts:
+            yield (
+                f"Ray does not state instance types, so nodes are billed by their hardware: {'; '.join(parts)}. If yours are "
+                "others, name them in coe.yaml: `machines: {cluster: [TYPE, ...]}`."
+            )
+
+    def shortage(self) -> str:
+        """One line on the missing nodes, and on what the cluster has instead."""
+        wanted = ", ".join(
+            f"{count} x {name} ({_hardware(self.plan.offer(name))})" for name, count in self.missing().items()
+        )
+        used = {node.id for own in self.nodes.values() for node in own}
+        unused = dict.fromkeys(self._why_unused(node) for node in self._nodes if node.id not in used)
+        others = f" Its other nodes: {'; '.join([*unused][:8])}." if unused else ""
+        return f"the Ray cluster lacks machines of the plan: {wanted}.{others}"
+
+    def _why_unused(self, node: Node) -> str:
+        names = [name_of(offer) if offer.provider else offer.node_type for offer in self._possible[node.id]]
+        if node.node_type:
+            return node.node_type
+        if len(names) > 1:
+            return f"{node.hardware}, which could be {' or '.join(names)}: keep only the right one under `machines`"
+        if node.gpus and not node.accelerator:
+            return f"{node.hardware}: start it with --labels {ACCELERATOR_LABEL}=TYPE"
+        return f"{node.hardware}, {f'taken for {names[0]}' if names else 'like nothing under `machines`'}"
+
+
+def _hardware(offer: Offer) -> str:
+    return f"{offer.accelerators_per_node} {offer.accelerator}" if offer.accelerators_per_node else "no GPU"
+
+
+def _one_of(values: Iterable[str]) -> str:
+    return f"in({','.join(sorted(values))})"

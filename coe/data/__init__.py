@@ -1,0 +1,1 @@
+"""Labelled data: file formats, labels, table rows and images."""

@@ -1,0 +1,58 @@
+"""Columns of the type `ClassLabel` in Parquet files that Hugging Face's `datasets` wrote.
+
+Their cells are class indices, -1 where a row has no label. The classes stay these indices, as in any other file: the names in
+the file's metadata would change the answers that clients of existing projects get.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import numpy as np
+
+from coe.data.labels import listed, spelled
+from coe.errors import InvalidInput, Problem
+from coe.types import IntArray
+
+UNLABELLED = -1
+
+
+def class_label_names(path: Path) -> dict[str, list[str]]:
+    """Column -> the names of its classes, for each `ClassLabel` of a readable Parquet file."""
+    from pyarrow import parquet
+
+    metadata = parquet.read_schema(path).metadata or {}
+    try:
+        features = json.loads(metadata[b"huggingface"])["info"]["features"]
+        return {
+            spelled(column): list(map(spelled, feature["names"]))
+            for column, feature in features.items()
+            if isinstance(feature, dict) and feature.get("_type") == "ClassLabel" and feature.get("names")
+        }
+    except (KeyError, ValueError, TypeError, AttributeError):  # written by another library
+        return {}
+
+
+def with_unlabelled(
+    y: IntArray, found: tuple[str, ...], names: Sequence[str], cell: Callable[[int], str]
+) -> tuple[IntArray, tuple[str, ...]]:
+    """Class indices, `UNLABELLED` among them, and the remaining classes, from labels that were read as the classes `found`.
+
+    Raises `InvalidInput` for an index without a name, and where no row has a label.
+    """
+    if not all(text.removeprefix("-").isdecimal() for text in found):  # the column was rewritten since
+        return y, found
+    index = np.array([int(text) for text in found], dtype=np.int64)[y]
+    for row in np.flatnonzero((index < UNLABELLED) | (index >= len(names)))[:1].tolist():
+        rule = f"must be -1 or the index of one of the file's {len(names)} classes: {listed(names)}"
+        raise InvalidInput(Problem(cell(row), rule, str(index[row]), "correct the label, or the column's ClassLabel"))
+    is_labelled = index != UNLABELLED
+    if not is_labelled.any():
+        rule = "is -1 in every row, which means unlabelled in a Hugging Face data set"
+        raise InvalidInput(Problem(cell(0), rule, remedy="take a split with labels, such as validation"))
+    if is_labelled.all():
+        return y, found
+    present, index[is_labelled] = np.unique(index[is_labelled], return_inverse=True)
+    return index, tuple(map(str, present.tolist()))

@@ -1,0 +1,382 @@
+"""Labelled data: the rows that count, and their division among search, certificate and test.
+
+    data = read_data("letters.csv", trained_on=["train.csv"])
+    print(data.found)
+    # letters.csv: 18,000 rows of 16 numbers, 26 classes in column 'label'
+    # 1,021 copies left out: each distinct content counts once
+    # 12,431 rows left out: a model was trained on them
+    # 4,548 rows remain: 1,361 calibration, 2,291 certification, 896 test
+
+Rows that a model was trained on give a false certificate: the model has memorised their answers, but not those of future
+requests. Leave them out of the data, or name their files with `trained_on`.
+
+The splits. Search chooses among thousands of cascades on `calibration`, the certificate tests the few best on `certification`,
+and nothing is decided on `test`. A row's split depends on its content and the seed alone, so that no row changes its split when
+others are added, removed or sorted. Where rows come in groups, such as the visits of a patient, it depends on the group instead.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import ArrayLike, NDArray
+
+from coe.data.class_label import UNLABELLED
+from coe.data.formats import Rows, read_rows
+from coe.data.groups import RepeatedId, repeated_id
+from coe.data.labels import alike, folded, spelled
+from coe.data.rounding import joined
+from coe.errors import InvalidInput, Problem
+from coe.types import BoolArray, FloatArray, IntArray
+from coe.types.pool import Column
+from coe.types.tables import SPLITS, CountedOnce, Sample, divided_group
+
+SHARES = {"calibration": 0.3, "certification": 0.5, "test": 0.2}
+"""Share of each split. The certificate gets most: the search picks cascades for looking good, and they have to pass again.
+
+On 2,000 letters, 12 draws each, the certified cascade cost 34% of its reference with these shares, 36% with 20:60 or 40:40,
+and 44% with 50:30.
+"""
+
+
+MAX_SHOWN = 6
+
+
+@dataclass(frozen=True)
+class DataSummary:
+    """Counts of rows, classes, copies and splits in a data set; `str()` gives them in words."""
+
+    name: str
+    rows: int
+    item: str
+    """A description of one item."""
+    classes: int
+    label: str
+    """The column of the labels; empty where the format has none."""
+    splits: dict[str, int]
+    """Number of rows that count, by split."""
+    copies: int = 0
+    """Rows left out because their content occurs before."""
+    disputed: int = 0
+    """Contents whose copies had different labels."""
+    trained_on: int = 0
+    """Rows left out because a model was trained on them."""
+    alike: tuple[str, ...] = ()
+    """Classes that differ from another one only in upper case and spaces."""
+    single: tuple[str, ...] = ()
+    """Classes with one row alone, as a misspelt label has."""
+    unread: tuple[str, ...] = ()
+    """Columns that no model reads."""
+    set_aside: tuple[str, ...] = ()
+    """Other columns that are no features, each with what it was taken for."""
+    group: str = ""
+    """The column of the groups; empty where rows are taken for independent."""
+    groups: int = 0
+    """Number of groups among the rows that count."""
+    repeated_ids: tuple[RepeatedId, ...] = ()
+    """Columns that look as if they held groups, where none are named."""
+    unlabelled: int = 0
+    """Rows left out because a file of Hugging Face gives them the label -1."""
+    minus_one: int = 0
+    """Rows of a class -1 beside a class 0, in a file that does not say whether it means unlabelled."""
+
+    def __str__(self) -> str:
+        column = f" in column '{self.label}'" if self.label else ""
+        lines = [f"{self.name}: {self.rows:,} rows of {self.item}, {self.classes} classes{column}"]
+        if self.unread:
+            lines.append(f"columns that no model reads: {', '.join(self.unread)}")
+        if self.set_aside:
+            lines.append(f"not features: {', '.join(self.set_aside)}")
+        for what, names in (
+            ("counted as different classes", self.alike),
+            ("classes with one row alone", self.single),
+        ):
+            if names:
+                more = f" and {len(names) - MAX_SHOWN} more" if len(names) > MAX_SHOWN else ""
+                lines.append(f"{what}: {', '.join(names[:MAX_SHOWN])}{more}")
+        if self.minus_one:
+            lines.append(
+                f"label -1 counts as a class ({self.minus_one:,} rows); if it means unlabelled, remove these rows"
+            )
+        if self.unlabelled:
+            lines.append(f"{self.unlabelled:,} rows left out: their label is -1, which means unlabelled in this file")
+        if self.trained_on:
+            whom = "them or their group" if self.group else "them"
+            lines.append(f"{self.trained_on:,} rows left out: a model was trained on {whom}")
+        if self.copies:
+            lines.append(
+                f"{self.copies:,} copies left out: each distinct content counts once{' per group' if self.group else ''}"
+            )
+        if self.disputed:
+            lines.append(f"copies disagree about the label of {self.disputed:,}: the most frequent one counts")
+        if self.group:
+            lines.append(f"{self.groups:,} groups in column '{self.group}', each in one split")
+        parts = ", ".join(f"{count:,} {name}" for name, count in self.splits.items())
+        left = sum(self.splits.values())
+        return "\n".join([*lines, f"{left:,} rows remain: {parts}" if left < self.rows else parts])
+
+
+@dataclass(frozen=True)
+class DataSet:
+    """Labelled items.
+
+    x: (n, *input_shape), numbers; (n, 1) texts, files of pictures, or records of these `columns`.
+    y: (n,) class index.    items: (n,) unique ids.
+    splits: (n,) one of `SPLITS`.     classes: names in the order of y, or None where the file does not say.
+    sample: ``distinct``, so that copies count once, or ``traffic`` where rows were drawn as requests come.
+    features: names of the numbers in x, in their order; empty where they have none.
+    groups: (n,) the group of each item, such as its patient; None where items are independent.
+
+    >>> data = coe.read_data("points.csv")
+    >>> data.x.shape, data.classes
+    ((3000, 8), ('inside', 'outside'))
+    """
+
+    x: NDArray[Any]
+    y: IntArray
+    items: NDArray[np.str_]
+    splits: NDArray[np.str_]
+    classes: tuple[str, ...] | None = None
+    sample: Sample = "distinct"
+    found: DataSummary | None = None
+    features: tuple[str, ...] = ()
+    columns: tuple[Column, ...] = ()
+    groups: NDArray[np.str_] | None = None
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    @property
+    def is_text(self) -> bool:
+        """True where every item is one text."""
+        return self.x.dtype.kind in "UO" and not self.columns and not self.is_picture
+
+    @property
+    def is_picture(self) -> bool:
+        """True where every item is the file of a picture."""
+        return not self.columns and self.x.size > 0 and isinstance(self.x.flat[0], bytes)
+
+    def rows(self, which: BoolArray | IntArray) -> DataSet:
+        """The items where `which` holds, or those at these positions."""
+        groups = None if self.groups is None else self.groups[which]
+        return replace(
+            self, x=self.x[which], y=self.y[which], items=self.items[which], splits=self.splits[which], groups=groups
+        )
+
+    def split(self, name: str) -> DataSet:
+        """The items of one split; `InvalidInput` if it has none."""
+        mask = self.splits == name
+        if not mask.any():
+            there = ", ".join(sorted(set(self.splits.tolist()))) or "none"
+            raise InvalidInput(Problem("data", f"the split '{name}' has no items", remedy=f"splits there: {there}"))
+        return self.rows(mask)
+
+    def distinct(self) -> DataSet:
+        """Each distinct content once, by the rules of `CountedOnce`; a sample of traffic unchanged."""
+        if self.sample == "traffic":
+            return self
+        once = CountedOnce.of(content_hashes(self.x), self.y, self.splits, self.groups)
+        return replace(self.rows(once.rows), y=once.labels, splits=once.splits)
+
+    def in_classes(self, classes: tuple[str, ...]) -> DataSet:
+        """The labels as indices of these classes, by name; labels 0, 1, … may also count the classes.
+
+        Raises `InvalidInput` for a label that is none of them.
+        """
+        if self.classes == classes:
+            return self
+        names, known = self.classes, {spelled(name): number for number, name in enumerate(classes)}
+        if names is None or (not set(names) <= set(known) and all(name.isdecimal() for name in names)):
+            number = np.arange(int(self.y.max()) + 1) if names is None else np.array([int(name) for name in names])
+            if number.max() >= len(classes):
+                rule = f"labels must be in 0..{len(classes) - 1}: the pool has {len(classes)} classes"
+                raise InvalidInput(Problem("data: labels", rule, str(number.max())))
+        else:
+            unknown = [name for name in names if name not in known]
+            if unknown:
+                rule = f"must be among the pool's classes: {', '.join(classes[:8])}{'…' if len(classes) > 8 else ''}"
+                raise InvalidInput(Problem("data: labels", rule, ", ".join(f"'{name}'" for name in unknown[:8])))
+            number = np.array([known[name] for name in names])
+        return replace(self, y=number[self.y], classes=classes)
+
+
+def read_data(
+    path: str | Path,
+    *,
+    label: str | None = None,
+    sample: Sample = "distinct",
+    trained_on: Sequence[str | Path] = (),
+    seed: int = 0,
+    read_by: Sequence[Sequence[str]] = (),
+    as_files: bool = False,
+    group: str | None = None,
+) -> DataSet:
+    """Labelled data from CSV, Parquet, JSON Lines, NPZ (x, y), or a folder with a folder of pictures for each class.
+
+    label: the column of the labels, needed only where it is not obvious.
+    sample: by default each distinct content counts once. ``traffic`` is for rows that were drawn as requests come: then copies
+    count, and each is put into a split of its own.
+    trained_on: files of rows that a model was trained on. Rows of the data that occur there are left out, since they would give
+    a false certificate.
+    seed: of the splits, where the file has none (a column `split`, or an array `splits`).
+    read_by: for each model the columns that it was trained on, where all of them know; others, such as numbers of customers, are
+    left out.
+    as_files: pictures stay files, which each model decodes. Otherwise those of one size become (3, height, width) in 0..1.
+    group: the column (or array) that says which rows belong together, such as `patient_id`. A group lies in one split, and
+    certificates hold for new groups. Groups that occur in `trained_on` are left out.
+
+    Raises `InvalidInput` that names file, row and column, and `Unavailable` for a format whose package is missing.
+
+    >>> print(coe.read_data("points.csv").found)
+    points.csv: 3,000 rows of 8 numbers, 2 classes in column 'label'
+    873 calibration, 1,469 certification, 658 test
+    """
+    path = Path(path)
+    rows = read_rows(path, label, read_by=read_by, as_files=as_files, group=group)
+    content = content_hashes(rows.x)
+    given = rows.splits is not None
+    splits = rows.splits if rows.splits is not None else np.full(len(content), "test")
+    items = np.arange(1, len(content) + 1).astype(np.str_) if rows.items is None else rows.items
+    data = DataSet(
+        rows.x,
+        rows.y,
+        items,
+        splits,
+        rows.classes,
+        sample,
+        features=rows.features,
+        columns=rows.columns,
+        groups=rows.groups,
+    )
+    training = [read_rows(Path(other), label, like=rows, group=group) for other in trained_on]
+    is_labelled = rows.y != UNLABELLED
+    known = is_labelled & (_known(content, training, sample) | _in_known_group(rows, training))
+    kept = np.flatnonzero(is_labelled & ~known)
+    data = data.rows(kept)
+    if data.groups is not None and (divided := divided_group(data.groups, data.splits)):
+        remedy = "leave the splits out of the file, and they are drawn by group"
+        raise InvalidInput(Problem(f"{path}: {rows.group}", "each group must lie in one split", divided, remedy))
+    copies = disputed = 0
+    if sample == "distinct":
+        once = CountedOnce.of(content[kept], data.y, data.splits, data.groups)
+        copies, disputed = len(kept) - len(once.rows), once.disputed
+        data, kept = replace(data.rows(once.rows), y=once.labels, splits=once.splits), kept[once.rows]
+    if not len(data):
+        remedy = f"hold {'whole groups' if group else 'labelled rows'} back from training"
+        raise InvalidInput(Problem(str(path), "has no row that no model was trained on", remedy=remedy))
+    if not given:
+        data = replace(data, splits=drawn_splits(content[kept], seed, groups=data.groups))
+    by_class = dict(zip(rows.classes or (), np.bincount(rows.y[is_labelled]).tolist(), strict=False))
+    repeated = (repeated_id(name, cells, kept, data.y) for name, cells in rows.possible_ids.items())
+    found = DataSummary(
+        name=path.name,
+        rows=len(rows.x),
+        item=_described(rows),
+        classes=len(rows.classes) if rows.classes else int(rows.y.max()) + 1,
+        label=rows.label,
+        splits={name: int(count) for name in SPLITS if (count := (data.splits == name).sum())},
+        copies=copies,
+        disputed=disputed,
+        trained_on=int(known.sum()),
+        alike=alike(rows.classes or ()),
+        unread=rows.unread,
+        single=tuple(name for name, count in by_class.items() if count == 1),
+        set_aside=tuple(f"{name or '(no name)'} ({role})" for name, role in rows.set_aside.items()),
+        group=rows.group,
+        groups=0 if data.groups is None else len(np.unique(data.groups)),
+        repeated_ids=() if group else tuple(filter(None, repeated)),
+        unlabelled=int((~is_labelled).sum()),
+        minus_one=by_class.get("-1", 0) if "0" in by_class and "-2" not in by_class else 0,
+    )
+    return replace(data, found=found)
+
+
+def drawn_splits(
+    content: NDArray[np.str_], seed: int, shares: dict[str, float] = SHARES, *, groups: NDArray[np.str_] | None = None
+) -> NDArray[np.str_]:
+    """(items,) split names, drawn by content and seed alone; copies of one content are drawn one by one.
+
+    With `groups` (items,) they are drawn by group and seed alone.
+    """
+    if groups is not None:
+        ids, place = np.unique(groups, return_inverse=True)
+        return drawn_splits(ids, seed, shares)[place]
+    keys = zip(content.tolist(), _copy_numbers(content).tolist(), strict=True)
+    draws = [hashlib.blake2b(f"{seed} {key} {copy}".encode(), digest_size=8).digest() for key, copy in keys]
+    uniform: FloatArray = np.frombuffer(b"".join(draws), dtype=np.uint64) / 2.0**64
+    edges = np.cumsum(list(shares.values()))[:-1]
+    result: NDArray[np.str_] = np.array(list(shares))[np.searchsorted(edges, uniform, side="right")]
+    return result
+
+
+def content_hashes(x: ArrayLike) -> NDArray[np.str_]:
+    """(items,): a hash of each item in the form that members get, so that copies are found whatever their ids and types.
+
+    Texts that differ only in upper case, spaces or Unicode's forms of one letter are copies, too: they are no new evidence.
+    Records are copies where all cells are equal. Numbers of which float32 would keep too little count in full.
+    """
+    items = np.asarray(x)
+    if items.dtype.kind in "fiub":
+        flat = items.reshape(len(items), -1)
+        rows = flat.astype(np.float32) + np.float32(0)  # -0 is 0
+        contents = [row.tobytes() for row in rows]
+        if in_full := list(joined(flat)):
+            contents = [row + more.tobytes() for row, more in zip(contents, flat[:, in_full], strict=True)]
+    else:
+        contents = [
+            b"\0".join(cell if isinstance(cell, bytes) else folded(cell).encode() for cell in row)
+            for row in items.reshape(len(items), -1).tolist()
+        ]
+    return np.array([hashlib.blake2b(content, digest_size=8).hexdigest() for content in contents], dtype=np.str_)
+
+
+def _known(content: NDArray[np.str_], trained_on: Sequence[Rows], sample: Sample) -> BoolArray:
+    """(items,): True for rows that a model was trained on.
+
+    In a sample of traffic a new request may equal an old one, so there each training row removes only one row of its content.
+    """
+    trained = [content_hashes(rows.x) for rows in trained_on]
+    if not trained:
+        return np.zeros(len(content), dtype=bool)
+    if sample == "distinct":
+        return np.isin(content, np.concatenate(trained))
+    result = np.zeros(len(content), dtype=bool)
+    copy = _copy_numbers(content)
+    for one in trained:  # several models may have been trained on the same rows
+        names, counts = np.unique(one, return_counts=True)
+        at = np.minimum(np.searchsorted(names, content), len(names) - 1)
+        result |= (names[at] == content) & (copy < counts[at])
+    return result
+
+
+def _in_known_group(rows: Rows, trained_on: Sequence[Rows]) -> BoolArray:
+    """(items,): True for rows of a group that a model was trained on."""
+    trained = [other.groups for other in trained_on if other.groups is not None]
+    if rows.groups is None or not trained:
+        return np.zeros(len(rows.x), dtype=bool)
+    return np.isin(rows.groups, np.concatenate(trained))
+
+
+def _copy_numbers(content: NDArray[np.str_]) -> IntArray:
+    """(items,): number of earlier rows with the same content."""
+    order = np.argsort(content, kind="stable")
+    new = np.append(True, content[order][1:] != content[order][:-1])
+    start = np.maximum.accumulate(np.where(new, np.arange(len(content)), 0))
+    result = np.empty(len(content), dtype=np.int64)
+    result[order] = np.arange(len(content)) - start
+    return result
+
+
+def _described(rows: Rows) -> str:
+    """The shape of one item, in words."""
+    if rows.columns:
+        return f"{len(rows.columns)} columns" if len(rows.columns) > 1 else "one column"
+    if rows.x.dtype.kind in "UO":
+        return "one picture" if isinstance(rows.x.flat[0], bytes) else "one text"
+    shape = rows.x.shape[1:]
+    return f"{shape[0]} numbers" if len(shape) == 1 else f"{' x '.join(map(str, shape))} numbers"

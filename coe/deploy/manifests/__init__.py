@@ -1,0 +1,1 @@
+"""Writers of cluster files: KubeRay, Ray's cluster launcher and systemd."""

@@ -1,0 +1,309 @@
+"""The cluster files of a plan as texts, with notes on their use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+import coe
+from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI, content_tag, dockerfile, requirements_text
+from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS, aws_access, google_access
+from coe.deploy.manifests.kuberay import (
+    GRPC,
+    KUBERAY,
+    by_own_label,
+    own_image,
+    ray_service,
+    redis_secret,
+    service_ports,
+    tokens_secret,
+)
+from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION, disruption_budget, kustomization
+from coe.deploy.manifests.launcher import GoogleProvider, Launcher, launcher, needs_token
+from coe.deploy.manifests.load_balancer import LOAD_BALANCER, load_balancer
+from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT, head_unit, worker_unit
+from coe.deploy.node_groups import (
+    FOLDER,
+    MARK,
+    TOKENS,
+    ClusterSetup,
+    cluster_name,
+    extras,
+    gate_digests,
+    gate_files,
+    node_groups,
+)
+from coe.deploy.package import IN_IMAGE
+from coe.errors import InvalidInput
+from coe.types import Plan
+from coe.types.hardware import provenance
+from coe.types.servers import AnyPlan
+
+NAMES = (
+    "serve.yaml",
+    "aws.yaml",
+    "gcp.yaml",
+    "rayservice.yaml",
+    KUSTOMIZATION,
+    BUDGET,
+    LOAD_BALANCER,
+    HEAD_UNIT,
+    WORKER_UNIT,
+    "Dockerfile",
+    "requirements.txt",
+    TOKENS,
+    AWS_ACCESS,
+    GCP_ACCESS,
+)
+"""Every file that may be written, except gate files."""
+
+_BUCKETS = ("s3://", "gs://")
+
+
+@dataclass(frozen=True)
+class ClusterFiles:
+    """The texts of cluster files by name, notes for the reader, and the data of the launcher file and of rayservice.yaml."""
+
+    texts: dict[str, str]
+    notes: tuple[str, ...]
+    launcher: dict[str, Any] | None
+    service: dict[str, Any] | None
+
+
+def cluster_files(
+    plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: Path | None = None
+) -> ClusterFiles:
+    """Every cluster file that the plan allows, `serve` being the content of its serve.yaml. `project` has the models' files.
+
+    A launcher file needs one cloud that we know, rayservice.yaml accelerators that Kubernetes knows; where one is left out a note
+    says why. Raises `InvalidInput` for a plan that no cluster file can express, and for options that do not fit it.
+    """
+    scalings = [application["args"].get("scaling") or {} for application in serve.get("applications", ())]
+    setup = replace(setup, max_routers=max((scaling.get("max_routers", 1) for scaling in scalings), default=1))
+    routers = node_groups(plan, setup.max_routers)[0]
+    texts, notes = {}, []
+    if routers.more:
+        usd = routers.more * routers.offer.usd_per_hour
+        notes.append(
+            f"service.scaling.max_routers: up to {routers.more} more {routers.offer.node_type} are rented, ${usd:.3f} per hour"
+        )
+    if setup.image is None:
+        packages, recipe = _image(plan, serve, setup, project)
+        texts["requirements.txt"] = first_line(plan, "what nodes need beside Ray") + packages
+        if not setup.content:
+            folders = [Path(coe.__file__).parent, *([project] if project and code_uri(serve) == PROJECT_URI else [])]
+            setup = replace(setup, content=content_tag([packages, recipe, str(gate_digests(plan))], folders))
+        head = first_line(plan, "the image of rayservice.yaml") + comment(*_image_use(plan, setup))
+        texts["Dockerfile"] = head + recipe
+    launched = deployed = None
+    try:
+        found = launcher(plan, setup)
+    except InvalidInput as error:
+        notes += _left_out("aws.yaml and gcp.yaml", error)
+    else:
+        launched = found.data()
+        texts[f"{found.provider.type}.yaml"] = _launcher_text(plan, found, launched, serve, setup)
+        texts |= _access_text(plan, found)
+        notes += _launcher_notes(plan, found, setup, code_uri(serve))
+    try:
+        service = ray_service(plan, serve, setup)
+    except InvalidInput as error:
+        notes += _left_out("rayservice.yaml", error)
+    else:
+        deployed = service.data()
+        texts["rayservice.yaml"] = _kuberay_head(plan, serve, setup) + to_blocks(deployed)
+        texts[KUSTOMIZATION] = first_line(plan, "kubectl apply -k . takes it") + to_blocks(kustomization(plan, serve))
+        texts[BUDGET] = first_line(plan, "Kubernetes drains one node at a time") + to_blocks(disruption_budget(plan))
+        notes += _kuberay_notes(plan, serve, setup)
+        if isinstance(plan, Plan) and (balancer := load_balancer(plan, serve, setup)):
+            use = f"for clients outside Kubernetes, at the cloud's price: kubectl apply -f {LOAD_BALANCER}"
+            texts[LOAD_BALANCER] = first_line(plan, "one address for all routers") + comment(use) + to_blocks(balancer)
+    texts[HEAD_UNIT] = first_line(plan, "Ray's head on a machine of yours") + head_unit(plan, setup)
+    texts[WORKER_UNIT] = first_line(plan, "Ray on your other machines") + worker_unit(plan)
+    code = code_uri(serve)
+    if code.startswith(IN_IMAGE) and code != PROJECT_URI:
+        notes.append(
+            f"service.code: every node's image must hold {code.removeprefix(IN_IMAGE)}; those named here do not"
+        )
+    if _archive(serve).startswith(_BUCKETS):
+        notes.append(f"service.ledger.parquet: give the routers' machines a role that writes to {_archive(serve)}")
+    return ClusterFiles(texts, tuple(notes), launched, deployed)
+
+
+def _image(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: Path | None) -> tuple[str, str]:
+    """The packages of the nodes' image, and its Dockerfile."""
+    needed = [*extras(plan), *(["tracing"] if setup.is_traced else []), *(["parquet"] if _archive(serve) else [])]
+    copied = [PROGRAM, *([PROJECT] if code_uri(serve) == PROJECT_URI else []), *gate_files(plan)]
+    return requirements_text(needed, project), dockerfile(_base(plan, setup), copied)
+
+
+def _archive(serve: dict[str, Any]) -> str:
+    """The place to which routers copy their ledgers; empty where there is none."""
+    return next((str(a["args"].get("ledger", {}).get("parquet", "")) for a in serve.get("applications", ())), "")
+
+
+def _base(plan: AnyPlan, setup: ClusterSetup) -> str:
+    return setup.gpu_image if any(_gpus(plan)) else setup.cpu_image
+
+
+def _image_use(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
+    """How the image is built, and how the same base is had each time."""
+    base, own = _base(plan, setup), own_image(plan, setup)
+    name = base.partition(":")[0]
+    yield f"  docker build -t {own} . && docker push {own}"
+    yield f"For the same base each time add its digest, --build-arg BASE={name}@sha256:..., which this finds:"
+    yield f"  docker buildx imagetools inspect {base} --format '{{{{.Manifest.Digest}}}}'"
+
+
+def code_uri(serve: dict[str, Any]) -> str:
+    """The place from which a `serve.yaml` takes code and weights; empty where every node has them on its import path."""
+    return next((str(a["runtime_env"]["working_dir"]) for a in serve.get("applications", ()) if "runtime_env" in a), "")
+
+
+def first_line(plan: AnyPlan, what: str) -> str:
+    """A comment line that names a file's purpose and its plan."""
+    return f"{MARK}{plan.fingerprint()[:12]} ({plan.name}): {what}\n"
+
+
+def comment(*lines: str) -> str:
+    """Lines as YAML comments."""
+    return "".join(f"# {line}\n" for line in lines)
+
+
+def _left_out(what: str, error: InvalidInput) -> list[str]:
+    """Notes on the reasons why a file is left out. Raises `error` where a setting is wrong."""
+    if any(p.where.startswith(("service.", "zone")) for p in error.problems):
+        raise error
+    return [f"left out {what}: {p}" for p in error.problems]
+
+
+def _bill(plan: AnyPlan) -> Iterator[str]:
+    rented = ", ".join(f"{n.count} x {n.node_type}" for n in plan.nodes)
+    usd_per_hour = plan.cost.usd_per_hour_allocation if isinstance(plan, Plan) else plan.usd_per_hour
+    yield f"Rents {rented}: ${usd_per_hour:.3f} per hour, without disks and traffic."
+    yield f"Prices: {provenance(plan.offers)}"
+
+
+def _launcher_text(
+    plan: AnyPlan, found: Launcher, data: dict[str, Any], serve: dict[str, Any], setup: ClusterSetup
+) -> str:
+    ports = service_ports(serve)
+    tunnels = " ".join(f"-p {port}" for port in ports.values())
+    file = f"{found.provider.type}.yaml"
+    head = first_line(plan, "a cluster for Ray's launcher, ray up")
+    lines = [
+        *_bill(plan),
+        "Use it in its own folder, which is copied to every node:",
+        *(
+            ["  ray get-auth-token --generate > /dev/null    # once: the token without which nobody runs code there"]
+            * needs_token(setup)
+        ),
+        *_access_use(plan, found),
+        f"  ray up {file}",
+        f"  ray exec {file} 'serve deploy {FOLDER}/serve.yaml'",
+        f"  ray exec {file} 'serve status'",
+        f"  ray attach {file} {tunnels}    # while it is open, the service is at {_here(ports)}",
+        f"  ray down {file}",
+    ]
+    if isinstance(found.provider, GoogleProvider) and found.provider.project_id is None:
+        lines.insert(0, f"{GCP_ACCESS} fills in provider.project_id; ray up refuses the file without it.")
+    return head + comment(*lines) + to_blocks(data)
+
+
+def _access_text(plan: AnyPlan, found: Launcher) -> dict[str, str]:
+    """The file that makes network and rights for a launcher file."""
+    what = "the network and the rights of its machines"
+    if isinstance(found.provider, GoogleProvider):
+        return {GCP_ACCESS: first_line(plan, what) + google_access(plan, found.provider.region)}
+    return {AWS_ACCESS: first_line(plan, what) + to_blocks(aws_access(plan))}
+
+
+def _access_use(plan: AnyPlan, found: Launcher) -> tuple[str, ...]:
+    """How network and rights are made, before the first start."""
+    why = "    # once: network and rights; SSH is open to your ADDRESS alone"
+    if isinstance(found.provider, GoogleProvider):
+        return (f"  sh {GCP_ACCESS} PROJECT ADDRESS/32{why}",)
+    stack = f"--region {found.provider.region} --stack-name {cluster_name(plan)} --template-file {AWS_ACCESS}"
+    return (
+        f"  aws cloudformation deploy {stack} \\",
+        f"    --capabilities CAPABILITY_IAM --parameter-overrides From=ADDRESS/32{why}",
+    )
+
+
+def _here(ports: dict[str, int]) -> str:
+    """The local addresses at which tunnels reach the service."""
+    grpc = f", gRPC at 127.0.0.1:{ports[GRPC]}" if GRPC in ports else ""
+    return f"127.0.0.1:{ports['serve']}{grpc}"
+
+
+def _launcher_notes(plan: AnyPlan, found: Launcher, setup: ClusterSetup, code: str) -> Iterator[str]:
+    file = f"{found.provider.type}.yaml"
+    if code.startswith(_BUCKETS):
+        yield f"{file}: its machines may read no bucket; give them a role that reads {code.rpartition('/')[0]}"
+    groups = node_groups(plan)
+    if isinstance(found.provider, GoogleProvider):
+        if setup.project is None:
+            yield f"{file}: provider.project_id is empty; {GCP_ACCESS} fills it in"
+        if setup.zone is None:
+            zone = found.provider.availability_zone
+            yield f"{file}: zone {zone}, which may lack the accelerators of the plan; then name another one there"
+    elif setup.machine_image is None:
+        which = "drivers too old for L4, L40S, H100 and newer" if any(_gpus(plan)) else "of 2022"
+        yield f"{file}: no ImageId, so Ray takes its default image ({which}); name one there"
+    if groups[0].offer.market == "spot":
+        yield f"{file}: the head is a spot node, and when it is taken away the cluster ends"
+
+
+def _gpus(plan: AnyPlan) -> Iterator[bool]:
+    return (g.offer.accelerators_per_node > 0 for g in node_groups(plan))
+
+
+def _kuberay_head(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> str:
+    secret = tokens_secret(plan, serve)
+    password = f"  kubectl create secret generic {redis_secret(plan)} --from-literal=password=..."
+    return first_line(plan, f"a RayService for KubeRay {KUBERAY} or newer") + comment(
+        *_bill(plan),
+        f"Use it with this, which also makes {f'the Secret {secret} and ' if secret else ''}a budget for disruptions:",
+        "  kubectl apply -k .",
+        *([f"If the Redis at {setup.redis} wants a password, before that:", password] if setup.redis else []),
+        "Ray runs code only for those who have the token that KubeRay makes, in a Secret with the name of the Ray cluster.",
+        "Node pools must hold the nodes above; one pod fills one node.",
+    )
+
+
+def _kuberay_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
+    if GRPC in service_ports(serve):
+        yield f"rayservice.yaml: KubeRay before March 2026 leaves {GRPC} out of its service; then add a Service for that port"
+    if setup.image is None:
+        yield f"rayservice.yaml: build the image from the Dockerfile beside it, and push it: {own_image(plan, setup)}"
+    elif setup.is_traced:
+        yield "rayservice.yaml: the image must hold coe[tracing], for the router's spans"
+    if labelled := by_own_label(plan):
+        wanted = ", ".join(f"{NODE_TYPE_LABEL}={name}" for name in labelled)
+        yield f"rayservice.yaml: no provider's machine type is known, so label the nodes in Kubernetes: {wanted}"
+    held = [*filter(None, [plan.python_path])]
+    held += [f"{FOLDER}/{name}" for name in gate_files(plan)] if setup.image is not None else []
+    if held:
+        yield f"rayservice.yaml: the image must hold, at the same paths, {', '.join(held)}"
+
+
+def to_blocks(data: Any) -> str:
+    """YAML with key order kept, no aliases, texts of several lines as blocks, commands unbroken."""
+    return yaml.dump(data, Dumper=_BlockDumper, sort_keys=False, allow_unicode=True, width=10_000)
+
+
+class _BlockDumper(yaml.SafeDumper):
+    def ignore_aliases(self, data: Any) -> bool:  # noqa: ARG002  # the base class names it
+        return True
+
+
+def _text(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
+    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style="|" if "\n" in text else None)
+
+
+_BlockDumper.add_representer(str, _text)

@@ -1,0 +1,316 @@
+"""`rayservice.yaml`: the plan as a RayService of KubeRay, for `kubectl apply`.
+
+The fields are those of KubeRay 1.5.1 to 1.7: `labels` of a group came with 1.5, whose operator refuses them among
+`rayStartParams`, and `authOptions` with 1.5.1. `coe plan --write` checks the file against the schemas of KubeRay and Kubernetes
+that are recorded in ``kuberay.schema.yaml`` and ``pod-template.schema.yaml``.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from pathlib import Path
+from typing import Any
+
+import jsonschema
+import referencing
+import yaml
+from jsonschema.exceptions import best_match
+
+from coe.cluster.labels import NODE_TYPE_LABEL, node_cpus, node_labels
+from coe.deploy.manifests import provider_names
+from coe.deploy.manifests.kuberay_fields import (
+    Affinity,
+    Container,
+    ContainerPort,
+    Credential,
+    EnvVar,
+    FaultTolerance,
+    HeadGroup,
+    KeySource,
+    MatchExpression,
+    Metadata,
+    NodeAffinity,
+    NodeSelector,
+    NodeSelectorTerm,
+    PodLabels,
+    PodSpec,
+    PodTemplate,
+    RayClusterConfig,
+    RayService,
+    RayServiceSpec,
+    Resources,
+    SecretKey,
+    SecretSource,
+    Toleration,
+    Volume,
+    VolumeMount,
+    WorkerGroup,
+)
+from coe.deploy.node_groups import (
+    ALL_ADDRESSES,
+    TOKENS,
+    TOKENS_THERE,
+    ClusterSetup,
+    NodeGroup,
+    check_guarded,
+    cluster_name,
+    environment,
+    node_groups,
+    slugs,
+)
+from coe.errors import InvalidInput, Problem
+from coe.storage.files import to_yaml
+from coe.types import Access, Offer
+from coe.types.billing import cost_tags
+from coe.types.servers import AnyPlan
+
+KUBERAY = "1.5.1"
+"""The oldest KubeRay whose custom resource has all these fields."""
+
+REQUESTED = 2 / 3
+"""Share of a node's CPUs and memory that its pod asks for: over a half, so that no second pod fits on it, and less than
+Kubernetes leaves to pods on the smallest nodes."""
+
+GRPC = "serve-grpc"
+"""Ports whose names begin with ``serve-`` are part of KubeRay's service since its pull request 4558 (March 2026)."""
+Ports = dict[str, int]
+HEAD_PORTS: Ports = {"gcs-server": 6379, "dashboard": 8265, "client": 10001}
+"""The ports on which Ray listens at the head."""
+
+TOKENS_VOLUME = "tokens"
+TOKENS_FOLDER = "/home/ray/access"
+"""Where pods have the Secret with the file of tokens; Kubernetes renews it there when the Secret changes."""
+
+SERVICE_LABEL = "coe.dev/service"
+"""Our label of all pods of a service: KubeRay's own have the name of a Ray cluster, which changes with every upgrade."""
+INSTANCE_LABEL = "node.kubernetes.io/instance-type"
+GKE_ACCELERATOR_LABEL = "cloud.google.com/gke-accelerator"
+SPOT_LABELS = {
+    provider_names.AWS: (("eks.amazonaws.com/capacityType", "SPOT"), ("karpenter.sh/capacity-type", "spot")),
+    provider_names.GCP: (("cloud.google.com/gke-spot", "true"),),
+}
+"""Provider -> labels and values of spot nodes, which have one of them: EKS managed node groups, Karpenter and EKS Auto Mode; GKE
+node pools."""
+
+
+def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> RayService:
+    """The RayService of a plan, `serve` being the configuration from `coe.deploy.build.serve_config`.
+
+    Pods are bound to an offer's nodes by machine type and market where we know the offer's provider, else by our own node label,
+    which the nodes' owner has to set. Raises `InvalidInput` for plans that it cannot express, and where no Kubernetes resource is
+    known for an accelerator.
+    """
+    groups = node_groups(plan, setup.max_routers)
+    problems = [
+        Problem(
+            f"offer {g.offer.node_type}: accelerator", "is not known as a resource of Kubernetes", g.offer.accelerator
+        )
+        for g in groups
+        if g.offer.accelerators_per_node and provider_names.device_resource(g.offer) is None
+    ]
+    if problems:
+        raise InvalidInput(problems)
+    for application in serve.get("applications", ()):
+        access = Access.model_validate(application["args"].get("access", {}))
+        check_guarded(access, "access", "the pods can be reached from the whole cluster")
+    ports, secret = service_ports(serve), tokens_secret(plan, serve)
+    keys = slugs([g.offer.node_type for g in groups])
+    config = RayClusterConfig(
+        ray_version=setup.ray_version,
+        gcs_fault_tolerance_options=_fault_tolerance(plan, setup),
+        enable_in_tree_autoscaling=True if groups[0].more else None,
+        head_group_spec=HeadGroup(
+            labels=node_labels(groups[0].offer),
+            ray_start_params={"dashboard-host": "0.0.0.0", **_counts(groups[0].offer)},
+            template=_pod(plan, groups[0].offer, setup, ports, is_head=True, secret=secret),
+        ),
+        worker_group_specs=tuple(
+            _workers(plan, g, key, setup, ports, secret)
+            for key, g in zip(keys, groups, strict=True)
+            if g.workers or g.more
+        ),
+    )
+    text = to_yaml({**serve, **_in_a_pod(serve)})
+    return RayService(
+        metadata=Metadata(name=cluster_name(plan), labels=cost_tags(plan.name, setup.tags)),
+        spec=RayServiceSpec(serve_config_v2=text, ray_cluster_config=config),
+    )
+
+
+def service_ports(serve: dict[str, Any]) -> Ports:
+    """The ports of the service by the names that KubeRay looks for: ``serve``, and ``serve-`` with the purpose.
+
+    Raises `InvalidInput` for a port that Ray itself uses on the head.
+    """
+    grpc = serve.get("grpc_options")
+    ports = {"serve": serve["http_options"]["port"], **({} if grpc is None else {GRPC: grpc["port"]})}
+    for name, port in ports.items():
+        if port in HEAD_PORTS.values():
+            rule = f"is taken by Ray on the head: {', '.join(f'{n} {p}' for n, p in HEAD_PORTS.items())}"
+            raise InvalidInput(
+                Problem("service.grpc_port" if name == GRPC else "service.port", rule, str(port), "choose another")
+            )
+    return ports
+
+
+def tokens_secret(plan: AnyPlan, serve: dict[str, Any]) -> str | None:
+    """The name of the Secret for the file of tokens beside the cluster files; None where the service has no such file."""
+    named = (app["args"].get("access", {}).get("tokens") for app in serve.get("applications", ()))
+    return f"{cluster_name(plan)}-tokens" if TOKENS_THERE in named else None
+
+
+def redis_secret(plan: AnyPlan) -> str:
+    """The name of the Secret whose key ``password`` opens the Redis, where it wants one."""
+    return f"{cluster_name(plan)}-redis"
+
+
+def _fault_tolerance(plan: AnyPlan, setup: ClusterSetup) -> FaultTolerance | None:
+    if setup.redis is None:
+        return None
+    password = SecretKey(name=redis_secret(plan), key="password")
+    return FaultTolerance(
+        redis_address=setup.redis, redis_password=Credential(value_from=KeySource(secret_key_ref=password))
+    )
+
+
+def _in_a_pod(serve: dict[str, Any]) -> dict[str, Any]:
+    """The configuration for pods: Kubernetes reaches a pod at its address, and its probes expect a proxy on every worker."""
+    changed = {"proxy_location": "EveryNode", "http_options": {**serve["http_options"], "host": ALL_ADDRESSES}}
+    applications = []
+    for application in serve.get("applications", ()):
+        access = application["args"].get("access", {})
+        if access.get("tokens") == TOKENS_THERE:
+            args = {**application["args"], "access": {**access, "tokens": f"{TOKENS_FOLDER}/{TOKENS}"}}
+            application = {**application, "args": args}
+        applications.append(application)
+    return {**changed, "applications": applications} if applications else changed
+
+
+def by_own_label(plan: AnyPlan) -> tuple[str, ...]:
+    """Node types whose nodes must carry our own label in Kubernetes, since their offers name no machine that we know."""
+    return tuple(g.offer.node_type for g in node_groups(plan) if provider_names.instance(g.offer) is None)
+
+
+def _workers(
+    plan: AnyPlan, group: NodeGroup, name: str, setup: ClusterSetup, ports: Ports, secret: str | None
+) -> WorkerGroup:
+    return WorkerGroup(
+        group_name=name,
+        replicas=group.workers,
+        min_replicas=group.workers,
+        max_replicas=group.workers + group.more,
+        labels=node_labels(group.offer),
+        ray_start_params=_counts(group.offer),
+        template=_pod(plan, group.offer, setup, ports, is_head=False, secret=secret),
+    )
+
+
+def _counts(offer: Offer) -> dict[str, str]:
+    """The resources that Ray counts on a node: the offer's CPUs, not the pod's request."""
+    gpus = offer.accelerators_per_node
+    return {"num-cpus": str(node_cpus(offer)), **({"num-gpus": str(gpus)} if gpus else {})}
+
+
+def _pod(
+    plan: AnyPlan, offer: Offer, setup: ClusterSetup, ports: Ports, *, is_head: bool, secret: str | None
+) -> PodTemplate:
+    """The pod of a node. All list the service's ports, since KubeRay takes these from the head and sends requests to any pod."""
+    listed = {**(HEAD_PORTS if is_head else {}), **ports}
+    container = Container(
+        name="ray-head" if is_head else "ray-worker",
+        image=setup.image or own_image(plan, setup),
+        env=tuple(EnvVar(name=n, value=v) for n, v in environment(plan, is_head=is_head).items()),
+        ports=tuple(ContainerPort(container_port=port, name=name) for name, port in listed.items()),
+        resources=_resources(offer),
+        volume_mounts=secret and (VolumeMount(name=TOKENS_VOLUME, mount_path=TOKENS_FOLDER),),
+    )
+    tolerations = _tolerations(offer)
+    return PodTemplate(
+        metadata=PodLabels(labels={SERVICE_LABEL: cluster_name(plan), **cost_tags(plan.name, setup.tags)}),
+        spec=PodSpec(
+            containers=(container,),
+            volumes=secret and (Volume(name=TOKENS_VOLUME, secret=SecretSource(secret_name=secret)),),
+            node_selector=_selector(offer),
+            affinity=_affinity(offer),
+            tolerations=tolerations or None,
+        ),
+    )
+
+
+def own_image(plan: AnyPlan, setup: ClusterSetup) -> str:
+    """The image that rayservice.yaml names where none was given; the reader has to build and push it."""
+    return f"coe-{cluster_name(plan)}:{setup.content}"
+
+
+def _resources(offer: Offer) -> Resources:
+    """The resources of a pod, and its limits: the machine's whole memory, since it is alone there."""
+    device = provider_names.device_resource(offer)
+    requests = {
+        "cpu": f"{int(1000 * REQUESTED * offer.vcpus)}m",
+        "memory": f"{int(1024 * REQUESTED * offer.memory_gib)}Mi",
+    }
+    limits = {"memory": f"{int(1024 * offer.memory_gib)}Mi"}
+    return Resources(
+        requests=requests, limits=limits if device is None else {**limits, device: str(offer.accelerators_per_node)}
+    )
+
+
+def _spot(offer: Offer) -> tuple[tuple[str, str], ...]:
+    """Labels and values that mark spot nodes of the offer's provider in Kubernetes."""
+    return () if provider_names.instance(offer) is None else SPOT_LABELS[provider_names.provider(offer)]
+
+
+def _selector(offer: Offer) -> dict[str, str]:
+    machine = provider_names.instance(offer)
+    if machine is None:
+        return {NODE_TYPE_LABEL: offer.node_type}
+    selector = {INSTANCE_LABEL: machine}
+    google = provider_names.google_accelerator(offer)
+    if provider_names.provider(offer) == provider_names.GCP and google is not None:
+        selector[GKE_ACCELERATOR_LABEL] = google
+    return selector
+
+
+def _affinity(offer: Offer) -> Affinity | None:
+    """A rule that keeps pods of spot offers on spot nodes, and others off those of the same machine type."""
+    is_spot = offer.market == "spot"
+    marks = [MatchExpression(key=k, operator="In" if is_spot else "NotIn", values=(v,)) for k, v in _spot(offer)]
+    if not marks:
+        return None
+    terms = [(mark,) for mark in marks] if is_spot else [tuple(marks)]  # one term is enough, with all that it says
+    selector = NodeSelector(node_selector_terms=tuple(NodeSelectorTerm(match_expressions=term) for term in terms))
+    return Affinity(node_affinity=NodeAffinity(required_during_scheduling_ignored_during_execution=selector))
+
+
+def _tolerations(offer: Offer) -> tuple[Toleration, ...]:
+    """The taints of accelerator nodes, and the one that Google recommends for spot nodes."""
+    device = provider_names.device_resource(offer)
+    found = [] if device is None else [Toleration(key=device, operator="Exists")]
+    if offer.market == "spot":
+        found += [Toleration(key=label, operator="Equal", value=value) for label, value in _spot(offer)]
+    return tuple(found)
+
+
+SCHEMAS = {"coe:kuberay": "kuberay.schema.yaml", "coe:pod-template": "pod-template.schema.yaml"}
+
+
+def check_ray_service(data: dict[str, Any]) -> None:
+    """Refuse a RayService with an unknown field, a missing one, or a value of another type. Raises `InvalidInput`."""
+    error = best_match(_validator().iter_errors(data))
+    if error is not None:
+        where = ".".join(str(part) for part in error.absolute_path) or "RayService"
+        raise InvalidInput(Problem(where, "breaks the schema of KubeRay's RayService", error.message[:300]))
+
+
+@lru_cache(maxsize=1)
+def _validator() -> Any:
+    folder = Path(__file__).parent
+    found = {
+        name: yaml.load(
+            (folder / file).read_text(encoding="utf-8"), Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+        )
+        for name, file in SCHEMAS.items()
+    }
+    resources = [(name, referencing.Resource.from_contents(schema)) for name, schema in found.items()]
+    registry: Any = referencing.Registry().with_resources(resources)
+    return jsonschema.Draft202012Validator(found["coe:kuberay"], registry=registry)

@@ -1,0 +1,1 @@
+"""The gateway's clients: tokens, their own provider keys, permissions and budgets."""

@@ -1,0 +1,1 @@
+"""The state that several gateways share, and its journal."""

@@ -1,0 +1,1 @@
+"""Runners: one module for each library or protocol that runs a model."""

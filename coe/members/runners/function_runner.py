@@ -1,0 +1,56 @@
+"""A member that is a plain function: batch (n, *input_shape) in, probabilities (n, classes) or n names of classes out.
+
+Where items are rows of a table, the batch is a list of dicts: ``{"age": 41, "city": "Rome", "income": None}``.
+Where they are files of pictures, it is a list of Pillow's images, upright and in RGB; 16-bit grayscale keeps its mode, I;16.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from coe.data.images import decoded
+from coe.data.labels import named
+from coe.data.records import as_dicts
+from coe.members.base import Batch, imported
+from coe.types import Member, Pool, Probabilities
+
+
+class CallableRunner:
+    """Calls the function that `model` names, with the member's options as keyword arguments.
+
+    The function reads its own files. A file or folder that the member names as `weights` is part of its fingerprint.
+    """
+
+    def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
+        self._member = member
+        self._pool = pool
+        self._base_dir = base_dir
+        self._function: Callable[..., Any] | None = None
+        self.in_order = pool.classes
+
+    def load(self) -> None:
+        """Import the function."""
+        self._function = imported(self._member, self._base_dir)
+
+    def predict(self, batch: Batch) -> Probabilities:
+        """The function's answers; names of classes, or their numbers, as certainties."""
+        assert self._function is not None, "load() comes first"
+        items = as_dicts(batch) if self._pool.is_record else batch
+        if self._pool.is_picture:
+            items = [decoded(content, keep_depth=True) for content in batch[:, 0]]
+        found = np.asarray(self._function(items, **self._member.options))
+        if found.shape != (len(batch),) or found.dtype.kind not in "UOiu":
+            return found
+        self.in_order = ()
+        return named(found, self._pool, f"member '{self._member.name}'")
+
+    def close(self) -> None:
+        """Nothing to free."""
+
+    def memory_gib(self) -> float:
+        """0: the memory of a function is not known."""
+        return 0.0

@@ -1,0 +1,37 @@
+"""The rule that a model answers each item with one of its classes, and the refusals of models that do not."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from coe.data.labels import listed
+from coe.errors import InvalidInput, Problem
+from coe.types import IntArray
+
+
+def no_classifier(where: str, *, is_multi_label: bool, found: str, remedy: str = "") -> InvalidInput:
+    """The refusal of a multi-label model, or else of a regressor."""
+    if is_multi_label:
+        rule = "is a multi-label model, and must give one answer for an item"
+        remedy = (
+            "train a classifier for each label, or call it from a function that returns the probabilities of one label"
+        )
+    else:
+        rule = "is a regressor: it was not trained to tell classes"
+        remedy = f"{remedy or 'train a classifier'}; or call it from a function that turns its numbers into classes"
+    return InvalidInput(Problem(where, rule, found, remedy))
+
+
+def places_in(classes: Sequence[Any], answers: Any, where: str) -> IntArray:
+    """The positions of a model's answers among its own classes; `InvalidInput` for an answer that is none of them."""
+    place = {name: number for number, name in enumerate(np.asarray(classes).tolist())}
+    given = np.asarray(answers).reshape(-1).tolist()
+    try:
+        return np.array([place[answer] for answer in given], dtype=np.int64)
+    except KeyError as error:
+        rule = f"its `predict` must return one of its classes {listed(list(map(str, place)))}"
+        remedy = "call it from a function, in which a row of zeros abstains"
+        raise InvalidInput(Problem(where, rule, str(error), remedy)) from None

@@ -1,0 +1,263 @@
+"""A member that is an ONNX graph, run by ONNX Runtime: an input (n, *input_shape) or one for each column, an output (n, classes).
+
+    runner: onnx
+    weights: model.onnx                # relative to the pool file; external data lies beside it, as exporters write it
+    options:
+      output: probabilities      # of the graph: logits (the default) or probabilities
+      output_name: scores        # which of several outputs it is
+      classes: [bird, cat, dog]  # names of its columns and labels 0, 1, 2, where the pool has another order
+      gaps: missing              # the text that stood for gaps in columns of categories
+      leading_zeros: true        # categories such as 01234 had their zeros
+
+Exports of scikit-learn, XGBoost and LightGBM need no options: they have two outputs, label and probabilities, the latter possibly
+as maps by class. The label decides, and maps are read by name.
+
+It runs on the GPU where ONNX Runtime has one, and otherwise on one CPU thread, so that a replica uses no more than its share. The
+graph is checked against the pool when it is loaded, before the first item.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.data.labels import Logits, Scores, known_by_order, pool_classes, spread, with_names
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members.base import Batch, BatchReply, resolved, weight_files
+from coe.members.local_hardware import on_cpu
+from coe.members.runners.one_answer import no_classifier
+from coe.members.runners.onnx_inputs import GraphInputs, agrees
+from coe.types import IntArray, Member, Pool, Probabilities
+
+try:
+    import onnxruntime as ort  # type: ignore[import-untyped,import-not-found,unused-ignore]
+except ImportError as error:
+    raise Unavailable(f"runner 'onnx' needs onnxruntime ({error}): pip install onnxruntime") from error
+
+GIB = 2**30
+PROVIDERS = ("CUDAExecutionProvider", "CPUExecutionProvider")
+OUTPUTS = ("logits", "probabilities")
+OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros")
+LABELS = ("tensor(int64)", "tensor(string)")
+REGRESSED = "variable"
+"""The name that skl2onnx and onnxmltools give to the output of a regressor."""
+ENOUGH_TO_TELL = 8
+"""Number of items from which labels that mostly contradict the probabilities mean that the classes are in another order."""
+
+
+class OnnxRunner:
+    """Loads the graph that `weights` names, and turns its output into probabilities."""
+
+    def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
+        self._where = f"member '{member.name}'"
+        unknown = sorted(set(member.options) - set(OPTIONS))
+        if unknown:
+            raise self._invalid(f"runner 'onnx' takes the options {', '.join(OPTIONS)}", ", ".join(unknown))
+        self._output = member.options.get("output", "logits")
+        if self._output not in OUTPUTS:
+            raise self._invalid("option output must be logits or probabilities", str(self._output))
+        if member.weights is None or member.model:
+            found = f"model '{member.model}'" if member.model else "no weights"
+            raise self._invalid("runner 'onnx' takes its graph from `weights`, an .onnx file", found)
+        self._output_name = member.options.get("output_name")
+        self._label_name: str | None = None
+        """The output with the answers, of an exported classifier."""
+        self._columns: IntArray | None = None
+        """The pool's classes of the output's columns; None where both have the same order."""
+        self.in_order: tuple[str, ...] = ()
+        self._scores = Scores()
+        self._logits = Logits()
+        self._pool = pool
+        self._member = member
+        self._base_dir = base_dir
+        self._path = resolved(member.weights, base_dir)
+        self._session: Any = None
+        self._inputs: GraphInputs | None = None
+        self.features: tuple[str, ...] = ()
+        """Names of the inputs, of a graph with one for each column."""
+
+    @classmethod
+    def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
+        """The columns that a graph has an input for each of; empty for one that takes the whole batch."""
+        runner = cls(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), base_dir)
+        inputs = runner._opened().get_inputs()
+        return tuple(found.name for found in inputs) if len(inputs) > 1 else ()
+
+    def load(self) -> None:
+        """Read the graph; `InvalidInput` where it and the pool do not fit together."""
+        session = self._opened()
+        if self._pool.is_text and any(one.name == "input_ids" for one in session.get_inputs()):
+            remedy = (
+                f'call save_pretrained("{self._path.parent}") of its tokenizer and of model.config, '
+                f"and write {{onnx: {self._member.weights}}}"
+            )
+            raise self._invalid(f"{self._path} reads tokens, so it needs its tokenizer and config", remedy=remedy)
+        self._inputs = GraphInputs(session.get_inputs(), self._pool, self._where, self._member)
+        self.features = self._inputs.names
+        self._columns, self.in_order = None, self._pool.classes
+        if (named := self._member.options.get("classes")) is not None:
+            self._columns = pool_classes(range(len(self._pool.classes)), self._pool, self._where, named)
+            self.in_order = tuple(self._pool.classes[column] for column in self._columns)
+        self._label_name, scores = self._exported(session.get_outputs())
+        self._output_name = scores or self._checked_output(session.get_outputs())
+        self._session = session
+
+    def _opened(self) -> Any:
+        """A session of ONNX Runtime with the graph."""
+        if not self._path.is_file():
+            raise self._invalid(f"the weights {self._path} do not exist", remedy="export the model, or fix the path")
+        try:
+            return session_of(self._path)
+        except Exception as error:  # ONNX Runtime's exceptions have no other common base class
+            raise self._invalid(
+                f"the weights {self._path} are no graph that ONNX Runtime runs", _line(error)
+            ) from error
+
+    def _exported(self, outputs: Sequence[Any]) -> tuple[str | None, str | None]:
+        """The outputs for label and probabilities of an exported classifier; None for other graphs."""
+        if len(outputs) != 2:
+            return None, None
+        label, scores = sorted(outputs, key=lambda output: output.type not in LABELS)
+        is_scores = scores.type.startswith("seq(") or scores.type in ("tensor(float)", "tensor(double)")
+        if label.type not in LABELS or not is_scores or self._output_name not in (None, scores.name):
+            return None, None
+        shape = list(label.shape or (0,))
+        if shape[1:] not in ([], [1]):
+            if self._output_name:
+                return None, None
+            raise no_classifier(self._where, is_multi_label=True, found=f"output '{label.name}' of shape {shape}")
+        return str(label.name), str(scores.name)
+
+    def _checked_output(self, outputs: Sequence[Any]) -> str:
+        """The name of the output to use; it must hold one number per class."""
+        names = [o.name for o in outputs]
+        wanted = self._output_name or (names[0] if len(names) == 1 else None)
+        if wanted is None:
+            rule = "the graph has several outputs: name one in the option output_name"
+            raise self._invalid(rule, ", ".join(names))
+        if wanted not in names:
+            raise self._invalid(f"the graph has no output '{wanted}'", ", ".join(names))
+        found = outputs[names.index(wanted)]
+        if not found.type.startswith("tensor("):
+            remedy = "from scikit-learn, export with options={'zipmap': False}"
+            raise self._invalid(f"output '{wanted}' must be a tensor", found.type, remedy)
+        if found.type not in ("tensor(float16)", "tensor(float)", "tensor(double)"):
+            raise self._invalid(f"output '{wanted}' must hold floating point numbers", found.type)
+        shape, classes = list(found.shape or ()), len(self._pool.classes)
+        if wanted == REGRESSED and "output" not in self._member.options:
+            raise no_classifier(self._where, is_multi_label=False, found=f"output '{wanted}' of shape {shape}")
+        if shape and (len(shape) != 2 or not agrees(shape[1], classes)):
+            raise self._invalid(f"output '{wanted}' must have the shape ['batch', {classes}]: classes", str(shape))
+        return str(wanted)
+
+    def predict(self, batch: Batch) -> Probabilities:
+        """The graph's probabilities, or the softmax of its logits."""
+        return self.classify(batch).probs
+
+    def classify(self, batch: Batch) -> BatchReply:
+        """The probabilities of a batch, with the graph's labels where it has them."""
+        assert self._session is not None, "load() comes first"
+        assert self._inputs is not None
+        names = [self._output_name, *([self._label_name] if self._label_name else [])]
+        try:
+            found, *labels = self._session.run(names, self._inputs.of(batch))
+        except InvalidInput:
+            raise
+        except Exception as error:
+            raise self._invalid("the graph failed", _line(error)) from error
+        if labels and np.size(labels[0]) > len(batch):
+            raise no_classifier(self._where, is_multi_label=True, found=f"labels of shape {np.shape(labels[0])}")
+        if isinstance(found, list):  # a map from class to probability for each item
+            if self._columns is None:
+                self._columns = pool_classes(list(found[0]), self._pool, self._where)
+            found = [list(scores.values()) for scores in found]
+        values = np.asarray(found, dtype=np.float32)
+        if values.ndim != 2:
+            raise self._invalid("the graph must give the shape (items, classes)", str(values.shape))
+        probs = self._probabilities(values)
+        if self._columns is not None:
+            probs = spread(probs, self._columns, len(self._pool.classes))
+        elif probs.shape[1] != len(self._pool.classes):
+            return BatchReply(probs)  # refused for its shape
+        return self._by_label(probs, np.asarray(labels[0])) if labels else BatchReply(probs)
+
+    @property
+    def has_labels(self) -> bool:
+        """True where the loaded graph has an output with its answers."""
+        return self._label_name is not None
+
+    def library_answers(self, frame: Any) -> IntArray:
+        """The pool's classes of the graph's labels for rows of the data as pandas reads them."""
+        assert self._inputs is not None, "load() comes first"
+        return self._answers(np.asarray(self._session.run([self._label_name], self._inputs.of_frame(frame))[0]))
+
+    def _probabilities(self, values: NDArray[np.float32]) -> Probabilities:
+        if self._label_name is not None and "output" not in self._member.options:
+            return self._scores.probabilities(values)
+        if self._output == "probabilities":
+            return values
+        return self._logits.probabilities(values, self._where, "write the option output: probabilities")
+
+    def _answers(self, labels: NDArray[Any]) -> IntArray:
+        """The pool's classes of the graph's labels."""
+        labels = with_names(labels.reshape(-1), self._member.options.get("classes"), self._where)
+        known, place = np.unique(labels, return_inverse=True)
+        if "classes" not in self._member.options:
+            self.in_order = known_by_order(known.tolist(), np.arange(len(self._pool.classes)), self._pool)
+        return pool_classes(known.tolist(), self._pool, self._where)[place.reshape(-1)]
+
+    def _by_label(self, probs: Probabilities, labels: NDArray[Any]) -> BatchReply:
+        """The probabilities with the graph's own labels as answers.
+
+        `InvalidInput` where they contradict each other: then the columns are in another order than the pool's classes.
+        """
+        answers = self._answers(labels)
+        if len(probs) >= ENOUGH_TO_TELL and _contradict(probs, answers):
+            rule = (
+                f"output '{self._output_name}' must have a column for each of the pool's classes, in the pool's order"
+            )
+            remedy = (
+                "name the columns in the option classes, or export with skl2onnx's default maps, which hold the names"
+            )
+            raise self._invalid(rule, f"other answers than output '{self._label_name}' has", remedy)
+        return BatchReply(
+            np.where(probs.any(axis=1, keepdims=True), probs, np.float32(1 / probs.shape[1])), answers=answers
+        )
+
+    def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
+        return InvalidInput(Problem(self._where, rule, found, remedy))
+
+    def close(self) -> None:
+        """Release the session and its memory."""
+        self._session = None
+
+    def memory_gib(self) -> float:
+        """Size of the graph's files: the weights, without activations."""
+        return sum(path.stat().st_size for path in weight_files(self._member, self._base_dir)) / GIB
+
+
+def _contradict(probs: Probabilities, answers: IntArray) -> bool:
+    """True where most answers are not the most probable class, and no threshold between two classes explains that."""
+    if (probs.argmax(axis=1) != answers).mean() <= 0.5:
+        return False
+    if probs.shape[1] > 2:
+        return len(np.unique(answers)) > 1
+    first, second = probs[answers == 0, 1], probs[answers == 1, 1]
+    return bool(len(first) and len(second) and second.mean() < first.mean())
+
+
+def session_of(graph: Path) -> Any:
+    """A session of ONNX Runtime: on the GPU where it has one, else on one thread."""
+    options = ort.SessionOptions()
+    options.intra_op_num_threads = options.inter_op_num_threads = 1
+    options.log_severity_level = 3  # errors, which become exceptions; warnings are about graph optimisation
+    there = [p for p in PROVIDERS[on_cpu.get() :] if p in ort.get_available_providers()]
+    return ort.InferenceSession(str(graph), options, providers=there)
+
+
+def _line(error: Exception) -> str:
+    return " ".join(str(error).split())[:300]

@@ -1,0 +1,395 @@
+"""A member that is a fitted scikit-learn classifier or pipeline, saved with skops. Pickles are never read.
+
+    runner: sklearn
+    weights: ridge.skops                      # skops.io.dump(model, "ridge.skops")
+    options:
+      trusted: [mymodels.Scaler]              # classes and functions of your own inside it, which may then run
+      classes: [bird, cat, dog]               # only where the estimator's `classes_` are not the pool's names
+
+Answers are those of `predict`, whatever the class of the estimator. Certainties come from `predict_proba`,
+or from `decision_function` where there is none, as with RidgeClassifier and LinearSVC. It runs on one thread, so that a replica
+uses no more than its share.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import sys
+import warnings
+import zipfile
+from collections.abc import Callable, Sequence
+from importlib.abc import MetaPathFinder
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spread
+from coe.data.records import as_frame, cells_of, columns_called
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members.base import Batch, BatchReply, make_importable, resolved
+from coe.members.runners.one_answer import no_classifier, places_in
+from coe.members.runners.sklearn_categories import encoded_features
+from coe.storage.files import write_atomically
+from coe.types import IntArray, Member, Pool, Probabilities
+from coe.types.pool import Column
+
+
+class _Absent(MetaPathFinder):
+    """An import finder that makes the import of a package fail while it is first in `sys.meta_path`."""
+
+    def __init__(self, package: str) -> None:
+        self._package = package
+
+    def find_spec(self, name: str, path: object, target: object = None) -> None:  # noqa: ARG002
+        if name == self._package:
+            raise ModuleNotFoundError(name)
+
+
+_NO_TORCH = _Absent("torch")
+sys.meta_path.insert(0, _NO_TORCH)  # skops imports all of scikit-learn, and that torch: 180 MB for every replica
+try:
+    import joblib
+    import skops.io as skops
+    from threadpoolctl import threadpool_limits
+except ImportError as error:
+    raise Unavailable(
+        f"runner 'sklearn' needs scikit-learn and skops ({error}): pip install scikit-learn skops"
+    ) from error
+finally:
+    sys.meta_path.remove(_NO_TORCH)
+
+GIB = 2**30
+LIBRARIES = ("sklearn", "numpy", "scipy", "xgboost", "lightgbm", "catboost")
+"""Packages whose classes may be in a file. Their functions are not trusted: some of them run code."""
+PLAIN = ("collections.OrderedDict", "datetime.date")
+"""Python's own values, which run nothing; LightGBM's classifiers hold the first."""
+BOOSTING_HOLDS = {"functools.partial", "sklearn.utils.validation.check_array"}
+"""Functions inside histogram boosting with categories. With the first a forged file could do harm, so it needs trust, too."""
+METRICS = "sklearn.metrics."
+"""The prefix of scikit-learn's scores, which searches and `TunedThresholdClassifierCV` hold. They only compute."""
+ARGMAX_CLASSIFIERS = {
+    "AdaBoostClassifier", "BaggingClassifier", "BernoulliNB", "CalibratedClassifierCV", "CategoricalNB", "ComplementNB",
+    "DecisionTreeClassifier", "ExtraTreeClassifier", "ExtraTreesClassifier", "GaussianNB", "GradientBoostingClassifier",
+    "HistGradientBoostingClassifier", "KNeighborsClassifier", "LGBMClassifier", "LinearDiscriminantAnalysis", "LinearSVC",
+    "LogisticRegression", "LogisticRegressionCV", "MLPClassifier", "MultinomialNB", "PassiveAggressiveClassifier", "Perceptron",
+    "QuadraticDiscriminantAnalysis", "RandomForestClassifier", "RidgeClassifier", "RidgeClassifierCV", "VotingClassifier",
+}  # fmt: skip
+"""Estimators whose `predict` is the most probable class, which saves calling it. All others are asked for both."""
+
+
+class SklearnRunner:
+    """A runner that loads the estimator in `weights`, and maps its classes to those of the pool."""
+
+    def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
+        self._where = f"member '{member.name}'"
+        unknown = sorted(set(member.options) - {"trusted", "classes"})
+        if unknown:
+            raise self._invalid("runner 'sklearn' takes the options trusted and classes", ", ".join(unknown))
+        if member.weights is None or member.model:
+            found = f"model '{member.model}'" if member.model else "no weights"
+            raise self._invalid("runner 'sklearn' takes its estimator from `weights`, a .skops file", found)
+        self._path = resolved(member.weights, base_dir)
+        self._options = member.options
+        self._pool = pool
+        self._base_dir = base_dir
+        self._model: Any = None
+        self._classes: IntArray = np.arange(0)
+        self._reads_texts = False
+        """True for a pipeline that begins with a vectorizer, and takes texts in place of a table with a column of them."""
+        self._frame: Any = None
+        self._columns: tuple[Column, ...] = ()
+        """Columns of the records that it reads, in its own order."""
+        self._with_dates = False
+        """True for one that was trained on dates, where the data have them as texts."""
+        self._with_categories = False
+        """True for a pipeline that ends in boosted trees which want texts as pandas' categories."""
+        self._readers: dict[int, Callable[[Sequence[Any]], Any]] = {}
+        """Place of a feature -> a function that spells its cells as in training."""
+        self.features: tuple[str, ...] = ()
+        """Names of the features that it was trained on, in order; empty where it does not know them."""
+        self.in_order: tuple[str, ...] = ()
+
+    @classmethod
+    def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
+        """The columns that a member was trained on; empty where it does not know their names."""
+        return _names_in(read_estimator(member, base_dir))
+
+    def load(self) -> None:
+        """Read the estimator; `InvalidInput` where it contains untrusted code, or does not fit the pool."""
+        threadpool_limits(limits=1)
+        model = self._read()
+        classes = getattr(model, "classes_", None)
+        _refuse_other_kinds(model, self._where)
+        if classes is None or not len(classes):
+            raise self._invalid(f"{self._path} must hold a fitted classifier with one label", type(model).__name__)
+        named = self._options.get("classes")
+        self._classes = pool_classes(list(classes), self._pool, self._where, named)
+        self.in_order = known_by_order(list(classes), self._classes, self._pool, named)
+        self._with_categories = saving_with_categories(_last_estimator(model)) is not None and _passes_on(model)
+        if (saving := saving_with_categories(model)) is not None:
+            rule = f"{self._path} was trained on pandas' categories, whose names are only in the library's own file"
+            raise self._invalid(rule, type(model).__name__, f"save it with {saving}, and name that file")
+        takes = getattr(model, "n_features_in_", None) or None  # 0 in CatBoost's models
+        names = getattr(model, "feature_names_in_", None)
+        self.features = _names_in(model)
+        self._columns = self._pool.columns
+        if self.features and self._columns:
+            self._columns = columns_called(self.features, self._columns, self._where)
+        given = len(self._columns) or int(np.prod(self._pool.input_shape))
+        if takes is not None and takes != given:
+            found = "texts" if self._pool.is_text else f"{given} numbers an item"
+            columns = listed([] if names is None else list(map(str, names)))
+            remedy = f"leave it those that the model was trained on, beside the labels: {columns}" if columns else ""
+            raise self._invalid(f"{self._path} takes {takes} numbers an item, and the data have others", found, remedy)
+        self._reads_texts = self._pool.is_text and takes is None
+        if takes is not None and not self._pool.is_text:
+            encoded = encoded_features(model, given, self._columns, self._where)
+            self._readers = {place: feature.as_trained for place, feature in encoded.items()}
+        self._frame = _frame_of(names)
+        self._model = model
+
+    def _read(self) -> Any:
+        if not self._path.is_file():
+            remedy = f'save it with skops.io.dump(model, "{self._path.name}"), or fix the path'
+            raise self._invalid(f"the estimator {self._path} does not exist", remedy=remedy)
+        make_importable(self._base_dir)
+        trusted = tuple(self._options.get("trusted", ()))
+        try:
+            types = skops.get_untrusted_types(file=self._path)
+            own = [t for t in types if t not in trusted and not is_library_class(t)]
+            if own:
+                rule = f"{self._path} holds code that scikit-learn does not have, which would run when it is read"
+                if set(own) <= BOOSTING_HOLDS:
+                    rule = f"{self._path} holds functions, as histogram boosting with categories does"
+                elif all(name.startswith("sklearn.") for name in own):
+                    rule = f"{self._path} holds functions of scikit-learn, which a forged file could misuse"
+                remedy = f"if it is yours, say so in the member's options: trusted: [{', '.join([*trusted, *own])}]"
+                raise self._invalid(rule, ", ".join(own), remedy)
+            return skops.load(self._path, trusted=types)
+        except InvalidInput:
+            raise
+        except ImportError as error:
+            remedy = "put the module beside the file that names the model, or install it"
+            raise self._invalid(f"{self._path} needs a module that is not here", str(error), remedy) from error
+        except Exception as error:  # a broken archive, or another version's estimator, may raise anything
+            found = f"{type(error).__name__}: {error}"[:300]
+            remedy = "save it with skops.io.dump, and with the version of scikit-learn that is installed here"
+            if isinstance(error, zipfile.BadZipFile):
+                found, remedy = "a damaged or other file", "copy it here again, or save it with skops.io.dump"
+            raise self._invalid(f"{self._path} cannot be read by skops", found, remedy) from error
+
+    def predict(self, batch: Batch) -> Probabilities:
+        """Certainties of a batch of numbers, flattened to one row per item, or of texts."""
+        return self.classify(batch).probs
+
+    def classify(self, batch: Batch) -> BatchReply:
+        """The certainties of a batch, with the answers of the estimator's `predict`."""
+        assert self._model is not None, "load() comes first"
+        if self._pool.is_record:
+            return self._of_records(batch)
+        items = np.asarray(batch).reshape(len(batch), -1)
+        inputs = items.astype(object) if self._pool.is_text else items
+        if self._reads_texts:
+            inputs = inputs[:, 0]
+        if self._readers:
+            inputs = items.astype(object)
+            for place, read in self._readers.items():
+                inputs[:, place] = read(items[:, place].tolist())
+        if self._frame is not None:
+            inputs = self._frame(inputs).infer_objects() if self._readers else self._frame(inputs)
+        return self._reply(inputs)
+
+    def _of_records(self, batch: Batch) -> BatchReply:
+        """The reply about records. Where it cannot read dates as texts, it was trained on dates."""
+        try:
+            return self._reply(self._table(batch))
+        except Exception:
+            if self._with_dates or all(column.type != "date" for column in self._columns):
+                raise
+            self._with_dates = True
+            try:
+                return self._reply(self._table(batch))
+            except InvalidInput:
+                self._with_dates = False
+                raise
+            except Exception:
+                self._with_dates = False
+            raise
+
+    def _table(self, batch: Batch) -> Any:
+        return self._as_trained(as_frame(batch, self._columns, with_dates=self._with_dates, readers=self._readers))
+
+    def _as_trained(self, frame: Any) -> Any:
+        """A DataFrame with the names that it was trained on, or an array where it knows none."""
+        if self._with_categories:
+            frame = frame.astype({column.name: "category" for column in self._columns if column.type == "str"})
+        if self.features:
+            return frame.set_axis(list(self.features), axis=1)
+        return frame if getattr(self._model, "n_features_in_", None) is None else frame.to_numpy()
+
+    def _reply(self, inputs: Any) -> BatchReply:
+        with joblib.parallel_config("sequential"):
+            scores, answers = scores_and_answers(self._model, inputs, self._where)
+        return BatchReply(spread(scores, self._classes, len(self._pool.classes)), answers=self._classes[answers])
+
+    def library_answers(self, frame: Any) -> IntArray:
+        """The pool's classes that the estimator's `predict` gives to rows of the data as pandas reads them."""
+        import pandas
+
+        frame = frame[[column.name for column in self._columns] or list(frame)].copy()
+        for place, name in enumerate(frame):
+            if place in self._readers:
+                frame[name] = self._readers[place](cells_of(frame[name]))
+            elif self._with_dates and self._columns[place].type == "date":
+                frame[name] = pandas.to_datetime(frame[name], format="ISO8601")
+        inputs = frame.iloc[:, 0] if self._reads_texts else self._as_trained(frame)
+        with joblib.parallel_config("sequential"):
+            return self._classes[places_in(self._model.classes_, self._model.predict(inputs), self._where)]
+
+    def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
+        return InvalidInput(Problem(self._where, rule, found, remedy))
+
+    def close(self) -> None:
+        """Release the estimator."""
+        self._model = None
+
+    def memory_gib(self) -> float:
+        """Size of the file."""
+        return self._path.stat().st_size / GIB
+
+
+def read_estimator(member: Member, base_dir: Path) -> Any:
+    """The estimator of a member; `InvalidInput` where it cannot be read, or holds code that is not trusted."""
+    return SklearnRunner(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), base_dir)._read()
+
+
+def _names_in(model: Any) -> tuple[str, ...]:
+    """The columns that an estimator was trained on; none for an array, whose columns LightGBM calls Column_0 and so on."""
+    names = tuple(map(str, getattr(model, "feature_names_in_", ())))
+    return () if names == tuple(f"Column_{n}" for n in range(len(names))) else names
+
+
+def saving_with_categories(model: Any) -> str | None:
+    """The way to save a classifier of LightGBM or XGBoost that was trained on pandas' categories; None for others."""
+    kind = type(model).__name__
+    if kind == "LGBMClassifier" and model.booster_.pandas_categorical:
+        return 'model.booster_.save_model("model.txt")'
+    if kind == "XGBClassifier" and "c" in (model.get_booster().feature_types or ()):
+        return 'model.save_model("model.ubj")'
+    return None
+
+
+def scores_and_answers(model: Any, inputs: Any, where: str = "estimator") -> tuple[NDArray[Any], IntArray]:
+    """Certainties (items, classes of a fitted estimator), and the answers of its `predict` as positions in `classes_`."""
+    if hasattr(model, "predict_proba"):
+        ranked = np.asarray(model.predict_proba(inputs))
+        scores = ranked.astype(np.float32)
+    elif hasattr(model, "decision_function") and not _scores_pairs(model):
+        margins = np.asarray(model.decision_function(inputs), dtype=np.float64)
+        ranked = margins if margins.ndim == 2 else np.stack([np.zeros(len(margins)), margins], axis=1)
+        scores = softmax(ranked)
+    else:
+        answers = _answers(model, inputs, where)
+        return certain(answers, len(model.classes_)), answers
+    if _answers_most_probable(model):
+        return scores, ranked.argmax(axis=1)
+    scores[~scores.any(axis=1)] = 1 / scores.shape[1]  # it has an answer, so it does not abstain
+    return scores, _answers(model, inputs, where)
+
+
+def _answers(model: Any, inputs: Any, where: str) -> IntArray:
+    """The answers of `predict`, as positions in `classes_`."""
+    answers = np.asarray(model.predict(inputs))
+    if answers.ndim == 2 and answers.shape[1] > 1:
+        raise no_classifier(where, is_multi_label=True, found=f"{answers.shape[1]} labels from {type(model).__name__}")
+    return places_in(model.classes_, answers, where)
+
+
+def _answers_most_probable(model: Any) -> bool:
+    """True where `predict` is that of one of `ARGMAX_CLASSIFIERS`, with no class of your own around it or derived from it."""
+    chain = _chain(model)
+    while type(chain[-1]).__name__ == "FrozenEstimator":
+        chain += _chain(chain[-1].estimator)
+    kind = type(chain[-1]).__name__
+    is_boosted = kind == "XGBClassifier" and chain[-1].objective in ("binary:logistic", "multi:softprob")
+    is_plain = all(type(one).__module__.partition(".")[0] in LIBRARIES for one in chain)
+    return is_plain and (kind in ARGMAX_CLASSIFIERS or is_boosted)
+
+
+def _scores_pairs(model: Any) -> bool:
+    """True for a support vector machine whose decision function has a column for each pair of classes."""
+    return getattr(_last_estimator(model), "decision_function_shape", "") == "ovo" and len(model.classes_) > 2
+
+
+def _refuse_other_kinds(model: Any, where: str) -> None:
+    """Raise `InvalidInput` for a regressor, and for a multi-label model that says so before it is asked."""
+    last = _last_estimator(model)
+    kind, classes = type(last).__name__, getattr(model, "classes_", None)
+    is_regressor = "Regressor" in kind or any(base.__name__ == "RegressorMixin" for base in type(last).__mro__)
+    if is_regressor and (classes is None or not len(classes)):
+        raise no_classifier(where, is_multi_label=False, found=kind)
+    binarizer = getattr(last, "label_binarizer_", None) or getattr(last, "_label_binarizer", None)
+    is_indicator = getattr(binarizer, "y_type_", "") == "multilabel-indicator"
+    if kind == "XGBClassifier" and last.__sklearn_is_fitted__():
+        is_indicator = (
+            int(json.loads(last.get_booster().save_config())["learner"]["learner_model_param"].get("num_target", 1)) > 1
+        )
+    if is_indicator or (classes is not None and len(classes) and np.ndim(classes[0]) != 0):
+        raise no_classifier(where, is_multi_label=True, found=kind)
+
+
+def save_estimator(estimator: Any, path: Path) -> list[str]:
+    """Write an estimator for this runner. Returns your own classes in it, which every reader must trust."""
+    write_atomically(path, lambda file: skops.dump(estimator, file))
+    return [kind for kind in skops.get_untrusted_types(file=path) if not is_library_class(kind)]
+
+
+def is_library_class(name: str) -> bool:
+    """True for a class of a package with estimators, a plain container, or a score of scikit-learn; for no other function."""
+    if name in PLAIN:
+        return True
+    module, _, attribute = name.rpartition(".")
+    if module.partition(".")[0] not in LIBRARIES:
+        return False
+    found = getattr(importlib.import_module(module), attribute, None)
+    is_score = str(getattr(found, "__module__", "")).startswith(METRICS) and attribute.endswith(("_score", "_loss"))
+    return isinstance(found, type) or is_score
+
+
+def _passes_on(model: Any) -> bool:
+    """True for a pipeline without steps of your own, which might make the categories from texts themselves."""
+    steps = [type(part) for part in model.get_params().values() if hasattr(part, "transform")]
+    return all(step.__module__.startswith("sklearn.") and step.__name__ != "FunctionTransformer" for step in steps)
+
+
+def last_step(model: Any) -> str:
+    """The class name of the estimator that answers, inside pipelines and searches."""
+    return type(_last_estimator(model)).__name__
+
+
+def _last_estimator(model: Any) -> Any:
+    return _chain(model)[-1]
+
+
+def _chain(model: Any) -> list[Any]:
+    """An estimator, and those inside it that it leaves the answer to: the last step of a pipeline, the best of a search."""
+    if hasattr(model, "steps"):
+        return [model, *_chain(model.steps[-1][1])]
+    if hasattr(model, "best_estimator_"):
+        return [model, *_chain(model.best_estimator_)]
+    return [model]
+
+
+def _frame_of(columns: Any) -> Any:
+    """A function that turns a batch into a table, for estimators fitted on named columns; None for others."""
+    if columns is None:
+        return None
+    try:
+        import pandas  # type: ignore[import-untyped,import-not-found,unused-ignore]
+    except ImportError:  # then only steps that choose columns by name fail, with their own error
+        warnings.filterwarnings("ignore", "X does not have valid feature names")
+        return None
+    return lambda items: pandas.DataFrame(items, columns=columns)

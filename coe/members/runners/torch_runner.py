@@ -1,0 +1,129 @@
+"""A member that is a torch module: a factory from the user's code, weights from a safetensors file.
+
+Code never comes from a pickle. The module maps a batch (n, *input_shape) to logits (n, classes). It runs on the GPU where there
+is one, and otherwise on one CPU thread, so that a replica uses no more than its share.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from coe.data.labels import Logits
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members.base import Batch, imported, resolved
+from coe.members.local_hardware import on_cpu
+from coe.types import Member, Pool, Probabilities
+
+try:
+    import torch
+    from safetensors import SafetensorError
+    from safetensors.torch import load_file
+except ImportError as error:
+    raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
+
+GIB = 2**30
+
+
+class TorchRunner:
+    """A runner that calls ``factory(**options)``, loads the weights into the result, and applies softmax to its logits."""
+
+    def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
+        self.in_order = pool.classes
+        self._member = member
+        self._base_dir = base_dir
+        self._device = "cuda" if torch.cuda.is_available() and not on_cpu.get() else "cpu"
+        self._module: Any = None
+        self._logits = Logits()
+
+    def load(self) -> None:
+        """Build the module and load its weights; `InvalidInput` where the two do not fit."""
+        torch.set_num_threads(1)
+        module = self._built()
+        if self._member.weights is not None:
+            self._load_weights(module, resolved(self._member.weights, self._base_dir))
+        self._module = module.to(self._device).eval()
+
+    def _built(self) -> Any:
+        factory = imported(self._member, self._base_dir)
+        try:
+            module = factory(**self._member.options)
+        except TypeError as error:
+            raise self._invalid(f"{self._member.model} does not take its options", str(error)) from error
+        if not isinstance(module, torch.nn.Module):
+            raise self._invalid(f"{self._member.model} must return a torch.nn.Module", type(module).__name__)
+        return module
+
+    def _load_weights(self, module: Any, path: Path) -> None:
+        try:
+            module.load_state_dict(_fitting(load_file(path), module))
+        except FileNotFoundError:
+            raise self._invalid(f"the weights {path} do not exist", remedy="train the model, or fix the path") from None
+        except (SafetensorError, OSError) as error:
+            raise self._invalid(f"the weights {path} are not a safetensors file", str(error)) from error
+        except RuntimeError as error:  # torch's error for missing, unexpected and misshapen tensors
+            found = " ".join(str(error).split())[:300]
+            remedy = f'save those of the module that it returns: save_file(module.state_dict(), "{path.name}")'
+            raise self._invalid(f"the weights {path} do not fit {self._member.model}", found, remedy) from error
+
+    def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
+        return InvalidInput(Problem(f"member '{self._member.name}'", rule, found, remedy))
+
+    def predict(self, batch: Batch) -> Probabilities:
+        """Softmax over the logits."""
+        assert self._module is not None, "load() comes first"
+        inputs = torch.tensor(np.asarray(batch))  # a copy, since torch does not take read-only arrays
+        with torch.inference_mode():
+            logits = self._module(inputs.to(self._device))
+            if logits.ndim != 2:
+                raise self._invalid("must return logits of shape (items, classes)", str(tuple(logits.shape)))
+            values = logits.float().cpu().numpy()
+        return self._logits.probabilities(values, f"member '{self._member.name}'", "leave out the softmax at its end")
+
+    def close(self) -> None:
+        """Release the module and its memory."""
+        self._module = None
+        if self._device == "cuda":
+            torch.cuda.empty_cache()
+
+    def memory_gib(self) -> float:
+        """On a GPU the most that torch has reserved; on a CPU the weights and buffers, without activations."""
+        if self._device == "cuda":
+            return float(torch.cuda.max_memory_reserved()) / GIB
+        if self._module is None:
+            return 0.0
+        tensors = [*self._module.parameters(), *self._module.buffers()]
+        return float(sum(t.numel() * t.element_size() for t in tensors)) / GIB
+
+
+MADE_ANEW = ("position_ids", "relative_position_index", "num_batches_tracked")
+"""Buffers that a module makes itself, always the same ones; files may lack them."""
+
+
+def _fitting(weights: dict[str, Any], module: Any) -> dict[str, Any]:
+    """The weights of a file under all names that the module has, where only the way of saving makes a difference.
+
+    A module saved by `torch.compile`, `DataParallel` or Lightning has a prefix before every name. Of tied weights, safetensors
+    keeps one. Buffers that are always the same may be in the file or in the module alone.
+    """
+    own = module.state_dict()
+    if not own.keys() & weights.keys():
+        first = next(iter(weights), "")
+        prefixes = [first.removesuffix(name) for name in own if first.endswith(f".{name}")]
+        prefix = next((p for p in prefixes if all(name.startswith(p) for name in weights)), "")
+        weights = {name.removeprefix(prefix): tensor for name, tensor in weights.items()}
+    shared = {_place(tensor): weights[name] for name, tensor in own.items() if name in weights}
+    for name in own.keys() - weights.keys():
+        if name.rpartition(".")[2] in MADE_ANEW:
+            weights[name] = own[name]
+        elif _place(own[name]) in shared:
+            weights[name] = shared[_place(own[name])]
+    made = {name: buffer for name, buffer in module.named_buffers() if name not in own}
+    return {name: w for name, w in weights.items() if name not in made or not torch.equal(made[name], w)}
+
+
+def _place(tensor: Any) -> tuple[Any, ...]:
+    """The memory of a tensor, which is that of another one where the two are tied."""
+    return (tensor.data_ptr(), tensor.shape) if isinstance(tensor, torch.Tensor) and tensor.numel() else (id(tensor),)

@@ -1,0 +1,156 @@
+"""A member that is a classifier of texts or pictures from the Hugging Face hub, or in a folder of its formats.
+
+    runner: transformers
+    weights: my-finetuned-bert       # a folder made by save_pretrained, with tokenizer or image processor
+    model: org/name                  # instead: a name on the hub
+    options:                         # all of them: `coe.members.hub.source.HubOptions`
+      revision: 714eb0fa89d2f80546fda750413ed43d93601a13
+
+Weights come from safetensors or ONNX, and code never from the hub. It runs on the GPU where there is one, and otherwise on one
+CPU thread. Its parts are in `coe.members.hub`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.data.labels import listed
+from coe.errors import Unavailable
+from coe.members.base import Batch
+from coe.members.hub.source import Source
+from coe.members.local_hardware import on_cpu
+from coe.types import Member, Pool, Probabilities
+
+try:
+    import torch
+
+    from coe.members.hub.checkpoint import reading
+    from coe.members.hub.engines import NAMES
+    from coe.members.hub.tasks import Pictures, Task, Texts, ZeroShot
+except ImportError as error:
+    remedy = "pip install transformers torch safetensors pillow"
+    raise Unavailable(f"runner 'transformers' needs torch and transformers ({error}): {remedy}") from error
+
+GIB = 2**30
+TOLERANCE = {"cpu": 0.001, "cuda": 0.05}
+"""The most by which a probability may differ from the pipeline's. GPUs compute in half precision or TF32."""
+
+
+class TransformersRunner:
+    """A runner that loads a model with its tokenizer or image processor, and maps its labels to the classes of the pool."""
+
+    def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
+        self._source = Source(member, base_dir)
+        self._source.check_pinned()
+        self._pool = pool
+        self._white = self._source.options.white or (1 if pool.is_pixels else 255)
+        self._device = "cuda" if torch.cuda.is_available() and not on_cpu.get() else "cpu"
+        self._task: Task | None = None
+        self._busy_s = 0.0
+        self.in_order: tuple[str, ...] = ()
+        self.is_by_name = False
+
+    def _inspected(self) -> Task:
+        """The task, without its weights."""
+        if self._task is None:
+            options = self._source.options
+            kind: type[Task] = ZeroShot if options.hypothesis else Texts if self._pool.is_text else Pictures
+            if (options.head or options.hypothesis) and not self._pool.is_text:
+                raise self._source.invalid("reads texts, and the data hold none", self._pool.input_dtype)
+            if options.head:
+                from coe.members.hub.embeddings import Embeddings  # needs packages of its own
+
+                kind = Embeddings
+            with reading(self._source):
+                self._task = kind(self._source, self._pool, self._device)
+        return self._task
+
+    def further_classes(self) -> tuple[str, ...]:
+        """The model's classes that the pool lacks. Raises `InvalidInput` for all mistakes that show without the weights."""
+        return self._inspected().classes.others
+
+    def load(self) -> None:
+        """Read the model; `InvalidInput` where it is no classifier of the pool's items and classes."""
+        torch.set_num_threads(1)
+        task = self._inspected()
+        with reading(self._source):
+            task.load()
+        task.network_s = self._busy_s = 0.0
+        self.in_order = () if task.classes.is_confirmed else task.classes.in_order
+        self.is_by_name = task.classes.is_by_name
+
+    def predict(self, batch: Batch) -> Probabilities:
+        """The probabilities that the model's pipeline gives, by the pool's classes."""
+        assert self._task is not None, "load() comes first"
+        started = time.process_time()
+        probs = self._task.classes.probabilities(self._task.scores(self._items(batch)))
+        self._busy_s += time.process_time() - started
+        return probs
+
+    def compare_with_pipeline(self, batch: Batch | None, names: Sequence[str]) -> str:
+        """Ask the model's own pipeline about the same items, or made-up ones; `InvalidInput` where a probability differs."""
+        task = self._inspected()
+        items = task.made_up() if batch is None else self._items(batch)
+        with reading(self._source):
+            found, expected = task.scores(items), task.expected(items)
+        apart, engine = np.abs(found - expected), NAMES[task.engine.name]
+        if not apart.max() <= TOLERANCE[self._device]:
+            row, output = np.unravel_index(apart.argmax(), apart.shape)
+            item = f"the item '{names[row]}'" if names else "a made-up item"
+            told = f"{found[row, output]:.4f} for '{task.classes.in_order[output]}' in place of {expected[row, output]:.4f}"
+            remedy = "call it from a function of your own"
+            if task.engine.name != "torch" and self._source.graph is None:
+                remedy = "write `engine: torch` beside it"
+            raise self._source.invalid(
+                f"must answer as {task.reference}, and in {engine} differs on {item}", told, remedy
+            )
+        speed = f", {task.engine.speedup:.1f} times as fast as torch" if task.engine.speedup != 1 else ""
+        others = f"; it abstains where that says {listed(task.classes.others)}" if task.classes.others else ""
+        return f"answers as {task.reference} on {len(items)} rows (in {engine}{speed}){others}"
+
+    def time_shares(self) -> tuple[float, float]:
+        """See `coe.members.base.Checked.time_shares`."""
+        task = self._inspected()
+        network = min(1.0, task.network_s / self._busy_s) if self._busy_s else 1.0
+        return 1 - network, network * task.engine.speedup
+
+    def _items(self, batch: Batch) -> list[Any]:
+        items = np.asarray(batch)
+        return list(self._pixels(items) if self._pool.input_dtype == "float32" else items[:, 0].tolist())
+
+    def _pixels(self, items: NDArray[Any]) -> NDArray[np.uint8]:
+        """(items, height, width, 3) from images with channels first, last, or none."""
+        images = items[..., None] if items.ndim == 3 else items
+        if images.ndim != 4 or not {1, 3} & {images.shape[1], images.shape[3]}:
+            rule = "images must have the shape [3, height, width] or [height, width, 3], or one channel or none"
+            raise self._source.invalid(rule, str(list(self._pool.input_shape)))
+        if images.shape[3] not in (1, 3):
+            images = images.transpose(0, 2, 3, 1)
+        top = float(images.max())
+        if images.min() < 0 or top > self._white:
+            found = f"{images.min():g} to {top:g}"
+            raise self._source.invalid(f"pixels must be in 0..{self._white}", found, "see the option white")
+        if self._white == 255 and top <= 1 and (images % 1).any():
+            raise self._source.invalid(
+                "pixels must be in 0..255", f"fractions up to {top:g}", "write the option white: 1"
+            )
+        shades = np.rint(images * (255 / self._white)).astype(np.uint8)
+        return np.repeat(shades, 3, axis=3) if shades.shape[3] == 1 else shades
+
+    def close(self) -> None:
+        """Release the model and its memory."""
+        self._task = None
+        if self._device == "cuda":
+            torch.cuda.empty_cache()
+
+    def memory_gib(self) -> float:
+        """On a GPU the most that torch has reserved; on a CPU the weights, without activations."""
+        if self._device == "cuda":
+            return float(torch.cuda.max_memory_reserved()) / GIB
+        return 0.0 if self._task is None else self._task.size_bytes / GIB

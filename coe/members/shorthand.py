@@ -1,0 +1,363 @@
+"""The short forms in which `coe.yaml` names models, and the member of a pool that each one stands for.
+
+    models:
+      ridge: ridge.skops                                          # a file says its kind by its ending
+      churn: churn.ubj                                            # XGBoost's own file; also LightGBM's .txt and CatBoost's .cbm
+      trees: s3://models/trees.onnx                               # or http, gs, hf: every node fetches it, and checks its hash
+      small: {torch: "nets:small", weights: small.safetensors}    # a function in nets.py that builds the module
+      rules: "mymodels:predict"                                   # a function from a batch to probabilities
+      near:  {function: "mymodels:near", weights: near.npz}       # one that reads a file or folder: a change of it is noticed
+      alarm: {xgboost: fraud.ubj, threshold: {fraud: 0.15}}       # the answer is fraud from this probability on
+      bert:  {transformers: my-finetuned-bert}                    # a folder, or a name on the Hugging Face hub
+      old:   http://triton:8000/v2/models/churn                   # the Open Inference Protocol
+      mini:  {openai: gpt-5.4-mini, key: OPENAI_API_KEY}           # the variable that holds the key, never the key
+      exact: {runner: onnx, weights: trees.onnx, options: {}}     # the long form: the fields of `coe.types.Member`
+
+A kind that is known but cannot be run is refused, with an alternative.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+import sys
+from collections.abc import Mapping
+from importlib.machinery import PathFinder
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from pydantic import Field, ValidationError
+
+from coe.cost.hosted import ADDRESSES
+from coe.errors import InvalidInput, Problem
+from coe.members.hub.source import HubOptions, is_export
+from coe.members.remote import check_scheme, is_uri
+from coe.members.threshold import read_threshold
+from coe.types import Count, FrozenModel, Member, NotNegative, Positive, PositiveCount
+from coe.types.pool import runner_called
+
+FORMS = (
+    "write a file (ridge.skops, churn.ubj, trees.onnx), a function ('mymodels:predict'), the address of an endpoint, "
+    "or one of {torch: 'nets:small', weights: small.safetensors}, {transformers: FOLDER}, "
+    "{openai: gpt-5.4-mini, key: OPENAI_API_KEY}"
+)
+OPTIONS = {
+    "sklearn": ("classes", "trusted"),
+    "lightgbm": ("classes", "categories"),
+    "xgboost": ("classes", "categories", "gaps", "trees"),
+    "catboost": ("classes", "gaps", "leading_zeros"),
+    "onnx": ("output", "output_name", "classes", "gaps", "leading_zeros"),
+    "table": ("member",),
+    "torch": (),
+    "callable": (),
+    "transformers": tuple(HubOptions.model_fields),
+    "endpoint": ("classes", "output", "input", "key", "timeout_s"),
+}
+"""Runner -> its options, which short forms name beside the model. Arguments of your own code go into `options`."""
+HUB_KINDS = ("timm", "embeddings", "sentence-transformers", "zero-shot", "zero_shot", "peft", "lora")
+"""Kinds that stand for the runner `transformers`, some of them with an option."""
+HYPOTHESIS = "This example is {}."
+PROMPT = "{item}\n\nWhich of these is it?\n{classes}\n\nEnd your reply with: Answer: (one of them)"
+
+_ENDINGS = {
+    ".skops": "sklearn",
+    ".txt": "lightgbm",
+    ".json": "xgboost",
+    ".ubj": "xgboost",
+    ".cbm": "catboost",
+    ".onnx": "onnx",
+    ".npz": "table",
+}
+_FUNCTION_PATH = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
+_VARIABLE = re.compile(r"[A-Z_][A-Z0-9_]*")
+
+_SKOPS = 'save the estimator again:\n  import skops.io\n  skops.io.dump(model, "{stem}.skops")\nthen write {stem}.skops'
+_SAFETENSORS = (
+    'save the weights again:\n  from safetensors.torch import save_file\n  save_file(model.state_dict(), "{stem}.safetensors")\n'
+    'then write {{torch: "module:function_that_builds_it", weights: {stem}.safetensors}}'
+)
+_ONNX = "export it to ONNX{how}, then write {{stem}}.onnx"
+_KERAS = _ONNX.format(how=' with model.export("{stem}.onnx", format="onnx")')
+_FUNCTION = (
+    "write a function from a batch to probabilities that calls it, in a module beside this file, "
+    'and name the file or folder that it reads: {{function: "mymodels:predict", weights: PATH}}'
+)
+_PICKLE = ("is a pickle, which may run any code when it is read", _SKOPS)
+_TORCH_PICKLE = ("is a pickle, which may run any code when it is read", _SAFETENSORS)
+_BOOSTER = (
+    "does not say which library wrote it",
+    "write {{xgboost: {file}}}, {{lightgbm: {file}}} or {{catboost: {file}}}",
+)
+_SERVED = (
+    "runs in a server of its own",
+    "start it with Ollama, vLLM or llama.cpp, then write {{openai: NAME, at: URL}}",
+)
+
+REFUSED = {
+    **dict.fromkeys(("pkl", "pickle", "joblib", "sav", "dill", "cloudpickle"), _PICKLE),
+    **dict.fromkeys(("pt", "pth", "ckpt", "bin", "torchscript"), _TORCH_PICKLE),
+    "safetensors": ("holds weights without the code that they belong to", "write {{torch: 'module:function_that_builds_it', "
+                    "weights: {stem}.safetensors}}, or {{transformers: FOLDER}}"),
+    **dict.fromkeys(("keras", "tensorflow", "tf", "h5", "hdf5", "pb"), ("is not run here as it is", _KERAS)),
+    **dict.fromkeys(("tflite", "openvino", "coreml", "tensorrt", "pmml"), ("is not run here as it is", _ONNX.format(how=""))),
+    **dict.fromkeys(("model", "bst"), _BOOSTER),
+    **dict.fromkeys(("gguf", "ggml", "llama.cpp"), _SERVED),
+    **dict.fromkeys(("jax", "flax", "spacy", "fasttext", "mlflow", "bentoml", "r"), ("has no runner of its own", _FUNCTION)),
+}  # fmt: skip
+"""Ending of a file or name of a kind that cannot be run directly -> the reason, and an alternative."""
+
+
+def member_from(name: str, form: str | Mapping[str, Any], folder: Path) -> Member:
+    """The member that a line under `models` stands for. `folder` holds `coe.yaml`, its files and its modules.
+
+    Prices beside a model (keys that begin with ``usd_``) are for the caller to read. Raises `InvalidInput` naming key, value,
+    rule and remedy for an unknown form, an absent file or module, and a kind that cannot be run here.
+    """
+    where, is_short = f"coe.yaml: models.{name}", isinstance(form, str)
+    if isinstance(form, str):
+        form = {_kind_of_text(where, form, folder): form}
+    if not isinstance(form, Mapping) or not all(isinstance(key, str) for key in form):
+        raise _invalid(where, "is no model", repr(form), FORMS)
+    given = {key: value for key, value in form.items() if not key.startswith("usd_")}
+    fields = given if "runner" in given else _fields(where, given, folder, is_short=is_short)
+    if "threshold" in fields:
+        fields["threshold"] = read_threshold(f"{where}.threshold", fields["threshold"])
+    try:
+        member = Member.model_validate({"name": name, **fields})
+    except ValidationError as error:
+        raise InvalidInput(
+            Problem(
+                ".".join([where, *(str(part) for part in e["loc"])]),
+                e["msg"][:1].lower() + e["msg"][1:],
+                "" if e["type"] in ("value_error", "extra_forbidden") else repr(e["input"])[:60],  # it may hold a key
+                f"known: {', '.join(Member.model_fields)}" if e["type"] == "extra_forbidden" else "",
+            )
+            for e in error.errors()
+        ) from None
+    return member
+
+
+def refusal(kind: str, where: str, value: str = "") -> InvalidInput:
+    """The reason why a kind of model cannot be run, and an alternative; named by a word or by a file's ending."""
+    known = REFUSED.get(kind.lower().lstrip("."))
+    if known is None:
+        near = difflib.get_close_matches(
+            kind, [*OPTIONS, *HUB_KINDS, *ADDRESSES, "scikit-learn", "pytorch", "function"], n=1
+        )
+        return _invalid(where, f"'{kind}' is no kind of model", value, f"did you mean {near[0]}?" if near else FORMS)
+    rule, remedy = known
+    stem = str(PurePosixPath(value).with_suffix("")) if value and ":" not in value else "model"
+    return _invalid(where, rule, value or kind, remedy.format(stem=stem, file=value or "FILE"))
+
+
+def _kind_of_text(where: str, text: str, folder: Path) -> str:
+    """The kind of a model that is given as one text: a file, a folder, a function or an address."""
+    ending = PurePosixPath(text).suffix.lower()
+    if is_uri(text) and ending in _ENDINGS:
+        return _ENDINGS[ending]
+    if re.match(r"https?://", text) and ending.lstrip(".") not in REFUSED:
+        if "/v2/models/" in text:
+            return "endpoint"
+        remedy = f"write {text.rstrip('/')}/v2/models/NAME, or {{openai: NAME, at: URL}} for a language model"
+        raise _invalid(where, "an address must say which model it is", text, remedy)
+    if _FUNCTION_PATH.fullmatch(text):
+        return "callable"
+    if ending in _ENDINGS:
+        return _ENDINGS[ending]
+    if (folder / Path(text).expanduser()).is_dir():
+        return "transformers"
+    if ending.lstrip(".") in REFUSED:
+        raise refusal(ending, where, text)
+    if re.fullmatch(r"[\w-]+/[\w.-]+", text):
+        raise _invalid(
+            where, "is no file or folder here", f"'{text}'", f"for a model of the hub write {{transformers: {text}}}"
+        )
+    raise _invalid(where, "is no model that can be told by its name", f"'{text}'", FORMS)
+
+
+def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool) -> dict[str, Any]:
+    """The fields of a member from its kind, what it names, and the options beside it. is_short: the kind was not written."""
+    kinds = [key for key in form if runner_called(key) in OPTIONS or key.lower() in (*ADDRESSES, *HUB_KINDS)]
+    if not kinds:
+        unknown = next(iter(form), "")
+        value = form.get(unknown)
+        raise refusal(unknown, where, value if isinstance(value, str) else "")
+    if len(kinds) > 1:
+        raise _invalid(where, "must be of one kind", " and ".join(kinds), "give each model a name of its own")
+    kind, value = kinds[0], form[kinds[0]]
+    at = where if is_short else f"{where}.{kind}"
+    if not isinstance(value, str) or not value:
+        raise _invalid(at, "must name the model", repr(value), FORMS)
+    rest = {key: entry for key, entry in form.items() if key != kind}
+    fields: dict[str, Any] = {key: rest.pop(key) for key in ("description", "threshold") if key in rest}
+    options = dict(rest.pop("options", None) or {})
+    if kind.lower() in ADDRESSES:
+        return {**fields, "runner": "openai", "options": _language_model(where, kind.lower(), value, rest) | options}
+    runner = runner_called(kind, value)
+    if kind.lower() in HUB_KINDS or (runner == "onnx" and is_export(folder / Path(value).expanduser())):
+        runner = "transformers"
+    fields["runner"] = runner
+    if runner in ("sklearn", "onnx", "lightgbm", "xgboost", "catboost"):
+        if REFUSED.get(PurePosixPath(value).suffix.lower().lstrip(".")) is _PICKLE:
+            raise refusal(PurePosixPath(value).suffix, at, value)
+        fields["weights"] = _file(at, value, folder, {"sklearn": ".skops", "onnx": ".onnx"}.get(runner))
+    elif runner in ("torch", "callable"):
+        fields["model"] = _function(at, value, folder)
+        if "weights" in rest:
+            fields["weights"] = _weights(f"{where}.weights", str(rest.pop("weights")), folder, runner)
+    elif runner == "transformers":
+        fields |= _hub_model(at, kind.lower(), value, folder)
+        rest |= _hub_options(where, kind.lower(), rest | options, folder)
+    else:
+        options["url" if runner == "endpoint" else "predictions"] = value
+    _refuse_unknown(where, rest, OPTIONS[runner], runner in ("torch", "callable"))
+    return {**fields, "options": rest | options}
+
+
+def _hub_model(where: str, kind: str, value: str, folder: Path) -> dict[str, str]:
+    """The field that names a folder, an exported graph, or a model on the hub."""
+    if is_uri(value):
+        raise _invalid(
+            where, "must be a folder, or a name on the hub", value, "put the folder where every machine reads it"
+        )
+    path = folder / Path(value).expanduser()
+    if path.is_file() and path.suffix != ".onnx":
+        saving = (
+            'timm.models.save_for_hf(model, "FOLDER", safe_serialization=True)' if kind == "timm" else "save_pretrained"
+        )
+        raise _invalid(where, "must be a folder with the model's config", value, f"name the one that {saving} writes")
+    if path.exists() or value.startswith((".", "/", "~")):
+        return {"weights": value}
+    name = re.sub("^hf[-_]hub:", "", value)
+    return {"model": f"timm/{name}" if kind == "timm" and "/" not in name else name}
+
+
+def _hub_options(where: str, kind: str, given: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+    """The options that a kind of model of the hub implies."""
+    if "head" in given:
+        _file(f"{where}.head", str(given["head"]), folder, ".skops")
+    elif kind in ("embeddings", "sentence-transformers"):
+        remedy = 'save it with skops.io.dump(classifier, "head.skops"), and add `head: head.skops`'
+        raise _invalid(where, "needs the classifier that was trained on the embeddings", remedy=remedy)
+    return {"hypothesis": given.get("hypothesis", HYPOTHESIS)} if kind.startswith("zero") else {}
+
+
+class OpenAIOptions(FrozenModel):
+    """The options of a model behind OpenAI's protocol."""
+
+    base_url: str = Field(pattern=r"^https?://[^/\s]+")
+    model: str = Field(min_length=1)
+    api_key_env: str | None = Field(default=None, pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")
+    system: str | None = None
+    prompt: str = "{item}"
+    """``{item}`` is the item, ``{classes}`` the names of the classes, ``{choices}`` a line for each with its letter."""
+    items_file: str | None = None
+    """A JSON array of texts, relative to the pool file: then an item is a row number there, as for the runner ``table``."""
+    max_tokens: PositiveCount | None = None
+    temperature: NotNegative | None = 0.0
+    """None leaves it to the endpoint, as for models that refuse it."""
+    set: dict[str, Any] = Field(default_factory=dict)
+    """Further fields of the request's body. They are sent even where the model refuses them."""
+    drop: tuple[str, ...] = ()
+    """Fields that are left out."""
+    extra: dict[str, Any] = Field(default_factory=dict)
+    """`set` under its older name."""
+    extract: str = "choice"
+    pattern: str | None = None
+    normalise: str = "none"
+    letters: bool = False
+    """True where replies give a letter instead of a class; see `coe.members.runners.reply_parsing.reader`."""
+    timeout_s: Positive = 60.0
+    """Time limit for an item, all attempts together."""
+    retries: Count = 2
+    max_concurrency: PositiveCount = 16
+    """Requests in flight at once, of all batches together."""
+    count_tokens: bool = True
+    """False for an endpoint that does not report tokens; then prices can only be by the call."""
+
+
+def _language_model(where: str, provider: str, model: str, rest: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of a model behind OpenAI's protocol. By default the key is in the variable that the provider's client uses."""
+    names = {"at": "base_url", "key": "api_key_env"}
+    known = [*names, *(name for name in OpenAIOptions.model_fields if name not in ("model", *names.values()))]
+    _refuse_unknown(where, rest, known, False)
+    address = str(rest.get("at", ADDRESSES[provider]))
+    key = rest.get("key", f"{provider.upper()}_API_KEY" if "at" not in rest and address.startswith("https") else None)
+    if key is not None:
+        _check_variable(f"{where}.key", key)
+    others = {name: value for name, value in rest.items() if name not in names}
+    return {"model": model, "base_url": address, "api_key_env": key, "prompt": PROMPT, **others}
+
+
+def _check_variable(where: str, key: object) -> None:
+    """Refuse anything that is no name of an environment variable, without repeating it, since it may be a secret."""
+    if not isinstance(key, str) or not _VARIABLE.fullmatch(key):
+        remedy = "put the key into a variable, and write its name here: OPENAI_API_KEY"
+        raise _invalid(where, "must name the environment variable that holds the key", remedy=remedy)
+
+
+def _refuse_unknown(where: str, rest: Mapping[str, Any], known: tuple[str, ...] | list[str], is_code: bool) -> None:
+    for key in rest:
+        if key not in known:
+            near = difflib.get_close_matches(key, [*known, "weights", "threshold", "description", "options"], n=1)
+            hint = f"did you mean {near[0]}?" if near else f"known: {', '.join([*known, 'options', 'description'])}"
+            remedy = f"arguments of your own code stand in options: {{{key}: ...}}" if is_code and not near else hint
+            raise _invalid(f"{where}.{key}", "is not a key of this kind of model", remedy=remedy)
+
+
+def _weights(where: str, path: str, folder: Path, runner: str) -> str:
+    """The path of a torch module's file, or of the file or folder that a function reads."""
+    place = folder / Path(path).expanduser()
+    if is_uri(path) or not place.is_dir():
+        return _file(where, path, folder, ".safetensors" if runner == "torch" else None)
+    if runner == "torch":
+        remedy = (
+            f'name the one in it; or load the folder in a function: {{function: "mymodels:predict", weights: {path}}}'
+        )
+        raise _invalid(where, "must be a .safetensors file", f"the folder {path}", remedy)
+    if folder.resolve().is_relative_to(place.resolve()):
+        raise _invalid(
+            where, "must not hold coe.yaml itself", path, "move the model's files into a folder of their own"
+        )
+    if not any(entry.is_file() for entry in place.rglob("*")):
+        raise _invalid(where, "must hold the model's files", f"the empty folder {path}")
+    return path
+
+
+def _file(where: str, path: str, folder: Path, ending: str | None) -> str:
+    """The path, after checking that the file exists and has this ending, if one is given."""
+    found = PurePosixPath(path).suffix.lower()
+    if ending is not None and found != ending:
+        if found.lstrip(".") in REFUSED:
+            raise refusal(found, where, path)
+        raise _invalid(where, f"must be a {ending} file", path, FORMS)
+    if is_uri(path):
+        check_scheme(path, where)
+    elif not (folder / Path(path).expanduser()).is_file():
+        near = (
+            difflib.get_close_matches(path, (p.name for p in folder.iterdir()), n=1, cutoff=0.8)
+            if folder.is_dir()
+            else []
+        )
+        remedy = f"did you mean {near[0]}?" if near else f"paths are relative to {folder.resolve()}"
+        if (folder / Path(path).expanduser()).is_dir():
+            remedy = "that is a folder: name the model's file in it"
+        raise _invalid(where, "must be a file that exists", path, remedy)
+    return path
+
+
+def _function(where: str, path: str, folder: Path) -> str:
+    """The import path, after checking that its module exists; the module is not imported."""
+    if not _FUNCTION_PATH.fullmatch(path):
+        ending = PurePosixPath(path).suffix.lower()
+        if ending.lstrip(".") in REFUSED:
+            raise refusal(ending, where, path)
+        raise _invalid(where, "must be a function as 'module:function'", f"'{path}'", "quote it: it holds a colon")
+    package = path.partition(":")[0].partition(".")[0]
+    if PathFinder.find_spec(package, [str(folder.resolve()), *sys.path]) is None:
+        raise _invalid(where, f"there is no module {package}", f"'{path}'", f"put {package}.py into {folder.resolve()}")
+    return path
+
+
+def _invalid(where: str, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
+    return InvalidInput(Problem(where, rule, found, remedy))

@@ -1,0 +1,242 @@
+"""Profiles without a cluster: members are timed on one core of this machine, and estimated on the machines to rent.
+
+    profiles = estimated_profiles(pool, folder, prices, sample, max_seconds=30)
+
+CPU time and waiting are counted, not elapsed time, so that other work on this machine hardly affects them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import date
+from functools import cache, partial
+from importlib import metadata
+from pathlib import Path
+from statistics import fmean, median_low
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.cost import rentals
+from coe.cost.estimate import HEADROOM, CoreTimes, as_measured, estimated, simulated_speed, speed_of
+from coe.cost.machines import HERE
+from coe.errors import InvalidInput, Problem
+from coe.members.base import Batch, as_inputs, fingerprint, make_runner, resolved
+from coe.members.local_hardware import cpu_name, on_cpu
+from coe.planner.candidates import hosted_model
+from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
+from coe.profiling.stopwatch import CallTime, time_call
+from coe.profiling.timing_sample import lengths, representative
+from coe.types import Member, Pool, Prices, Profile, Profiles
+
+BATCH_SIZES = (1, 4, 16, 64)
+ENOUGH_RUNS, ENOUGH_S = 12, 0.2
+"""Runs, or seconds of them, that are enough for one batch size."""
+MIXED_ROWS = 64
+"""Rows that are enough for one batch size where lengths differ."""
+TRIFLE = 0.1
+"""The share of a batch's time below which waiting is ignored."""
+ON_GPU = ("torch", "onnx", "transformers")
+"""Runners that use a GPU where there is one."""
+CPU_ONLY = ("sklearn", "lightgbm", "xgboost", "catboost", "endpoint", "openai")
+LIBRARIES = {
+    "sklearn": ("scikit-learn",),
+    "lightgbm": ("lightgbm",),
+    "xgboost": ("xgboost",),
+    "catboost": ("catboost",),
+    "onnx": ("onnxruntime",),
+    "torch": ("torch",),
+    "transformers": ("transformers", "torch", "onnxruntime", "openvino"),
+}
+
+
+def estimated_profiles(
+    pool: Pool,
+    folder: str | Path,
+    prices: Prices,
+    sample: NDArray[Any],
+    *,
+    max_seconds: float = 30.0,
+    today: str | None = None,
+    progress: Callable[[int, int], None] | None = None,
+) -> Profiles:
+    """Every member on every accelerator and CPU of the price list that it can run on, all marked ``estimated``.
+
+    With ``machines: here`` the CPU's profiles are ``measured``.
+
+    `sample` (n, *input_shape) holds items in the form that members get. `max_seconds` is for timing all members together; loading
+    them comes on top. `today` dates the profiles. Hosted models are left out: only real requests can time them
+    (`coe.profiling.hosted`).
+
+    Raises `InvalidInput` for members that do not run, and where a member can run on none of the machines.
+
+    >>> project = coe.open(".")
+    >>> sample = project.data.x[:64]
+    >>> profiles = coe.estimated_profiles(project.pool, project.folder, project.prices, sample, max_seconds=1)
+    >>> profiles.profiles[0].member
+    'first'
+    """
+    members = [m for m in pool.members if hosted_model(m, prices) is None]
+    times = []
+    for member in members:
+        times.append(core_times(member, pool, Path(folder), sample, max_seconds / len(members)))
+        if progress is not None:
+            progress(len(times), len(members))
+    return profiles_on(times, prices, today)
+
+
+def profiles_on(times: Sequence[CoreTimes], prices: Prices, today: str | None = None) -> Profiles:
+    """The same profiles from existing timings."""
+    today = today or date.today().isoformat()
+    found: list[Profile] = []
+    problems: list[Problem] = []
+    # simulated GPUs are slowed down and simulated CPUs are not, so the two must not compete for a model
+    has_simulated_gpus = any(o.market == "simulated" and o.accelerators_per_node for o in prices.offers)
+    for one in times:
+        profiles: dict[str, Profile] = {}
+        for offer in prices.offers:
+            if one.uses_gpu and has_simulated_gpus and offer.market == "simulated" and not offer.accelerators_per_node:
+                continue
+            speed = simulated_speed(offer) if offer.market == "simulated" else speed_of(offer)
+            if offer.accelerator == rentals.cpu_name(HERE) and one.machine == cpu_name():
+                profiles.setdefault(offer.accelerator, as_measured(one, offer, today))
+            elif speed is not None and (one.uses_gpu or not offer.accelerators_per_node):
+                profiles.setdefault(offer.accelerator, estimated(one, offer, speed, today))
+        if not profiles:
+            rule = "runs on CPUs only, and no machine without accelerators is offered"
+            problems.append(Problem(f"member '{one.member}'", rule, remedy="add one, for example aws/c7i.xlarge"))
+        found += profiles.values()
+    if not times:
+        problems.append(Problem("pool", "has no member that runs on a machine: all are hosted models"))
+    if problems:
+        raise InvalidInput(problems)
+    return Profiles(profiles=tuple(found))
+
+
+def core_times(member: Member, pool: Pool, folder: Path, sample: NDArray[Any], max_seconds: float) -> CoreTimes:
+    """CPU seconds and waiting of one member per batch size, within about `max_seconds` of both together; see `time_batches`."""
+    token = on_cpu.set(True)
+    started = time.perf_counter()
+    try:
+        runner = make_runner(member, pool, folder)
+        runner.load()
+    finally:
+        on_cpu.reset(token)
+    load_s = time.perf_counter() - started
+    try:
+        with _one_thread():
+            runs = time_batches(runner.predict, as_inputs(sample, pool), max_seconds)
+        memory_gib = runner.memory_gib()
+        host_share, network_share = runner.time_shares()
+    finally:
+        runner.close()
+    if (wait_s := waiting(runs)) is None:
+        runs = {size: [CallTime(run.cpu_s) for run in each] for size, each in runs.items()}
+    slowest = {size: max(run.total_s for run in each) / _mean_s(each) for size, each in runs.items()}
+    return CoreTimes(
+        member=member.name,
+        seconds={size: max(SHORTEST_S, fmean(run.cpu_s for run in each)) for size, each in runs.items()},
+        wait_s=wait_s,
+        slowest={size: factor for size, factor in slowest.items() if factor > HEADROOM} or None,
+        memory_gib=memory_gib,
+        load_s=load_s,
+        uses_gpu=member.runner in ON_GPU and not is_cpu_only(member, folder),
+        machine=cpu_name(),
+        code=fingerprint(member, folder),
+        host_share=host_share,
+        network_share=network_share,
+    )
+
+
+def time_batches(
+    predict: Callable[[Batch], object], sample: Batch, max_seconds: float, sizes: Sequence[int] = BATCH_SIZES
+) -> dict[int, list[CallTime]]:
+    """Batch size -> the times of different batches that together represent the sample, each with cold CPU caches.
+
+    `max_seconds` limits the repetitions. Sizes end early only where a single batch would take longer than that, and more than
+    twice as long as the size before. Nothing is extrapolated: plans use no larger batch than was timed. With 0 seconds, only the
+    first size is run, once.
+    """
+    first = time_call(partial(predict, representative(sample, sizes[0])))  # loads what the model loads lazily
+    if not max_seconds:
+        return {sizes[0]: [first]}
+    length = lengths(sample)
+    is_mixed = bool(length.max() > HEADROOM * length.mean())
+    budget_s = max_seconds / len(sizes)
+    runs: dict[int, list[CallTime]] = {}
+    forget = forget_caches()
+
+    def cold_run(batch: Batch) -> CallTime:
+        forget()
+        return time_call(partial(predict, batch))
+
+    for size in sizes:
+        if len(runs) >= 2:
+            (small, small_s), (large, large_s) = ((n, _mean_s(runs[n])) for n in list(runs)[-2:])
+            if large_s + (size - large) * (large_s - small_s) / (large - small) > max(max_seconds, 2 * large_s):
+                break
+        pilot = time_call(partial(predict, representative(sample, size)))  # also warms up this size
+        pilot_s = max(SHORTEST_S, pilot.total_s)
+        wanted = max(MIN_RUNS, min(ENOUGH_RUNS, ENOUGH_S / pilot_s), MIXED_ROWS / size if is_mixed else 0)
+        count = int(min(wanted, budget_s / pilot_s))
+        runs[size] = _runs(cold_run, np.split(representative(sample, count * size), count)) if count else [pilot]
+    return runs
+
+
+def _runs(timed: Callable[[Batch], CallTime], batches: Sequence[Batch]) -> list[CallTime]:
+    """The time of each batch. One that stands out is run again: expensive rows stay slow, garbage collection does not."""
+    runs = [timed(batch) for batch in batches]
+    usual_s = median_low(run.cpu_s for run in runs)
+    for number, run in enumerate(runs):
+        if run.cpu_s > HEADROOM * usual_s:
+            runs[number] = replace(run, cpu_s=min(run.cpu_s, timed(batches[number]).cpu_s))
+    return runs
+
+
+def waiting(runs: Mapping[int, Sequence[CallTime]]) -> dict[int, float] | None:
+    """Batch size -> mean seconds of waiting; None where it happened only once, or is a trifle."""
+    every = [run for each in runs.values() for run in each]
+    waits_s = [run.wait_s for run in every if run.wait_s]
+    if len(waits_s) < 2 or all(fmean(r.wait_s for r in each) < TRIFLE * _mean_s(each) for each in runs.values()):
+        return None
+    return {size: fmean(run.wait_s for run in each) for size, each in runs.items()}
+
+
+def _mean_s(runs: Sequence[CallTime]) -> float:
+    return max(SHORTEST_S, fmean(run.total_s for run in runs))
+
+
+def is_cpu_only(member: Member, folder: Path) -> bool:
+    """True where the runner never uses a GPU. False for functions and runners of your own, which may use one themselves."""
+    if member.runner == "onnx" and member.weights:  # trees and other classical models stay on the CPU
+        return b"ai.onnx.ml" in resolved(member.weights, folder).read_bytes()
+    return member.runner in CPU_ONLY
+
+
+def library_versions(member: Member) -> str:
+    """The installed versions of the libraries that the member's runner computes with."""
+    return ", ".join(f"{name} {_version(name)}" for name in LIBRARIES.get(member.runner, ()))
+
+
+@cache
+def _version(distribution: str) -> str:
+    try:
+        return metadata.version(distribution)
+    except metadata.PackageNotFoundError:
+        return "none"
+
+
+@contextlib.contextmanager
+def _one_thread() -> Iterator[None]:
+    """A context in which numerical libraries use one thread, as in replicas on CPUs."""
+    try:
+        from threadpoolctl import threadpool_limits
+    except ImportError:  # comes with scikit-learn; without it torch and ONNX have limits of their own
+        yield
+        return
+    with threadpool_limits(1):
+        yield

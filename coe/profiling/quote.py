@@ -1,0 +1,151 @@
+"""The estimated cost of timing hosted models, known before any request, and a spending limit while it runs."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.cost.tokens import calls_usd
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members.base import BatchReply, as_inputs, seen_by
+from coe.members.fees import item_fees_usd
+from coe.planner.candidates import HOSTED_RUNNER, hosted_model
+from coe.types import ApiPrice, Member, Pool, Prices
+
+BYTES_PER_TOKEN = 3.0
+"""English has about four; a lower figure errs towards a high estimate."""
+ASSUMED_COMPLETION = 1000
+"""Completion tokens of a member that sets no max_tokens."""
+SHOWN_ITEMS = 1000
+MIN_RUNS = 3
+WARM_UP_RUNS = 1
+
+
+@dataclass(frozen=True)
+class Quote:
+    """The estimated price of requests to one hosted member."""
+
+    member: str
+    model: str
+    requests: int
+    prompt_tokens: float
+    completion_tokens: int
+    is_bounded: bool
+    usd: float
+
+    def __str__(self) -> str:
+        """One line: requests, dollars, and the assumptions behind them."""
+        completion = "max_tokens" if self.is_bounded else "assumed, since the member sets no max_tokens"
+        return (
+            f"{self.member}: {self.requests} requests to {self.model}, about ${self.usd:.4f} "
+            f"({self.prompt_tokens:.0f} prompt tokens each by length, {self.completion_tokens} of completion: {completion})"
+        )
+
+
+def quotes(
+    pool: Pool, base_dir: Path, prices: Prices, sample: NDArray[Any], sizes: Sequence[int], runs: int
+) -> tuple[Quote, ...]:
+    """One quote per member that the price list sells; sends no request.
+
+    Raises `InvalidInput` where a key is not set, and for a price by the token where the endpoint counts none.
+    """
+    return tuple(
+        _quote(member, pool, base_dir, prices.api(model), sample, (runs + WARM_UP_RUNS) * sum(sizes))
+        for member in pool.members
+        if (model := hosted_model(member, prices)) is not None
+    )
+
+
+def _quote(member: Member, pool: Pool, base_dir: Path, price: ApiPrice, sample: NDArray[Any], requests: int) -> Quote:
+    if member.options.get("count_tokens") is False and price.is_by_token:
+        where, rule = f"prices: apis: {price.model}", "is priced by the token, and the endpoint does not count them"
+        remedy = "give usd_per_call, or leave out count_tokens: false"
+        raise InvalidInput(Problem(where, rule, remedy=remedy))
+    from coe.members.runners.openai_runner import OpenAIRunner  # imported here, for nodes that time members without it
+
+    pool = seen_by(member, pool)
+    runner = OpenAIRunner(member, pool, base_dir)
+    runner.load()
+    try:
+        prompt = float(np.mean(runner.request_bytes(as_inputs(sample[:SHOWN_ITEMS], pool)))) / BYTES_PER_TOKEN
+    finally:
+        runner.close()
+    most = member.options.get("max_tokens")
+    completion = ASSUMED_COMPLETION if most is None else int(most)
+    usd = requests * float(calls_usd(price, (prompt, completion)))
+    return Quote(
+        member.name,
+        model=price.model,
+        requests=requests,
+        prompt_tokens=prompt,
+        completion_tokens=completion,
+        is_bounded=most is not None,
+        usd=usd,
+    )
+
+
+class SpendingLimit:
+    """A sum of the requests' costs that ends the work when it passes the limit."""
+
+    def __init__(self, most_usd: float | None = None) -> None:
+        self._most_usd = most_usd
+        self.spent_usd = 0.0
+
+    def pay(self, member: str, price: ApiPrice, reply: BatchReply) -> None:
+        """Add the price of a batch's answers: by their tokens, by the call, or both.
+
+        Raises `Unavailable` once the limit is passed (the batch that does so is paid), and where a request has no known price.
+        """
+        fees_usd, unpriced = item_fees_usd(price, reply)
+        self.spent_usd += float(fees_usd.sum())
+        if self._most_usd is not None and unpriced.any():
+            raise Unavailable(
+                f"member '{member}': a request timed out and may have been billed, so the limit cannot be kept"
+            )
+        if self._most_usd is not None and self.spent_usd > self._most_usd:
+            raise Unavailable(
+                f"member '{member}': stopped at ${self.spent_usd:.4f}, since the limit is ${self._most_usd:g}; "
+                "what was timed before is kept, and --resume goes on from there"
+            )
+
+
+def refuse_unlisted(pool: Pool, prices: Prices, source: str) -> None:
+    """Refuse members that call a remote endpoint without a price in the list: every node type would call it again.
+
+    An endpoint on the node itself (``localhost``) is a server of one's own, which is timed where it runs. Raises `InvalidInput`
+    naming each; `source` is the price list's file.
+    """
+    problems = list(_unlisted(pool, prices, source))
+    if problems:
+        raise InvalidInput(problems)
+
+
+def _unlisted(pool: Pool, prices: Prices, source: str) -> Iterator[Problem]:
+    for number, member in enumerate(pool.members):
+        url = str(member.options.get("base_url", ""))
+        if member.runner == HOSTED_RUNNER and hosted_model(member, prices) is None and not _is_here(url):
+            rule = (
+                f"is not among the apis of {source}, so every node type would send it requests, and each may be billed"
+            )
+            remedy = (
+                f"list it in {source} under apis (model, provider, price, source, date; 0 dollars for a server of yours); a "
+                "fleet file has no apis: give a file of kind prices with the fleet's offers"
+            )
+            found = f"{member.options.get('model')} at {url}"
+            yield Problem(f"pool: members[{number}] '{member.name}': options.model", rule, found, remedy)
+
+
+def _is_here(url: str) -> bool:
+    """True for an address of the machine itself."""
+    host = urlsplit(url).hostname or ""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

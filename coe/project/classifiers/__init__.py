@@ -1,0 +1,1 @@
+"""A project of classifiers: from models and data to a served cascade."""

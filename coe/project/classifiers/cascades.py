@@ -1,0 +1,262 @@
+"""The certified cascades of a project: searched, or written in its `coe.yaml`. Fronts are stored in `.coe`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from coe.cascade.certify import SPLIT as HELD_OUT
+from coe.cascade.certify import certify_all, parts_of
+from coe.cascade.counts import PairedCounts, class_losses, class_shows
+from coe.cascade.evaluate import found_by_class, missed_class, route
+from coe.cascade.search import SPLIT, most_accurate, search
+from coe.cascade.space import Space, last_rule
+from coe.cascade.written import CLAIM, WrittenCascade, WrittenTier
+from coe.cost.calls import CallCosts
+from coe.data.labels import in_yaml
+from coe.errors import CannotCertify, InvalidInput, Problem
+from coe.members.base import make_importable
+from coe.planner.call_prices import call_prices
+from coe.project.by_class import is_balanced, named
+from coe.project.cache import digest
+from coe.project.classifiers.cascade_key import written_tiers
+from coe.project.classifiers.timings import ProjectTimings
+from coe.project.quantities import per_second
+from coe.storage import files
+from coe.storage.permissions import private_folder
+from coe.types import (
+    BEST,
+    Cascade,
+    Front,
+    Looks,
+    Workload,
+)
+from coe.types.cascades import points
+from coe.types.tables import PredictionTable
+
+LOOKS = "looks.yaml"
+FRONT = "front.json"
+BATCH = 8.0
+MAX_CLASSES = 3
+"""The most classes that a refusal names."""
+
+
+class NotCertified(CannotCertify):
+    """A written cascade does not keep the accuracy guarantee. `cascade` is its most accurate setting, without a certificate."""
+
+    def __init__(self, reason: str, cascade: Cascade) -> None:
+        super().__init__(reason)
+        self.cascade = cascade
+
+
+class ProjectCascades(ProjectTimings):
+    """A project with its guarantees, and the cascades that keep them."""
+
+    def workload(self, load: str | float | None = None) -> Workload:
+        """The load and the promises, with the reference by name. `load` replaces the one in the file."""
+        promise = self._promise
+        reference = (
+            most_accurate(self.predictions().split(SPLIT)) if promise.accuracy.of == BEST else promise.accuracy.of
+        )
+        workload = promise.workload(reference, self._class_limits)
+        own = {"router_s_per_query": self.file.service.router_time, "mistake_usd": self._mistake_usd}
+        workload = workload.model_copy(update=own)
+        return workload if load is None else workload.model_copy(update={"rate_per_s": per_second(load)})
+
+    @property
+    def _class_limits(self) -> dict[str, float] | None:
+        """Class -> the most that may be lost of it; None where nothing is promised for classes."""
+        given = self._promise.each_class
+        if given is None:
+            return None
+        if isinstance(given, dict):
+            return named(f"{self._where}: promise.each_class", given, self.pool.classes)
+        labels = self.predictions().labels.tolist()
+        return {name: given for number, name in enumerate(self.pool.classes) if number in set(labels)}
+
+    @property
+    def _is_rebalanced(self) -> bool:
+        """True where classes matter, the data hold all equally often, and the file does not say that it is so in service."""
+        return bool(self._promise.each_class) and not self.file.prevalence and is_balanced(self.predictions())
+
+    @property
+    def _mistake_usd(self) -> dict[str, dict[str, float]] | None:
+        """True class -> answer -> dollars. Raises `InvalidInput` where nobody said how often classes occur that the data hold
+        equally often: then most likely they were chosen so, and the dollars would be wrong."""
+        if not self.file.mistakes:
+            return None
+        where, classes = f"{self._where}: mistakes", self.pool.classes
+        prices = named(where, self.file.mistakes, classes)
+        prices = {true: named(f"{where}.{true}", answers, classes) for true, answers in prices.items()}
+        if not self.file.prevalence and is_balanced(self.predictions()):
+            true = next(iter(prices))
+            share = f"{100 * (self.predictions().labels == classes.index(true)).mean():.3g}%"
+            rule = f"must say how many of the queries are of class '{true}': the data hold all classes equally often"
+            remedy = (
+                f"add `prevalence: {{{in_yaml([true])[1:-1]}: 0.5%}}` with the right share, or {share} if they come so"
+            )
+            raise InvalidInput(Problem(f"{self._where}: prevalence", rule, "", remedy))
+        return prices
+
+    def front(self) -> Front:
+        """The cascades on the front, from cheap to accurate."""
+        table, workload = self.predictions(), self.workload()
+        costs = self._costs(table, workload)
+
+        def make(_why: str) -> Front:
+            searched = table.splits == SPLIT
+            alone = costs.rows(searched).of([workload.reference], int(searched.sum())).mean()
+            found = search(
+                table,
+                costs,
+                workload.reference,
+                workload.max_accuracy_loss,
+                workload.delta,
+                # what costs more than the reference cannot save anything
+                Space(rules=self._rules, tiers=self.file.most_tiers, most_cost=float(alone)),
+                max_class_loss=workload.max_class_loss,
+                progress=lambda done, total: self._progress("search cascades", done, total),
+            )
+            return found if self._rules is None else found.model_copy(update={"path": ()})  # it pools probabilities
+
+        return self._stored_front(FRONT, {"most_tiers": str(self.file.most_tiers)}, make)
+
+    def cascades(self) -> tuple[Cascade, ...]:
+        """The cascades whose accuracy is certified, the cheapest by its calls first; the last is the reference alone.
+
+        With `cascade` in `coe.yaml` they are settings of that cascade only. Raises `CannotCertify` where none of these passes.
+        """
+        if not self.file.cascade:
+            return self._certified(self.front())
+        if (known := self._certified_by_search()) is not None:
+            return (known,)
+        front = self._tested_front()
+        *found, reference = self._certified(front)
+        if front.candidates and not found:
+            raise self._not_certified(front, reference)
+        return tuple(found) or (reference,)
+
+    def _certified(self, front: Front) -> tuple[Cascade, ...]:
+        """The cascades of a front that pass their test, which is recorded."""
+        found = certify_all(front, self.predictions(), self._looks())
+        certificate = found[0].certificate
+        assert certificate is not None
+        if certificate.looks != self._looks():
+            private_folder(self.cache.folder)
+            files.write(self.cache.path(LOOKS), certificate.looks)
+        return found
+
+    def _tested_front(self) -> Front:
+        """The front of the written cascade, or else that of the search."""
+        if not self.file.cascade:
+            return self.front()
+        written = {"cascade": digest(*self._written_tiers())}
+        epsilon = self.workload().max_accuracy_loss
+        return self._stored_front("written-front.json", written, lambda _: self._written().front(epsilon))
+
+    def _stored_front(self, name: str, inputs: Mapping[str, str], make: Callable[[str], Front]) -> Front:
+        costs = self._costs(self.predictions(), self.workload())
+        inputs = {**self._question(), "costs of calls": digest(costs.per_call.tolist()), **inputs}
+        inputs |= {} if self._rules is None else {"escalate_on": self.file.escalate_on}
+        # an upgrade keeps it: other cascades would be a new question to the labels, which answer each one with less confidence
+        return self.cache.get(name, inputs, lambda path: files.read(path, Front), make, files.write, is_measured=True)
+
+    def _question(self) -> dict[str, str]:
+        """Fingerprints of what a certificate is about."""
+        work = self.workload()
+        promised = work.reference, work.max_accuracy_loss, work.delta, *sorted((work.max_class_loss or {}).items())
+        return {"predictions": self.predictions().fingerprint(), "accuracy promised": digest(*promised)}
+
+    @property
+    def _rules(self) -> tuple[str, ...] | None:
+        """The rules of tiers that may escalate; None for all that the predictions support."""
+        return ("vote",) if self.file.escalate_on == "disagreement" else None
+
+    # --- Written cascades ---------------------------------------------------------------------------------------------
+
+    def _written_tiers(self) -> tuple[WrittenTier, ...]:
+        table = self.predictions()
+        rules = Space(rules=self._rules).rules_for(table)
+        tiers = written_tiers(self.file.cascade, rules, last_rule(table), f"{self._where}: cascade")
+        make_importable(self.folder)  # a plug-in rule may be in a file of the project
+        return tiers
+
+    def _written(self) -> WrittenCascade:
+        table, workload, tiers = self.predictions(), self.workload(), self._written_tiers()
+        try:
+            return WrittenCascade(tiers, table, self._costs(table, workload), workload)
+        except InvalidInput as error:
+            here = f"{self._where}: cascade"
+            raise InvalidInput(replace(p, where=f"{here}: {p.where}") for p in error.problems) from None
+
+    def _certified_by_search(self) -> Cascade | None:
+        """The written cascade with the certificate of the search, if it is one that the search has found and tested.
+
+        So pasting the output of `coe plan --yaml` is no further test on the same labels, which would be stricter.
+        """
+        tiers, looks = self._written_tiers(), self._looks()
+        if any(tier.is_open for tier in tiers) or not self._question().items() <= self.cache.inputs(FRONT).items():
+            return None
+        written = tuple(tier.choices[0] for tier in tiers)
+        found = certify_all(files.read(self.cache.path(FRONT), Front), self.predictions(), looks)
+        return next((c for c in found if c.tiers == written and c.certificate and c.certificate.looks == looks), None)
+
+    def _not_certified(self, front: Front, reference: Cascade) -> NotCertified:
+        """The error for a written cascade that failed its test. reference: the result of that test."""
+        assert reference.certificate is not None
+        assert reference.compared is not None
+        cascade, name, sample = front.candidates[0].cascade, front.reference, self.predictions().split(HELD_OUT)
+        answer = route(cascade, sample).answer
+        counts = PairedCounts.of(answer, sample, name, CLAIM, front.strata_limits)
+        bound = counts.upper_bound(parts_of(front, reference.certificate.tested_at)[0], front.epsilon)
+        sentences = [
+            f"{cascade.in_words} is not certified. Its accuracy is {sample.mean(answer == sample.labels):.1%}, that of "
+            f"{name} {reference.compared.reference_accuracy:.1%}: at most {points(max(bound, 0))} less with "
+            f"{100 * (1 - front.delta):.4g}% confidence, and the guarantee allows {points(front.epsilon)}."
+        ]
+        limits = class_losses(answer, sample, name, front.max_class_loss)
+        short = {each.name for each in limits if not class_shows(each, reference.certificate.tested_at)}
+        short |= {missed.name for missed in [missed_class(answer, sample, name)] if missed is not None}
+        sentences += [
+            f"Its recall of class '{c.name}' is {c.found / c.rows:.0%}, that of {name} {c.by_reference / c.rows:.0%}, on "
+            f"{c.rows:,} rows, which does not support the guarantee for that class."
+            for c in found_by_class(answer, sample, name)
+            if c.name in short
+        ][:MAX_CLASSES]
+        if reference.compared.few_groups is not None:
+            sentences.append(str(reference.compared.few_groups))
+        elif reference.compared.new_groups:
+            sentences.append(f"About {reference.compared.new_groups:,} more held-out groups would probably be enough.")
+        elif reference.compared.new_labels:
+            sentences.append(f"About {reference.compared.new_labels:,} more held-out rows would probably be enough.")
+        loss = self._written().certifiable_loss(reference.certificate.looks)
+        accept = (
+            "" if loss is None else f"Write `accuracy: within {100 * loss:.3g}% of {name}` to accept the loss, or make"
+        )
+        sentences.append(f"{accept or 'Make'} `answer_if` stricter, or remove `cascade` to have one searched.")
+        return NotCertified(" ".join(sentences), cascade)
+
+    # --- Helpers ------------------------------------------------------------------------------------------------------
+
+    def _looks(self) -> Looks | None:
+        """Earlier looks at this project's certification labels; they count even if everything else has changed."""
+        path = self.cache.path(LOOKS)
+        try:
+            return files.read(path, Looks) if path.exists() else None
+        except InvalidInput:
+            rule = "cannot be read, and counts how often these labels have certified something"
+            remedy = "put it back, or remove it and certify on new rows"
+            raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
+
+    def _costs(self, table: PredictionTable, workload: Workload) -> CallCosts:
+        """The approximate cost of a call of each model. The batch is the same for every load, so that another load needs no new
+        test on the certification labels; the planner decides which of the certified cascades is cheapest."""
+        return call_prices(
+            table,
+            pool=self.pool,
+            profiles=self.profiles(),
+            prices=self.prices,
+            workload=workload,
+            batch=BATCH,
+            where="machines",
+        )

@@ -1,0 +1,237 @@
+"""What a project of classifiers is made from: its labelled rows, its models, and the prices of its machines."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import date
+from functools import cached_property, partial
+from pathlib import Path
+
+from pydantic import TypeAdapter, ValidationError
+
+from coe.cost.hosted import listed_price, no_price, refuse_half_price
+from coe.data.dataset import DataSet, read_data
+from coe.data.formats import is_table
+from coe.errors import CoeError, InvalidInput, Problem, gathered
+from coe.members.base import fingerprint
+from coe.members.shorthand import member_from
+from coe.members.trained_columns import trained_columns
+from coe.planner.candidates import HOSTED_RUNNER
+from coe.profiling.quote import quotes
+from coe.project.cache import digest, file_digest
+from coe.project.classifiers import hub_models
+from coe.project.file import FILE, Data, Promise
+from coe.project.folder import ProjectFolder
+from coe.project.offers import offers_of
+from coe.storage import files
+from coe.types import (
+    ApiPrice,
+    Name,
+    Plan,
+    Pool,
+    Prices,
+)
+
+COLUMNS = "columns.json"
+
+Progress = Callable[[str, int, int], None]
+"""A function called during long steps: with their name, the work done, and the work in all.
+
+A name that ends with a full stop is a finding on the way, for the user to read."""
+
+
+GoOn = Callable[[str], bool]
+"""A function that is shown the cost of a step, and returns True to go on."""
+
+
+class ProjectInputs(ProjectFolder):
+    """The content of a `coe.yaml`, read and checked."""
+
+    def __init__(self, folder: str | Path = ".", progress: Progress | None = None, go_on: GoOn | None = None) -> None:
+        """go_on: asked before hosted models get requests that cost money; without it no such requests are sent."""
+        super().__init__(folder)
+        self._go_on = go_on
+        self.name = self.file.name or "-".join(self.folder.resolve().name.split())
+        self._progress = progress or _no_progress
+
+    def __repr__(self) -> str:
+        return f"<coe project '{self.name}' in {self.folder.resolve()}: {', '.join(self.file.models)}>"
+
+    @cached_property
+    def data(self) -> DataSet:
+        """The labelled rows, without copies and without rows that a model was trained on, split for search and certificate."""
+        wanted = self._data
+        step = f"read {wanted.file}"
+        self._progress(step, 0, 1)
+        found = read_data(
+            self.folder / wanted.file,
+            label=wanted.label,
+            sample=wanted.sample,
+            trained_on=[self.folder / name for name in wanted.trained_on],
+            read_by=self._read_by(),
+            as_files=self._take_files(),
+            group=wanted.group,
+        )
+        self._progress(step, 1, 1)
+        return found
+
+    def _take_files(self) -> bool:
+        """True where every model reads the files of pictures itself."""
+        with suppress(CoeError):  # reported where the models are asked
+            return hub_models.take_files([member_from(*named, self.folder) for named in self.file.models.items()])
+        return False
+
+    def _read_by(self) -> tuple[tuple[str, ...], ...]:
+        """For each model the columns that it was trained on; nothing where one does not know them, or cannot be read."""
+        if not is_table(self.folder / self._data.file):
+            return ()
+        try:
+            members = [member_from(name, form, self.folder) for name, form in self.file.models.items()]
+            inputs = {f"model {member.name}": fingerprint(member, self.folder) for member in members}
+            if self.cache.stale(COLUMNS, inputs) is None:
+                return tuple(map(tuple, json.loads(files.read_text(self.cache.path(COLUMNS)))))
+            known = []
+            for member in members:  # reading a model may take seconds, and one that does not know decides it
+                known.append(trained_columns(member, self.folder))
+                if not known[-1]:
+                    break
+        except CoeError:  # reported where the models are asked
+            return ()
+        found = tuple(known) if all(known) else ()
+        with suppress(OSError, CoeError):  # the folder may be read-only
+            self.cache.keep(COLUMNS, inputs, lambda path: files.write_text(path, json.dumps(found)))
+        return found
+
+    @cached_property
+    def pool(self) -> Pool:
+        """The models, with the classes and inputs of the data."""
+        try:
+            TypeAdapter(Name).validate_python(self.name)
+        except ValidationError:
+            rule = "must be given where the folder's own has other characters than A-Z, a-z, 0-9 and _.+-"
+            raise InvalidInput(Problem(f"{self._where}: name", rule, f"'{self.name}'", "add `name: shop`")) from None
+        data, *members = gathered(
+            lambda: self.data,
+            *(partial(member_from, name, form, self.folder) for name, form in self.file.models.items()),
+        )
+        pool = Pool(
+            name=self.name,
+            classes=data.classes or tuple(str(number) for number in range(int(data.y.max()) + 1)),
+            input_shape=data.x.shape[1:],
+            input_dtype="record"
+            if data.columns
+            else "text"
+            if data.is_text
+            else "picture"
+            if data.is_picture
+            else "float32",
+            is_pixels=not data.is_picture and (self.folder / self._data.file).is_dir(),
+            columns=data.columns,
+            members=tuple(members),
+        )
+        return hub_models.with_further_classes(pool, self.folder, self.cache)
+
+    @cached_property
+    def prices(self) -> Prices:
+        """The machines that may be rented, with their prices, and the prices of hosted models."""
+        return self._machines.model_copy(update={"apis": tuple(self._hosted_prices())})
+
+    @property
+    def _machines(self) -> Prices:
+        self._refuse_routes()
+        return offers_of(self.file, self._where)
+
+    @property
+    def data_files(self) -> list[Path]:
+        """The files of `data`, which models do not need in service."""
+        return (
+            []
+            if self.file.data is None
+            else [self.folder / n for n in (self.file.data.file, *self.file.data.trained_on)]
+        )
+
+    @property
+    def _where(self) -> str:
+        return str(self.folder / FILE)
+
+    def _refuse_routes(self) -> None:
+        """Raise `InvalidInput` for a project without classifiers, which has no plan."""
+        if self.file.routes:
+            remedy = "see what is in it: coe check; or what it saves: coe check requests.jsonl"
+            raise InvalidInput(
+                Problem(self._where, "describes routes of language models, not classifiers", remedy=remedy)
+            )
+
+    @property
+    def _data(self) -> Data:
+        self._refuse_routes()
+        if self.file.data is None:
+            remedy = "name a file of rows with their right answers, which no model was trained on: `data: rows.csv`"
+            raise InvalidInput(Problem(f"{self._where}: data", "is missing", remedy=remedy))
+        return self.file.data
+
+    @property
+    def _promise(self) -> Promise:
+        if self.file.promise is None:
+            remedy = "add it: `promise: {accuracy: within 1% of best, p99: 200 ms, load: 100/s}`"
+            raise InvalidInput(Problem(f"{self._where}: promise", "is missing", remedy=remedy))
+        return self.file.promise
+
+    @cached_property
+    def _data_fingerprint(self) -> str:
+        """Fingerprint of the data's files and of the options for reading them; below a folder, the path holds the label."""
+        contents = ((file_digest(p), *p.relative_to(path).parts) for path in self.data_files for p in _contents(path))
+        found = self.data.found
+        unread = () if found is None else found.unread  # rows may be equal but for these columns
+        return digest(self._data.fingerprint(), *itertools.chain.from_iterable(contents), *unread)
+
+    def _hosted_prices(self) -> Iterator[ApiPrice]:
+        """The price of every hosted model: the one beside it in the file, else that of the list in the package."""
+        for name, form in self.file.models.items():
+            member = self.pool.member(name)
+            if member.runner != HOSTED_RUNNER:
+                continue
+            model = str(member.options["model"])
+            own = (
+                {key: value for key, value in form.items() if key.startswith("usd_")} if isinstance(form, dict) else {}
+            )
+            refuse_half_price(f"{self._where}: models.{name}", own)
+            if own:
+                given = {"model": model, "provider": "own", "source": FILE, "date": date.today().isoformat(), **own}
+                yield files.validated(f"{self._where}: models.{name}", given, ApiPrice)
+            elif (listed := listed_price(model, [str(member.options["base_url"])])) is not None:
+                yield listed
+            else:
+                remedy = "add usd_per_million_prompt_tokens and usd_per_million_completion_tokens"
+                raise InvalidInput(Problem(f"{self._where}: models.{name}", no_price(model), model, remedy))
+
+    def _agree(self, pool: Pool, requests: int) -> None:
+        """Ask the user to agree to the cost of these requests to each hosted model. `InvalidInput` where that is refused."""
+        quoted = quotes(pool, self.folder, self.prices, self.data.x, [requests], 0)
+        if (usd := sum(quote.usd for quote in quoted)) == 0:
+            return
+        quotation = "\n".join(map(str, quoted))
+        if self._go_on is None or not self._go_on(quotation):
+            remedy = "agree to it (coe check --yes), or record the answers once and import them"
+            raise InvalidInput(Problem("", f"real requests would be sent, which cost about ${usd:.2f}", remedy=remedy))
+
+    def _notes(self, plan: Plan) -> Iterator[str]:
+        """Warnings for `coe check` about what the plan rests on. Each step adds its own to those of the steps before it."""
+        del plan
+        found = self.data.found
+        return (each.warning(self._data.file) for each in (() if found is None else found.repeated_ids))
+
+
+def _no_progress(step: str, done: int, total: int) -> None:
+    """The default for `progress`: do nothing."""
+
+
+def _contents(path: Path) -> list[Path]:
+    """A file, or every file below a folder, in a fixed order."""
+    if not path.exists():
+        remedy = f"correct the name; paths start at the folder of {FILE}"
+        raise InvalidInput(Problem(str(path), "does not exist", remedy=remedy))
+    return [path] if path.is_file() else sorted(p for p in path.rglob("*") if p.is_file())

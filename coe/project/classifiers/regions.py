@@ -1,0 +1,93 @@
+"""A plan over several regions: a cluster in each, for its share of the load, with that region's prices and quotas."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+
+from coe.errors import Infeasible, InvalidInput, Problem
+from coe.project.classifiers.results import ProjectResults
+from coe.report.money import monthly
+from coe.types import Cascade, Front, Plan, Profiles
+
+STEPS = 10
+"""Parts into which the load is cut where the cheapest shares are sought."""
+
+
+class RegionalProject(ProjectResults):
+    """A project with the machines of one region and a share of its load. The certified cascades are those of the whole."""
+
+    def __init__(self, whole: ProjectResults, region: str, share: float) -> None:
+        offers = tuple(offer for offer in whole.prices.offers if offer.region == region)
+        if not offers:
+            known = ", ".join(sorted({offer.region for offer in whole.prices.offers} - {""})) or "none"
+            remedy = f"add one with its price there: {{aws/c7i.xlarge: {{usd_per_hour: 0.20, region: {region}}}}}"
+            raise InvalidInput(Problem("--regions", f"must name regions of your machines ({known})", region, remedy))
+        vars(self).update(vars(whole), prices=whole.prices.model_copy(update={"offers": offers}))
+        self.region, self.share, self._whole = region, share, whole
+        self._plan: Plan | None = None
+
+    def profiles(self) -> Profiles:
+        return self._whole.profiles()
+
+    def front(self) -> Front:
+        return self._whole.front()
+
+    def _tested_front(self) -> Front:
+        return self._whole._tested_front()
+
+    def cascades(self) -> tuple[Cascade, ...]:
+        return self._whole.cascades()
+
+    def plan(self, *, load: str | float | None = None, what_if: Mapping[str, str | float] | None = None) -> Plan:
+        """The cheapest plan for its share of the load. Raises `Infeasible` with the name of the region."""
+        rate_per_s = self.share * self.workload(load).rate_per_s
+        try:
+            if load is not None or what_if:
+                return super().plan(load=rate_per_s, what_if=what_if)
+            self._plan = self._plan or super().plan(load=rate_per_s)
+        except Infeasible as error:
+            raise Infeasible(
+                [f"{self.share:.0%} of the load in {self.region}", *error.conflict], error.nearest
+            ) from None
+        return self._plan
+
+
+def over_regions(project: ProjectResults, regions: str) -> tuple[RegionalProject, ...]:
+    """The parts of a project for ``us-east-1=60%,eu-central-1=40%``; without shares, for the cheapest that the quotas allow.
+
+    Shares may add up to more than all, so that a region can take over from another.
+    """
+    project.cascades()
+    named = [[word.strip() for word in entry.split("=", 1)] for entry in regions.split(",")]
+    if len({entry[0] for entry in named}) == len(named):
+        if all(len(entry) == 1 for entry in named):
+            return _cheapest(project, [entry[0] for entry in named])
+        with suppress(ValueError):
+            shares = {name: float(text[:-1]) / 100 if text.endswith("%") else float(text) for name, text in named}
+            if all(0 < share <= 1 for share in shares.values()) and math.fsum(shares.values()) >= 1 - 1e-9:
+                return tuple(RegionalProject(project, name, share) for name, share in shares.items())
+    rule = "must name each region once, with no shares or with shares of at least 100% together"
+    raise InvalidInput(Problem("--regions", rule, regions, "write them like us-east-1=60%,eu-central-1=40%"))
+
+
+def _cheapest(project: ProjectResults, regions: list[str]) -> tuple[RegionalProject, ...]:
+    """The cheapest way to share out the `STEPS` parts of the load, region by region."""
+    choices = [[RegionalProject(project, name, steps / STEPS) for steps in range(1, STEPS + 1)] for name in regions]
+    best: dict[int, tuple[float, tuple[RegionalProject, ...]]] = {0: (0.0, ())}
+    conflicts: list[str] = []
+    for rising in choices:
+        before = dict(best)
+        for steps, part in enumerate(rising, 1):
+            try:
+                usd = monthly(part.plan()).usd
+            except Infeasible as error:
+                conflicts += error.conflict
+                break
+            for placed, (so_far, parts) in before.items():
+                if so_far + usd < best.get(placed + steps, (math.inf,))[0]:
+                    best[placed + steps] = so_far + usd, (*parts, part)
+    if STEPS not in best:
+        raise Infeasible(conflicts, [f"{max(best) / STEPS:.0%} of the load"] if max(best) else [])
+    return best[STEPS][1]

@@ -1,0 +1,211 @@
+"""The plan of a project, and the verdict on it. Like all results, they are made on first use and again when they are stale.
+
+Predictions, profiles, fronts and plans are stored in `.coe`, each in a format of its own. Nothing here needs a cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+
+from coe.cascade.certify import SPLIT as HELD_OUT
+from coe.cascade.evaluate import found_by_class, route
+from coe.errors import Infeasible
+from coe.planner.baseline import alone
+from coe.planner.pins import Pins
+from coe.planner.tried import tried
+from coe.planner.what_if import changed
+from coe.project.cache import digest, file_digest
+from coe.project.classifiers import hub_models
+from coe.project.classifiers.cascades import LOOKS as LOOKS
+from coe.project.classifiers.cascades import NotCertified, ProjectCascades
+from coe.project.classifiers.check import CheaperModel, Check
+from coe.project.classifiers.placement_key import pins_of
+from coe.project.classifiers.small_machine import with_a_small_machine
+from coe.project.quantities import in_numbers
+from coe.report.money import dollars, monthly
+from coe.simulator.planning import plan as cheapest_plan
+from coe.storage import files
+from coe.types import (
+    Cascade,
+    Plan,
+    Prices,
+    Workload,
+)
+
+BUSIER = (0.8, 0.95)
+"""Utilisations that a written number of replicas may reach if the simulation keeps the latency SLO; the planner aims at 60%."""
+_ANY_LATENCY_S, _NO_LOAD_PER_S = 1e6, 1e-3
+
+WhatIf = Mapping[str, str | float] | None
+
+
+class ProjectResults(ProjectCascades):
+    """A folder with a `coe.yaml`, and what follows from it; `coe.project.project.Project` adds its service."""
+
+    def plan(self, *, load: str | float | None = None, what_if: WhatIf = None) -> Plan:
+        """The cheapest plan that `cascade` and `placement` allow: models, their machines and replicas, and the cost.
+
+        load: replaces the one in the file, such as ``400/s``.    what_if: other prices and promises, such as
+        ``{"aws/g4dn.xlarge": 0.10, "p99": "100 ms"}``. Plans with either are not kept.
+        """
+        return self._plan_of(self.cascades(), load, what_if)
+
+    def check(self, *, load: str | float | None = None, what_if: WhatIf = None) -> Check:
+        """Does it pay? Dollars per month against the best single model, and why. `load` and `what_if` are those of `plan`.
+
+        A written cascade that misses the accuracy guarantee is priced all the same; the result then has a `refusal`.
+        """
+        try:
+            cascades, refusal = self.cascades(), ""
+        except NotCertified as error:
+            cascades, refusal = (error.cascade,), str(error)
+        plan, sample = self._plan_of(cascades, load, what_if), self.predictions().split(HELD_OUT)
+        prices, workload = changed(in_numbers(what_if or {}), self.prices, self.workload(load))
+        small = ""
+        if not self.file.placement and not refusal:
+            small = with_a_small_machine(
+                plan, cascades, self.predictions(), self.pool, self.profiles(), prices, workload
+            )
+        return Check(
+            self.name,
+            plan,
+            self.data.found,
+            len(cascades) > 1,
+            found_by_class(route(plan.cascade, sample).answer, sample, plan.workload.reference),
+            small,
+            self._is_rebalanced,
+            hub_models.comparisons(self.pool, self.folder, self.cache),
+            (*self._unused_placement(plan), *self._notes(plan)),
+            is_written=bool(self.file.cascade),
+            refusal=refusal,
+            cheapest=self._cheapest(cascades, load, what_if),
+            cheaper_model=self._cheaper_model(plan, prices, workload),
+        )
+
+    def _plan_of(
+        self, cascades: Sequence[Cascade], load: str | float | None, what_if: WhatIf, *, is_free: bool = False
+    ) -> Plan:
+        """The cheapest plan of these cascades. is_free: as if `placement` were not written."""
+        prices, workload = changed(in_numbers(what_if or {}), self.prices, self.workload(load))
+        pins = () if is_free else pins_of(self.file.placement, prices, self.profiles(), f"{self._where}: placement")
+        inputs = {
+            "models": self.pool.fingerprint(),
+            "cascades": digest(*(cascade.fingerprint() for cascade in cascades)),
+            "profiles.yaml": self._made("profiles.yaml", self.profiles),
+            "predictions.npz": self._made("predictions.npz", self.predictions),
+            "prices": prices.fingerprint(),
+            "promise": workload.fingerprint(),
+        } | ({"placement": digest(self.file.placement)} if pins else {})
+
+        def placed(these: Sequence[Cascade]) -> Plan:
+            try:
+                found = self._pinned(these, prices, workload, pins)
+            except Infeasible as error:
+                conflict = [*self._priced(these, prices, workload, pins), *error.conflict, *self._why_alone(cascades)]
+                nearest = [*error.nearest]
+                if pins and (free := self._cheapest(cascades, load, what_if)) is not None:
+                    nearest.append(
+                        f"no `placement`: {dollars(monthly(free).usd)} a month; coe plan --yaml then shows it"
+                    )
+                raise Infeasible(conflict, nearest) from None
+            return found.model_copy(update={"name": self.name, "inputs": inputs})
+
+        def make(_why: str = "") -> Plan:
+            """A plan of one model instead, where a searched cascade costs as much: it is as accurate, and simpler."""
+            found = placed(cascades)
+            month = monthly(found)
+            if month.is_same and not month.is_single and month.single == workload.reference and not self.file.cascade:
+                found = found if pins else placed(cascades[-1:])
+            certified = () if self.file.cascade else cascades  # beside a written cascade nothing else was tested
+            return found.model_copy(update={"tried": tried(self._tested_front(), found.cascade, certified)})
+
+        if load is not None or what_if or cascades[0].certificate is None:
+            return make()
+        name = "cheapest-plan.yaml" if is_free else "plan.yaml"
+        return self.cache.get(name, inputs, lambda path: files.read(path, Plan), make, files.write)
+
+    def _placed(
+        self, cascades: Sequence[Cascade], prices: Prices, workload: Workload, pins: Pins, *, only_price: bool = False
+    ) -> Plan:
+        return cheapest_plan(
+            cascades,
+            self.predictions(),
+            self.pool,
+            self.profiles(),
+            prices,
+            workload,
+            pins=pins,
+            uncertified=cascades[0].certificate is None,
+            reasons=not only_price,
+            simulated=not only_price,
+            progress=lambda done, total: self._progress("place the models", done, total),
+        )
+
+    # --- Written placements -------------------------------------------------------------------------------------------
+
+    def _pinned(self, cascades: Sequence[Cascade], prices: Prices, workload: Workload, pins: Pins) -> Plan:
+        """The cheapest plan with these pins. Replicas whose number is written may be busier than the planner would choose."""
+        for utilisation in BUSIER if any(pin.replicas for pin in pins) else ():
+            with suppress(Infeasible):
+                return self._placed(cascades, prices, workload, pins)
+            workload = workload.model_copy(update={"target_utilisation": utilisation})
+        return self._placed(cascades, prices, workload, pins)
+
+    def _priced(self, cascades: Sequence[Cascade], prices: Prices, workload: Workload, pins: Pins) -> list[str]:
+        """A written placement that misses the SLO, in words, with its price where its machines exist."""
+        if not pins:
+            return []
+        relaxed = workload.model_copy(update={"latency_s": _ANY_LATENCY_S})
+        for rate_per_s, least in ((workload.rate_per_s, ""), (_NO_LOAD_PER_S, "at least ")):
+            with suppress(Infeasible):
+                asked = relaxed.model_copy(update={"rate_per_s": rate_per_s, "target_utilisation": BUSIER[-1]})
+                usd = monthly(self._placed(cascades, prices, asked, pins, only_price=True)).usd
+                return [f"your placement, which costs {least}{dollars(usd)} a month"]
+        return ["your placement"]
+
+    def _cheapest(self, cascades: Sequence[Cascade], load: str | float | None, what_if: WhatIf) -> Plan | None:
+        """The plan without `placement`; None where none is written, or there is no such plan."""
+        with suppress(Infeasible):
+            return self._plan_of(cascades, load, what_if, is_free=True) if self.file.placement else None
+        return None
+
+    def _unused_placement(self, plan: Plan) -> list[str]:
+        unused = [member for member in self.file.placement if member not in plan.cascade.members]
+        return [f"The placement of {', '.join(unused)} has no effect: not part of this cascade."] if unused else []
+
+    # --- Explanations -------------------------------------------------------------------------------------------------
+
+    def _why_alone(self, cascades: Sequence[Cascade]) -> list[str]:
+        """The reason why the reference is the only candidate; nothing where it is not."""
+        if len(cascades) > 1 or self.file.cascade:
+            return []
+        compared, workload = cascades[0].compared, self.workload()
+        if compared is not None and compared.passed_over is not None:
+            return [f"accuracy: nothing cheaper that finds every class could be certified. {compared.passed_over}"]
+        loss = f"{100 * workload.max_accuracy_loss:.3g}%"
+        return [f"accuracy: nothing cheaper than {workload.reference} could be certified within {loss} of it"]
+
+    def _cheaper_model(self, plan: Plan, prices: Prices, workload: Workload) -> CheaperModel | None:
+        """The single model that costs no more than the plan, if there is one besides the plan's own."""
+        month, sample, reference = monthly(plan), self.predictions().split(HELD_OUT), workload.reference
+        is_no_saving = month.saved is not None and not month.is_single and (month.saved < 0 or month.is_same)
+        if (single := plan.unproven or (plan.baseline if is_no_saving else None)) is None:
+            return None
+        reference_price = ""
+        if plan.baseline is not None and plan.baseline.member != reference:
+            try:
+                usd = monthly(self._placed([alone(reference)], prices, workload, ())).usd
+                reference_price = f"The reference, {reference}, would cost {dollars(usd)} a month alone."
+            except Infeasible as error:
+                conflict = "; ".join(error.conflict)
+                reference_price = f"The reference, {reference}, has no price, since no plan for it keeps {conflict}."
+        answer, theirs = (sample.answers[:, sample.members.index(name)] for name in (single.member, reference))
+        recalls = found_by_class(answer, sample, reference)
+        weakest = min(recalls, key=lambda each: (each.found - each.by_reference) / each.rows)
+        return CheaperModel(single, sample.mean(theirs == sample.labels), weakest, reference_price)
+
+    def _made(self, name: str, step: Callable[[], object]) -> str:
+        """Fingerprint of the file in which a step stores its result, after bringing it up to date."""
+        step()
+        return file_digest(self.cache.path(name))

@@ -1,0 +1,291 @@
+"""The timings of a project's models on its machines, stored in `.coe/timings/` and `.coe/profiles.yaml`.
+
+Timings on this machine are made again when the model, its library or the sampled rows change. Measurements on a cluster and of
+hosted models cost money, so they are kept for other rows while these cost about the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import date
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.cost.capacity import service_s
+from coe.cost.estimate import GIVEN_MACHINE, HOP_S, TIMED_ON_ONE_CORE, CoreTimes
+from coe.cost.machines import is_here
+from coe.errors import CoeError, InvalidInput, Problem
+from coe.members import local_hardware
+from coe.members.base import fingerprint
+from coe.planner.candidates import hosted_model
+from coe.planner.columns import HOSTED
+from coe.profiling.estimate import core_times, is_cpu_only, library_versions, profiles_on
+from coe.profiling.hosted import BATCH_SIZES, profile_hosted
+from coe.profiling.quote import MIN_RUNS, WARM_UP_RUNS
+from coe.profiling.timing_sample import SAMPLE_ROWS, lengths, sample_fingerprint, timing_sample
+from coe.project.cache import digest
+from coe.project.classifiers.predictions import ProjectPredictions
+from coe.project.file import CORE, FILE
+from coe.storage import files
+from coe.types import BatchTiming, Member, Plan, Profile, Profiles
+from coe.types.base import significant
+
+PROFILES = "profiles.yaml"
+TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
+TIMING_S = 8.0
+"""Seconds of CPU time and waiting that timing one model should not exceed."""
+CONFIRMED = 1.25
+"""The factor within which a new timing confirms a stored one."""
+ALIKE = 1.5
+"""The factor within which other rows must cost the same, for a measurement that was paid for to be kept."""
+GPU_SPEEDUP = 2.0
+"""How much faster than on one core a function must be on a GPU node to count as using the GPU."""
+
+
+class ProjectTimings(ProjectPredictions):
+    """A project with the timings of its models."""
+
+    def profiles(self) -> Profiles:
+        """The times of every model on every machine: measured on this one, and estimated for the others."""
+        versions = self._model_versions()
+        times = self._local_times(versions)
+        inputs = {f"model {name}": version for name, version in versions.items()}
+        inputs["rows"] = self._timing_rows_fingerprint
+        inputs["timings on this machine"] = digest(*(each.fingerprint() for each in times.values()))
+        inputs["machines"] = digest(*(f"{o.accelerator} {o.vcpus} {o.market}" for o in self.prices.offers))
+        inputs["timings"] = digest(self.file.timings, *(p.fingerprint() for p in self._imported()))
+
+        def make(_why: str) -> Profiles:
+            measured = self._measured(versions, times)
+            return Profiles(profiles=(*self._on_nodes(times, measured), *self._of_hosted(measured)))
+
+        return self.cache.get(PROFILES, inputs, lambda path: files.read(path, Profiles), make, files.write)
+
+    def measure(self, address: str) -> Profiles:
+        """Time the models on the machines of the Ray cluster at `address`. From then on plans use that in place of estimates."""
+        from coe.deploy.profile import profile_members  # imports Ray
+
+        self.profiles()
+        versions = self._model_versions()
+        inputs, times = self.cache.inputs(PROFILES), self._local_times(versions)
+        timed = profile_members(
+            self.pool,
+            self.folder,
+            self.prices,
+            address,
+            sample=self._timing_rows,
+            today=date.today().isoformat(),
+            progress=lambda done, total: self._progress("time the models", done, total),
+        ).profiles
+        measured = [*self._measured(versions, times), *(self._with_rows(p, times[p.member]) for p in timed)]
+        profiles = Profiles(profiles=(*self._on_nodes(times, measured), *self._of_hosted(measured)))
+        self.cache.keep(PROFILES, inputs, lambda path: files.write(path, profiles))
+        return profiles
+
+    def _notes(self, plan: Plan) -> Iterator[str]:
+        yield from super()._notes(plan)
+        used = {*plan.cascade.members, plan.workload.reference}
+        for name, times in self._local_times(self._model_versions()).items():
+            if name in used and times.wait_s:
+                wait_ms = significant(1000 * times.wait_s[min(times.wait_s)], 2)
+                yield f"{name} waits {wait_ms} ms per call (network or sleep): that adds latency and occupies its replica."
+        given = {(p.member, p.accelerator) for p in self._imported()} | set(self._stated())
+        for name, gpu in sorted(given):
+            if self._is_cpu_only_on_gpu(name, gpu):
+                yield f"timings: the times of {name} on {gpu} are not used, since it runs on CPUs only."
+        for p in self.profiles().profiles:
+            if p.member in used and p.accelerator == HOSTED and p.row_length is None:
+                yield (
+                    f"{p.member} was timed on the first {SAMPLE_ROWS} rows, whose lengths are not typical. To time it again, "
+                    f"delete {self.cache.path(PROFILES)} and run: coe check --yes"
+                )
+
+    def _model_versions(self) -> dict[str, str]:
+        """Model -> its fingerprint, and its revision where it was retrained behind the same code."""
+        return {m.name: fingerprint(m, self.folder) + self._revision(m.name) for m in self.pool.members}
+
+    # --- Rows ---------------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def _timing_rows(self) -> NDArray[Any]:
+        """The rows that all models are timed on."""
+        prevalence = {self.pool.classes.index(name): share for name, share in self.prevalence.items()}
+        return timing_sample(self.data.x, self.data.y, prevalence)
+
+    @cached_property
+    def _timing_rows_fingerprint(self) -> str:
+        return sample_fingerprint(self._timing_rows)
+
+    def _with_rows(self, profile: Profile, times: CoreTimes | None) -> Profile:
+        """The profile, marked as measured on the current rows."""
+        length = float(lengths(self._timing_rows).mean())
+        return profile.model_copy(update={"row_length": length, "row_core_s": None if times is None else times.row_s})
+
+    # --- On this machine ----------------------------------------------------------------------------------------------
+
+    def _local_times(self, versions: Mapping[str, str]) -> dict[str, CoreTimes]:
+        """Model -> its times on one core, for all that are not hosted."""
+        own = [m for m in self.pool.members if hosted_model(m, self.prices) is None]
+        return {member.name: self._times(member, versions[member.name]) for member in own}
+
+    def _times(self, member: Member, version: str) -> CoreTimes:
+        """The times of one model on one core: as `coe.yaml` states them, or measured here. Its memory is always measured."""
+        stated = self._stated().get((member.name, CORE))
+        name = f"timings/{digest(member.name)[:16]}.yaml"
+        inputs = {"model": version, "timed": str(stated is None)}
+        if stated is None:
+            inputs |= {"rows": self._timing_rows_fingerprint, "libraries": library_versions(member)}
+            if is_here(self.file.machines):  # for other machines, any CPU is as good a basis of estimates
+                inputs["CPU"] = local_hardware.cpu_name()
+
+        def make(_why: str) -> CoreTimes:
+            number, total = self.pool.members.index(member), len(self.pool.members)
+            self._progress("time the models", number, total)
+            times = core_times(member, self.pool, self.folder, self._timing_rows, 0.0 if stated else TIMING_S)
+            self._progress("time the models", number + 1, total)
+            before = self.cache.inputs(name)
+            if before and all(before.get(key, inputs.get(key)) == inputs.get(key) for key in ("model", "rows")):
+                with suppress(CoeError):  # written by a later release
+                    return _confirmed(files.read(self.cache.path(name), CoreTimes), times)
+            return times
+
+        times = self.cache.get(
+            name, inputs, lambda path: files.read(path, CoreTimes), make, files.write, is_measured=True
+        )
+        return times.model_copy(update={"seconds": stated, "machine": GIVEN_MACHINE}) if stated else times
+
+    # --- Measured elsewhere -------------------------------------------------------------------------------------------
+
+    def _measured(self, versions: Mapping[str, str], times: Mapping[str, CoreTimes]) -> list[Profile]:
+        """The stored measurements from clusters and of hosted models that hold for the current models and rows."""
+        if not (before := self.cache.inputs(PROFILES)):
+            return []
+        kept, length = [], float(lengths(self._timing_rows).mean())
+        for p in files.read(self.cache.path(PROFILES), Profiles).profiles:
+            if p.origin != "measured" or p.source.startswith(TIMED_ON_ONE_CORE) or p.member not in versions:
+                continue
+            if (
+                before.get(f"model {p.member}") != versions[p.member]
+                or p.code + self._revision(p.member) != versions[p.member]
+            ):
+                continue
+            local = times.get(p.member)
+            if p.row_length is None:  # earlier releases measured on the first rows
+                if _within(ALIKE, float(lengths(self.data.x[:SAMPLE_ROWS]).mean()), length):
+                    kept.append(self._with_rows(p, local))
+                elif p.accelerator == HOSTED:  # an upgrade alone must not cost money; `_notes` warns
+                    kept.append(p)
+            elif _within(ALIKE, p.row_length, length) and (
+                local is None or p.row_core_s is None or _within(ALIKE, p.row_core_s, local.row_s)
+            ):
+                kept.append(p)
+        return kept
+
+    def _of_hosted(self, measured: Sequence[Profile]) -> list[Profile]:
+        """The profiles of the hosted models. Those not among `measured` are timed, once the user agrees to the cost."""
+        known = {p.member: p for p in measured if p.accelerator == HOSTED}
+        hosted = [m for m in self.pool.members if hosted_model(m, self.prices) is not None]
+        if new := tuple(m for m in hosted if m.name not in known):
+            pool, today = self.pool.model_copy(update={"members": new}), date.today().isoformat()
+            self._agree(pool, TIMED_REQUESTS)
+            timed = profile_hosted(pool, self.folder, self.prices, self._timing_rows, runs=MIN_RUNS, today=today)
+            known |= {p.member: self._with_rows(p, None) for p in timed.profiles}
+        return [known[member.name] for member in hosted]
+
+    def _on_nodes(self, times: Mapping[str, CoreTimes], measured: Sequence[Profile]) -> list[Profile]:
+        """The profiles of the models that run on nodes: given ones in place of measured ones, and those in place of estimates."""
+        if not times:
+            return []
+        profiles = {(p.member, p.accelerator): p for p in profiles_on(list(times.values()), self.prices).profiles}
+        for p in measured:
+            if p.member in times and (p.accelerator not in self._gpus or self._uses_gpu(p, times[p.member])):
+                profiles[p.member, p.accelerator] = p
+        for p in self._given(times, profiles):
+            if not self._is_cpu_only_on_gpu(p.member, p.accelerator):
+                profiles[p.member, p.accelerator] = p
+        return list(profiles.values())
+
+    @property
+    def _gpus(self) -> set[str]:
+        return {offer.accelerator for offer in self.prices.offers if offer.accelerators_per_node}
+
+    def _is_cpu_only_on_gpu(self, name: str, accelerator: str) -> bool:
+        return (
+            accelerator in self._gpus and name in self.file.models and is_cpu_only(self.pool.member(name), self.folder)
+        )
+
+    def _uses_gpu(self, measured: Profile, times: CoreTimes) -> bool:
+        """True where a model that was measured on a GPU node has used the GPU. A function shows that by its speed, unless it may
+        have used a GPU of this machine, too."""
+        if times.uses_gpu or self._is_cpu_only_on_gpu(measured.member, measured.accelerator):
+            return times.uses_gpu
+        sizes = sorted(times.seconds)
+        batch = min(sizes[-1], measured.timings[-1].batch_size)
+        core_s = float(np.interp(batch, sizes, [times.total_s(size) for size in sizes]))
+        return GPU_SPEEDUP * service_s(measured, batch) <= core_s or local_hardware.hardware().accelerators > 0
+
+    # --- Given --------------------------------------------------------------------------------------------------------
+
+    def _stated(self) -> dict[tuple[str, str], dict[int, float]]:
+        """Model and accelerator -> batch size -> seconds, as `coe.yaml` states them."""
+        known = {} if isinstance(self.file.timings, str) else self.file.timings
+        return {(name, where): seconds for name, own in known.items() for where, seconds in own.items()}
+
+    def _imported(self) -> tuple[Profile, ...]:
+        """The profiles in the file that `timings` names."""
+        known = self.file.timings
+        return files.read(self.folder / known, Profiles).profiles if isinstance(known, str) else ()
+
+    def _given(self, times: Mapping[str, CoreTimes], others: Mapping[tuple[str, str], Profile]) -> Iterator[Profile]:
+        """The profiles that `timings` gives for these models and machines; memory and overhead are those of `others`."""
+        offered = sorted({offer.accelerator for offer in self.prices.offers})
+        if isinstance(self.file.timings, str):
+            if not (known := [p for p in self._imported() if p.member in times and p.accelerator in offered]):
+                rule = "has no time of any of these models on any of these machines"
+                remedy = f"it needs one of {', '.join(sorted(times))} on one of {', '.join(offered)}"
+                raise InvalidInput(Problem(f"{self._where}: timings", rule, self.file.timings, remedy))
+            yield from known
+        for (name, accelerator), seconds in self._stated().items():
+            if accelerator == CORE:
+                continue
+            if name not in times or accelerator not in offered:
+                rule = "is no accelerator of your machines on which the model runs"
+                usable = ", ".join(each for each in offered if not self._is_cpu_only_on_gpu(name, each))
+                remedy = f"name one of: {usable}" if name in times else "remove it: hosted models are timed by requests"
+                raise InvalidInput(Problem(f"{self._where}: timings.{name}", rule, accelerator, remedy))
+            other = others.get((name, accelerator))
+            yield Profile(
+                member=name,
+                accelerator=accelerator,
+                timings=tuple(
+                    BatchTiming(batch_size=size, latency_p50_s=s, latency_p99_s=s, origin="given")
+                    for size, s in sorted(seconds.items())
+                ),
+                memory_gib=(other or times[name]).memory_gib,
+                load_s=(other or times[name]).load_s,
+                hop_p99_s=HOP_S if other is None else other.hop_p99_s,
+                origin="imported",
+                source=FILE,
+                date=date.today().isoformat(),
+                code=times[name].code,
+            )
+
+
+def _confirmed(stored: CoreTimes, new: CoreTimes) -> CoreTimes:
+    """The new times, with the stored CPU seconds where it confirms them.
+
+    Other seconds mean other costs and so a new search, whose cascades use up confidence on the certification rows. Noise alone
+    should not cause that.
+    """
+    same = stored.seconds.keys() == new.seconds.keys() and all(
+        _within(CONFIRMED, seconds, new.seconds[size]) for size, seconds in stored.seconds.items()
+    )
+    return new.model_copy(update={"seconds": stored.seconds}) if same else new
+
+
+def _within(factor: float, one: float, other: float) -> bool:
+    return max(one, other) <= factor * min(one, other)

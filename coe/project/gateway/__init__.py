@@ -1,0 +1,1 @@
+"""A project with routes between language models."""

@@ -1,0 +1,1 @@
+"""A gateway project with self-hosted language models."""

@@ -1,0 +1,28 @@
+"""Notes on the cluster files of a project with servers: all that its machines need and no file of ours holds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coe.project.folder import ProjectFolder
+from coe.project.gateway.routes import gateway_config
+from coe.project.servers.plan import served_models
+from coe.servers.command import Command
+from coe.types.billing import DISK_GB
+from coe.types.servers import ServerPlan
+
+STATE_THERE = "/var/tmp/coe/gateway"
+"""The folder of the gateway's proofs and ledger on the head."""
+
+
+def cluster_notes(project: ProjectFolder, plan: ServerPlan) -> Iterator[str]:
+    """A sentence for each thing that is left to the reader."""
+    entries = served_models(project).values()
+    programs = sorted({Command.read(entry.serve).words[0] if entry.serve else "ray[llm]" for entry in entries})
+    yield f"the machines need {', '.join(programs)}: name the packages in the project's requirements.txt"
+    yield f"weights are downloaded to disks of {DISK_GB} GB; for a model with a licence set HF_TOKEN before Ray starts"
+    if keys := sorted({model.key for model in gateway_config(project).models.values() if model.key}):
+        yield f"no file holds a key: give the head {', '.join(keys)} before Ray starts"
+    yield f"proofs and ledger are in {STATE_THERE} on the head: mount a lasting disk there"
+    if guessed := [each.deployment for each in plan.placements if each.origin in ("estimated", "unknown")]:
+        yield f"the speed of {', '.join(guessed)} is not measured: start one machine each first, and coe plan --measure"

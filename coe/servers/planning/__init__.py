@@ -1,0 +1,1 @@
+"""The planning of self-hosted language models: size, speed, placement and cost."""

@@ -1,0 +1,74 @@
+"""Pictures in requests: a file as the whole body, in base64 within JSON, or as an element of a binary tensor."""
+
+from __future__ import annotations
+
+import base64
+import re
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from coe.data.images import FORMATS, BadPicture, as_item, as_pixels, is_picture
+from coe.serving.http.in_place import Body
+from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
+from coe.types import Pool
+
+RULE = "must be a JPEG, PNG or WebP file"
+BASE64: JsonSchema = {"type": "string", "contentEncoding": "base64", "description": "A JPEG, PNG or WebP file."}
+_OBJECT = re.compile(rb"\s*.{0,3}\{", re.DOTALL)
+"""The beginning of a JSON object, perhaps after a byte-order mark."""
+
+
+@dataclass(frozen=True)
+class PictureReader:
+    """The reader of items that are pictures. Addresses of pictures are refused: the service fetches nothing for a client."""
+
+    shape: tuple[int, ...] | None = None
+    """(3, height, width) where the models take pixels; None where they take the files."""
+
+    @classmethod
+    def of(cls, pool: Pool) -> PictureReader | None:
+        """The reader for a pool; None where its items are no pictures."""
+        return cls() if pool.is_picture else cls(pool.input_shape) if pool.is_pixels else None
+
+    def is_file(self, body: Body) -> bool:
+        """True for a body that is no JSON object, and so stands for one picture."""
+        return is_picture(bytes(body[:64])) or not _OBJECT.match(body)
+
+    def takes(self, value: Any) -> bool:
+        """False for pixels as numbers, where the models take those."""
+        return self.shape is None or isinstance(value, str)
+
+    def item(self, where: str, value: Any) -> np.ndarray:
+        """An item from a file's bytes, their base64 or a data URL, or a list with one of these. Raises `InvalidInput`."""
+        if isinstance(value, list) and len(value) == 1:
+            value = value[0]
+        if isinstance(value, bytes) and value.isascii():
+            value = value.decode()
+        content = value if isinstance(value, bytes) else _from_base64(where, value)
+        try:
+            return np.array([as_item(content)]) if self.shape is None else as_pixels(content, self.shape)
+        except BadPicture as error:
+            raise refused(where, RULE, str(error)) from None
+
+
+def _from_base64(where: str, value: Any) -> bytes:
+    rule = f"{RULE}, within JSON in base64"
+    if not isinstance(value, str):
+        raise refused(where, rule, type(value).__name__)
+    text = value.partition(",")[2] if value.startswith("data:") else value
+    try:
+        return base64.b64decode("".join(text.split()), validate=True)
+    except ValueError:
+        raise refused(where, rule, shown(value[:60])) from None
+
+
+def with_pictures(body: dict[str, Any], pool: Pool) -> dict[str, Any]:
+    """OpenAPI's description of the body of `/predict`, with pictures where the pool takes them."""
+    if PictureReader.of(pool) is not None:
+        item = body["content"]["application/json"]["schema"]["properties"]["items"]["items"]["properties"]
+        item["input"] = BASE64 if pool.is_picture else {"anyOf": [BASE64, numbers_schema(pool.input_shape)]}
+        for kind in FORMATS:
+            body["content"][f"image/{kind.lower()}"] = {"schema": {"type": "string", "format": "binary"}}
+    return body

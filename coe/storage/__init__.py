@@ -1,0 +1,1 @@
+"""The program's own files: strict reading, atomic writing and file permissions."""

@@ -1,0 +1,131 @@
+"""Nodes of a Ray cluster are matched with the instance types of a plan, and Ray's own scheduler agrees with our selectors."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+
+import pytest
+import ray
+from ray._private.label_utils import validate_label_selector
+from ray._raylet import node_labels_match_selector
+
+import coe
+from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL
+from coe.cluster.nodes import HEAD, Matching, is_selected, living
+from coe.deploy import service
+from coe.errors import InvalidInput
+from coe.types import Plan, PlannedNodes, RouterPlacement
+
+
+def node(
+    name: str, gpu: str = "", *, cpus: int = 4, gpus: int = 1, labels: dict | None = None, **resources: float
+) -> dict:
+    """An entry of `ray.nodes()`."""
+    own = {ACCELERATOR_LABEL: gpu} if gpu else {}
+    resources |= {"CPU": cpus} | ({"GPU": gpus} if gpu else {}) | ({HEAD: 1} if name == "head" else {})
+    return {
+        "NodeID": name,
+        "Alive": True,
+        "NodeManagerAddress": name,
+        "Labels": own | (labels or {}),
+        "Resources": resources,
+    }
+
+
+def plan_on(counts: dict[str, int], router: str = "c7i.large") -> Plan:
+    offers = coe.machines([f"aws/{name}" if "/" not in name else name for name in counts]).offers[: len(counts)]
+    nodes = [
+        PlannedNodes.model_construct(node_type=o.node_type, count=n)
+        for o, n in zip(offers, counts.values(), strict=True)
+    ]
+    return Plan.model_construct(offers=offers, nodes=nodes, router=RouterPlacement(node_type=router))
+
+
+def selected(found: Matching, nodes: list[dict], node_type: str) -> set[str]:
+    """The nodes that Ray itself finds for a selector."""
+    selector = found.selector(node_type)
+    assert validate_label_selector(selector) is None
+    by_ray = {each.id for each in living(nodes) if node_labels_match_selector(dict(each.labels), selector)}
+    assert by_ray == {each.id for each in living(nodes) if is_selected(each.labels, selector)}
+    return by_ray
+
+
+PLAN = plan_on({"c7i.large": 1, "g4dn.xlarge": 2, "g6.xlarge": 1})
+
+
+def test_rays_own_labels_are_enough() -> None:
+    nodes = [node("head", cpus=0), node("t1", "T4"), node("t2", "T4"), node("l", "L4"), node("other", "A10G")]
+    found = Matching(PLAN, living(nodes))
+    assert not found.missing()
+    later = [*nodes, node("t3", "T4")]
+    assert [selected(found, later, n.node_type) for n in PLAN.nodes] == [{"head"}, {"t1", "t2", "t3"}, {"l"}]
+    assert found.router_options(1)["num_cpus"] == 0, "as on KubeRay, where the head declares none"
+    assert "1 T4 and 4 CPUs as g4dn.xlarge ($0.526 per hour)" in next(found.assumptions())
+
+
+def test_nodes_with_our_label_are_used_as_before() -> None:
+    labelled = [
+        node(name, gpu, labels={NODE_TYPE_LABEL: kind})
+        for name, gpu, kind in [
+            ("head", "", "c7i.large"),
+            ("t1", "T4", "g4dn.xlarge"),
+            ("t2", "T4", "g4dn.xlarge"),
+            ("l", "L4", "g6.xlarge"),
+        ]
+    ]
+    found = Matching(PLAN, living([*labelled, node("of-others", "T4")]))
+    assert [found.selector(n.node_type) for n in PLAN.nodes] == [{NODE_TYPE_LABEL: n.node_type} for n in PLAN.nodes]
+    assert not list(found.assumptions())
+
+
+def test_instance_types_with_the_same_gpu_are_told_apart_or_not_used() -> None:
+    larger = coe.machines(["aws/g4dn.2xlarge"]).offers[:1]
+    nodes = [
+        node("head"),
+        node("small", "T4"),
+        node("big", "T4", cpus=8),
+        node("odd", "T4", cpus=3),
+        node("four", "T4", gpus=4),
+    ]
+    found = Matching(PLAN, living(nodes), larger)
+    assert selected(found, nodes, "g4dn.xlarge") == {"small"}
+    assert found.missing() == {"g4dn.xlarge": 1, "g6.xlarge": 1}
+    assert "1 T4 and 3 CPUs, which could be aws/g4dn.xlarge or aws/g4dn.2xlarge" in found.shortage()
+    assert "\n" not in found.shortage()
+
+
+@pytest.mark.parametrize(
+    ("machine", "label"), [("gcp/a2-ultragpu-1g", "A100"), ("aws/p5.4xlarge", "H100"), ("aws/p3.2xlarge", "V100")]
+)
+def test_rays_names_of_gpus_leave_out_the_memory(machine: str, label: str) -> None:
+    nodes = [node("head"), node("gpu", label)]
+    found = Matching(plan_on({"c7i.large": 1, machine: 1}), living(nodes))
+    assert selected(found, nodes, machine.partition("/")[2]) == {"gpu"}
+
+
+def test_a_gpu_that_is_stated_as_a_resource_counts() -> None:
+    nodes = [node("head"), node("old", GPU=1, **{"accelerator_type:L4": 1}), node("unknown", GPU=1)]
+    found = Matching(plan_on({"c7i.large": 1, "g6.xlarge": 1}), living(nodes))
+    assert (selected(found, nodes, "g6.xlarge"), selected(found, nodes, "c7i.large")) == ({"old"}, {"head"})
+
+
+def test_a_single_router_stays_on_the_head_and_leaves_the_workers_to_models() -> None:
+    found = Matching(plan_on({"c7i.large": 3}), living([node("head", cpus=2), node("a", cpus=2), node("b", cpus=2)]))
+    assert not found.missing()
+    assert HEAD in found.router_options(1)["resources"]
+    assert "resources" not in found.router_options(2)
+
+
+def test_the_prices_of_a_stock_cluster_are_never_guessed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "connected", lambda _: nullcontext())
+    monkeypatch.setattr(
+        ray, "nodes", lambda: [node("head", cpus=2), node("t1", "T4"), node("t2", "T4"), node("l", "L4")]
+    )
+    with pytest.raises(InvalidInput, match=r"cluster: \[aws/c6a.large, aws/g4dn.xlarge, aws/g6.xlarge\]") as refused:
+        service.offers_of_cluster("a:1")
+    assert len(refused.value.problems) == 1
+    named = coe.machines(["aws/c6a.large", {"aws/g4dn.xlarge": 0.2}, "aws/g6.xlarge"]).offers
+    found = {
+        offer.node_type: (offer.quota, offer.usd_per_hour) for offer in service.offers_of_cluster("a:1", named).offers
+    }
+    assert found == {"c6a.large": (1, 0.0765), "g4dn.xlarge": (2, 0.2), "g6.xlarge": (1, 0.8048)}

@@ -1,0 +1,210 @@
+"""The load client: it measures the service, not itself, and reports a service without answers as an error."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import repeat
+from typing import Any
+
+import numpy as np
+import pytest
+
+from coe.data.dataset import DataSet
+from coe.errors import Unavailable
+from coe.project.classifiers.bench import drive
+from coe.web.load import open_loop, request_bytes
+
+ROWS = 50
+DATA = DataSet(
+    np.arange(2 * ROWS, dtype=np.float32).reshape(ROWS, 2) / 7,
+    np.zeros(ROWS, dtype=np.int64),
+    np.array([f"i{row}" for row in range(ROWS)]),
+    np.array(["test"] * ROWS),
+)
+
+
+class Stub(ThreadingHTTPServer):
+    """A service that answers every item with class 0 after `delay_s`."""
+
+    daemon_threads = True
+    request_queue_size = 512
+    delay_s = 0.0
+    starts = 0
+    """So many times it says that it is not ready yet."""
+    status = 200
+    ahead_s = 0.0
+    """The service's clock is ahead of the client's by so much."""
+    answered_s = 0.0
+    """The time of the last answer."""
+    asked: list[dict[str, Any]]
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.server_address[1]}"
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    server: Stub
+
+    def do_GET(self) -> None:
+        self.server.starts -= 1
+        if self.server.starts >= 0:
+            self._say(503, {"status": "not ready", "missing": ["tier 1 needs 1 of 1 members; down: small"]})
+        else:
+            self._say(200, {"status": "ready", "pool": {"classes": ["a", "b"]}})
+
+    def do_POST(self) -> None:
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.asked += body["items"]
+        time.sleep(self.server.delay_s)
+        if self.server.status != 200:
+            self._say(self.server.status, {"error": "the queues are full"})
+            return
+        answers = [{"id": i["id"], "answer": "a", "class": 0, "tier": 1, "degraded": False} for i in body["items"]]
+        self.server.answered_s = time.time()
+        self._say(200, {"answers": answers})
+
+    def date_time_string(self, timestamp: float | None = None) -> str:
+        return super().date_time_string((timestamp or time.time()) + self.server.ahead_s)
+
+    def _say(self, status: int, told: object) -> None:
+        body = json.dumps(told).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *args: object) -> None:
+        pass
+
+
+@contextmanager
+def stub(**settings: Any) -> Iterator[Stub]:
+    server = Stub(("127.0.0.1", 0), Handler)
+    server.asked = []
+    for name, value in settings.items():
+        setattr(server, name, value)
+    thread = threading.Thread(target=server.serve_forever, daemon=True)
+    thread.start()
+    try:
+        yield server
+    finally:
+        server.shutdown()
+        thread.join()
+        server.server_close()
+
+
+def test_every_item_is_sent_once_and_its_answer_kept() -> None:
+    with stub() as service:
+        run = drive(service.url, DATA, rate_per_s=500.0, source="letters:test")
+    sent = {item["id"]: item["input"] for item in service.asked}
+    assert sorted(sent) == sorted(DATA.items.tolist())
+    np.testing.assert_array_equal(np.array([sent[i] for i in DATA.items.tolist()], dtype=np.float32), DATA.x)
+    assert [(a.item, a.answer, a.http_status) for a in run.answers] == [(i, 0, 200) for i in DATA.items.tolist()]
+    assert run.data == "letters:test"
+
+
+def test_labels_are_those_of_the_service_whatever_their_order_in_the_data() -> None:
+    with stub() as service:
+        run = drive(service.url, replace(DATA, classes=("b", "a"), y=np.arange(ROWS) % 2), rate_per_s=500.0)
+    assert [a.answer == a.label for a in run.answers] == [row % 2 == 1 for row in range(ROWS)], "it answers a"
+
+
+def test_for_a_time_items_are_sent_in_turn() -> None:
+    with stub() as service:
+        run = drive(service.url, DATA, rate_per_s=300.0, seconds=0.5)
+    assert [a.item for a in run.answers] == [f"i{row % ROWS}" for row in range(150)]
+
+
+def test_a_query_costs_the_client_little_more_than_the_simplest_one_there_is() -> None:
+    """One core must drive thousands of queries a second, since the client's own delays count as the service's latency."""
+    with stub() as service:
+        began_s = time.thread_time()
+        drive(service.url, DATA, rate_per_s=400.0, seconds=1.0)
+        ours_s = time.thread_time() - began_s
+        connection = http.client.HTTPConnection("127.0.0.1", service.server_address[1])
+        began_s = time.thread_time()
+        for row in range(400):
+            item = {"id": str(DATA.items[row % ROWS]), "input": DATA.x[row % ROWS].tolist()}
+            connection.request("POST", "/predict", json.dumps({"items": [item]}))
+            json.loads(connection.getresponse().read())
+        simplest_s = time.thread_time() - began_s
+        connection.close()
+    assert ours_s < 2 * simplest_s
+
+
+def test_latency_counts_from_when_a_query_was_due_and_the_client_says_when_it_was_late_itself() -> None:
+    request = request_bytes("/predict", b'{"items": [{"id": "a"}]}')
+    with stub(delay_s=0.03) as service:
+        load = open_loop(service.url, repeat(request), np.zeros(5), connections=1)
+        run = drive(service.url, DATA, rate_per_s=100.0)
+    assert load.statuses == {200: 5}
+    assert load.latency_s.max() >= 5 * 0.03
+    assert load.late_p99_s >= 0.95 * 4 * 0.03
+    assert run.late_p99_s is not None
+    median_s = float(np.median([a.latency_s for a in run.answers]))
+    assert median_s >= 0.03
+    late = run.model_copy(update={"late_p99_s": 0.5})
+    assert (late.has_kept_up, run.model_copy(update={"late_p99_s": 0.001}).has_kept_up) == (False, True)
+
+
+def test_it_waits_until_the_service_is_ready() -> None:
+    with stub(starts=2) as service:
+        assert {a.http_status for a in drive(service.url, DATA, rate_per_s=500.0).answers} == {200}
+        service.starts = 10**6
+        with pytest.raises(Unavailable, match="not ready after 0 s: .*down: small"):
+            drive(service.url, DATA, rate_per_s=500.0, ready_within_s=0)
+    with pytest.raises(Unavailable, match="is the service up"):
+        drive(service.url, DATA, rate_per_s=500.0, ready_within_s=0)
+
+
+@pytest.mark.parametrize("ahead_s", [0.0, 60.0, -60.0])
+def test_a_run_has_the_times_of_the_services_clock(ahead_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its ledger has them, too; by the client's clock a bill would miss every call. A proxy that is set is for other places."""
+    monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:9")
+    with stub(ahead_s=ahead_s) as service:
+        run = drive(service.url, DATA, rate_per_s=500.0)
+        answered_s = service.answered_s + ahead_s
+    assert run.started_s - 2 < answered_s < run.ended_s + 2
+
+
+def test_a_run_without_answers_ends_with_the_reason() -> None:
+    refused = "none of 50 queries was answered: 50 with status 503.*the queues are full"
+    with stub(status=503) as service, pytest.raises(Unavailable, match=refused):
+        drive(service.url, DATA, rate_per_s=500.0)
+
+
+def test_connections_that_end_are_no_responses_and_others_go_on() -> None:
+    class Rude(Handler):
+        def do_POST(self) -> None:
+            if len(self.server.asked) % 2:
+                self.server.asked.append({})
+                self.close_connection = True
+            else:
+                super().do_POST()
+
+    with stub(RequestHandlerClass=Rude) as service:
+        due_s = np.arange(20) * 0.01
+        load = open_loop(service.url, repeat(request_bytes("/predict", b'{"items": [{"id": "a"}]}')), due_s)
+    assert load.statuses == {200: 10, 0: 10}
+
+
+def test_a_run_ends_after_its_last_answer_however_late_its_load_began(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Or the report would look for that answer in the ledger and find it outside of the run."""
+
+    def late(*arguments: Any, **options: Any) -> Any:
+        time.sleep(0.1)
+        return open_loop(*arguments, **options)
+
+    monkeypatch.setattr("coe.project.classifiers.bench.open_loop", late)
+    with stub() as server:
+        bench = drive(server.url, DATA, rate_per_s=1000.0)
+    assert bench.started_s <= server.answered_s <= bench.ended_s

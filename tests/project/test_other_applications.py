@@ -1,0 +1,228 @@
+"""A cluster that serves others: a project has a place beside them, and knows its own application."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import coe
+from coe.deploy import applications, service
+from coe.deploy.applications import FOLDER_ENV, RELEASE_ENV
+from coe.errors import InvalidInput, Unavailable
+from coe.gateway.config import serve_entry
+from coe.project import deployment
+from coe.project.gateway import deployment as routes_deployment
+from coe.project.gateway.routes import gateway_config
+from coe.project.on_cluster import SERVED
+from coe.project.other_applications import find_place
+from coe.project.running import STATE, RunningService, running
+from coe.project.service import down
+from coe.project.starter import write_starter
+from coe.storage import files
+from coe.types import Plan
+from tests.fleet_case import aws_plan
+from tests.project.test_gateway_project import project as gateway
+
+Details = dict[str, Any]
+CLUSTER = "10.0.0.1:6379"
+
+
+def serving(monkeypatch: pytest.MonkeyPatch, *, host: str = "127.0.0.1", port: int = 8123, **found: Details) -> None:
+    """The cluster serves these applications."""
+    details = {"http_options": {"host": host, "port": port}, "applications": found}
+    monkeypatch.setattr(applications, "serve_details", lambda: details)
+
+
+def stranger(route: str | None = "/hello") -> Details:
+    """What Serve says of an application that is not ours."""
+    return {"status": "RUNNING", "route_prefix": route, "deployments": {"Hello": {"deployment_config": {}}}}
+
+
+def cascade(plan: Plan, route: str = "/") -> Details:
+    """What it says of a plan that `coe up` has deployed."""
+    router = {"deployment_config": {"user_config": {"plan": plan.model_dump(mode="json", exclude_none=True)}}}
+    return {"status": "RUNNING", "route_prefix": route, "deployments": {"router": router}}
+
+
+def from_file(entry: dict[str, Any]) -> Details:
+    """What it says of an application that came with a file, as those of release 0.2.0 did."""
+    return {"status": "RUNNING", "route_prefix": "/", "deployed_app_config": entry, "deployments": {}}
+
+
+def project(folder: Path, name: str = "", route: str = "/") -> coe.Project:
+    write_starter(folder)
+    text = (folder / "coe.yaml").read_text()
+    named = f"name: {name}\n" if name else ""
+    (folder / "coe.yaml").write_text(f"{named}{text}\nservice: {{route_prefix: {route}}}\n")
+    return coe.open(folder)
+
+
+def plan(name: str, *models: str) -> Plan:
+    """A plan of this name, whose models have these fingerprints (letters)."""
+    found = aws_plan()
+    members = [
+        m.model_copy(update={"sha256": s * 64, "model": "nets:own"})
+        for m, s in zip(found.pool.members, models, strict=False)
+    ]
+    pool = found.pool.model_copy(update={"members": (*members, *found.pool.members[len(members) :])})
+    return found.model_copy(update={"name": name, "pool": pool})
+
+
+def place(found: coe.Project, new: Plan | None = None) -> str:
+    """The application that the project deploys there, or the message of the refusal."""
+    try:
+        return find_place(found, CLUSTER, new, running(found), replace=False)
+    except Unavailable as error:
+        return str(error)
+
+
+def test_a_project_has_a_place_beside_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    found = project(tmp_path / "shop")
+    serving(monkeypatch, hello=stranger(), second=cascade(plan("second"), "/second"), by_handle=stranger(None))
+    assert place(found, plan("shop")) == "shop"
+
+
+def test_where_its_route_or_name_is_taken_the_message_has_the_line_to_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = project(tmp_path / "shop")
+    serving(monkeypatch, first=cascade(plan("first")))
+    told = place(found, plan("shop"))
+    for part in (
+        "serves the project first, and it has the route /, which this one wants",
+        "write in coe.yaml: `service: {route_prefix: /shop}`",
+        "write `name: first` there",
+        f"coe up --replace --address {CLUSTER}",
+    ):
+        assert part in told
+    assert place(project(tmp_path / "second/shop", route="/shop"), plan("shop")) == "shop", "the line works"
+    serving(monkeypatch, shop=stranger())
+    assert "the application shop, and it has the name shop, too" in place(found, plan("shop"))
+    assert "write in coe.yaml: `name: shop-2`" in place(found, plan("shop"))
+    assert place(project(tmp_path / "third/shop", "shop-2"), plan("shop-2")) == "shop-2"
+
+
+def test_a_route_must_be_a_path(tmp_path: Path) -> None:
+    for number, wrong in enumerate(("shop", "/shop/", "//", "/a b")):
+        with pytest.raises(InvalidInput, match="service.route_prefix"):
+            project(tmp_path / str(number), route=f"'{wrong}'")
+    assert project(tmp_path / "right", route="/teams/shop-2").file.service.route_prefix == "/teams/shop-2"
+
+
+@pytest.mark.parametrize(
+    ("name", "served", "new", "is_ours"),
+    [
+        ("", plan("shop"), plan("shop"), True),
+        ("", plan("laptop-folder", "a", "b"), plan("shop", "a", "c"), True),
+        ("", plan("laptop-folder", "a", "b"), plan("shop", "c", "d"), False),
+        ("", plan("shop", "a", "b"), plan("shop", "c", "d"), False),
+        ("tickets", plan("tickets", "a"), plan("tickets", "b"), True),
+        ("tickets", plan("shop", "a"), plan("tickets", "a"), False),
+    ],
+    ids=[
+        "again",
+        "a copy elsewhere",
+        "other models",
+        "a folder of that name",
+        "by name, all models new",
+        "a named copy",
+    ],
+)
+def test_a_project_is_known_by_its_name_and_without_one_by_its_models(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, served: Plan, new: Plan, is_ours: bool
+) -> None:
+    found = project(tmp_path / "shop", name)
+    for details in (cascade(served), from_file({"args": {"plan": served.model_dump(mode="json")}})):
+        serving(monkeypatch, coe=details)
+        assert (place(found, new) == "coe") == is_ours, "it goes on under the name that it has there"
+
+
+def test_models_that_anybody_may_have_say_nothing_of_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    public = [{"model": "distilbert/sst2", "weights": None}, {"model": "", "weights": "s3://models/resnet.safetensors"}]
+    for changes in public:
+        both = []
+        for name in ("theirs", "shop"):
+            found = plan(name, "a")
+            members = (found.pool.members[0].model_copy(update=changes),)
+            both.append(found.model_copy(update={"pool": found.pool.model_copy(update={"members": members})}))
+        serving(monkeypatch, theirs=cascade(both[0]))
+        assert "the project theirs" in place(project(tmp_path / str(changes["weights"])[:2] / "shop"), both[1])
+
+
+def test_a_gateway_is_known_by_its_folder_or_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second = (gateway(tmp_path / name, "http://127.0.0.1:9") for name in ("first", "second"))
+    entry = serve_entry(gateway_config(first), "coe")
+    live = entry["deployments"][0]["user_config"]
+    environment = {"runtime_env": {"env_vars": {FOLDER_ENV: str(tmp_path / "first"), RELEASE_ENV: "0.3.0"}}}
+    now, before = (
+        {"gateway": {"deployment_config": {"user_config": live, "ray_actor_options": options}}}
+        for options in (environment, {})
+    )
+    for details in ({**stranger("/"), "deployments": now}, {**from_file(entry), "deployments": before}):
+        serving(monkeypatch, coe=details)
+        assert place(first) == "coe"
+        assert "the project first" in place(second)
+    state = RunningService(url="u", address="a:1", where="gateway", owns_cluster=False)
+    first.cache.folder.mkdir()
+    files.write(first.cache.path(STATE), state)
+    (tmp_path / "first").rename(tmp_path / "moved")
+    assert place(coe.open(tmp_path / "moved")) == "coe"
+    assert "the project first" in place(second)
+
+
+def test_up_ends_only_what_has_its_place_and_only_with_replace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    found, steps = gateway(tmp_path, "http://127.0.0.1:9"), list[object]()
+    serving(monkeypatch, hello=stranger("/"), other=stranger("/other"))
+    monkeypatch.setattr(service, "head", lambda: "")
+    monkeypatch.setattr(routes_deployment, "connected", lambda _: nullcontext())
+    monkeypatch.setattr(applications, "end", steps.append)
+    monkeypatch.setattr(routes_deployment, "change_to", lambda *_: steps.append("deploy"))
+    with pytest.raises(Unavailable, match="the application hello, and it has the route /"):
+        deployment.up(found, address=CLUSTER)
+    assert not steps
+    deployment.up(found, address=CLUSTER, replace=True)
+    assert steps == ["hello", "deploy"]
+
+
+def test_serve_starts_anew_for_another_address_unless_others_use_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found, steps = gateway(tmp_path, "http://127.0.0.1:9"), list[str]()
+    monkeypatch.setattr(service, "head", lambda: "")
+    monkeypatch.setattr(applications, "end_serve", lambda: steps.append("end Serve"))
+    monkeypatch.setattr(routes_deployment, "connected", lambda _: nullcontext())
+    monkeypatch.setattr(routes_deployment, "change_to", lambda *_: steps.append("deploy"))
+    serving(monkeypatch, host="0.0.0.0", by_hand=stranger())
+    with pytest.raises(
+        Unavailable, match=r"listens on 0.0.0.0:8123, not on 127.0.0.1:8123.* with the application by_hand"
+    ):
+        deployment.up(found, address="a:1")
+    serving(monkeypatch, host="0.0.0.0")
+    deployment.up(found, address="a:1")
+    serving(monkeypatch, by_hand=stranger())
+    deployment.up(found, address="a:1")
+    assert steps == ["end Serve", "deploy", "deploy"]
+
+
+def test_down_ends_only_the_projects_own_application(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    found, ended = project(tmp_path / "shop"), list[str]()
+    found.cache.folder.mkdir()
+    monkeypatch.setattr("coe.deploy.connection.connected", lambda _: nullcontext())
+    monkeypatch.setattr(service, "fetch_ledger", lambda *_: None)
+    monkeypatch.setattr("ray.nodes", list)
+    monkeypatch.setattr(applications, "end", lambda name: ended.append(name) or True)
+
+    def is_ended(**served: Details) -> bool:
+        state = RunningService(url="u", address=CLUSTER, where="cluster", owns_cluster=False, application="shop")
+        files.write(found.cache.path(STATE), state)
+        files.write(found.cache.path(SERVED), plan("shop", "a"))
+        serving(monkeypatch, **served)
+        return down(found)
+
+    assert not is_ended(second=cascade(plan("second-shop", "b")), hello=stranger())
+    assert is_ended(shop=cascade(plan("shop", "a"), "/shop"), second=cascade(plan("second-shop", "b")))
+    assert is_ended(coe=cascade(plan("second-shop", "a"))), "the same models: this project under another name"
+    assert ended == ["shop", "coe"]
