@@ -3,7 +3,7 @@
 A *head* is a first tier with its items sorted by falling score; a *tail* says, for each item that the head defers, whether the
 answer is right and what it costs. Accepting the first c items of the sorted head and deferring the rest is one configuration. The
 kernel visits every one and keeps, for every number of right answers (and, separately, of losses against a reference), the
-cheapest found; so the front is exact. With `RecallTargets` it also keeps the cheapest among those that find enough of every class.
+cheapest found; so the front is exact. With `RecallTargets` it also keeps the cheapest that reaches every class's recall.
 """
 
 from __future__ import annotations
@@ -97,8 +97,8 @@ class RecallTargets:
 
 @dataclass(frozen=True)
 class Best:
-    """The cheapest configuration for every count 0..items; cost is infinite where none was found. With `RecallTargets` there is a row of
-    counts for each level.
+    """The cheapest configuration for every count 0..items; cost is infinite where none was found. With `RecallTargets` there is
+    a row of counts for each level.
 
     cost: mean cost per item.    head, tail, gate: numbers of the head, the tail and the gate of that head.
     """

@@ -49,7 +49,6 @@ IMPORTS = {
 
 PURE = (
     "errors",
-    "utils",
     "types",
     "cascade",
     "cost",

@@ -27,7 +27,7 @@ def reader(
 ) -> Read:
     """The reader of replies for these options.
 
-    extract: ``choice`` (the class that the reply gives as its answer: `coe.llm.answers.read_choice`), ``mention`` (the one class that
+    extract: ``choice`` (the reply's stated answer: `coe.llm.answers.read_choice`), ``mention`` (the one class that
     occurs in the reply, even in a refusal), ``whole``, ``letter``, ``number``, ``boxed`` (`coe.members.recorded.extract`), or a
     dotted path. pattern: a regular expression with one group instead; its last match counts. normalise: a function applied to
     answer and class names before they are compared, without regard to case and to punctuation around them. letters: the answer is
