@@ -10,7 +10,7 @@ from coe.types.servers import is_served
 
 
 class ProjectFolder:
-    """All that a gateway needs of a project; `coe.project.classifiers.results.ProjectResults` adds what follows from models and data."""
+    """All that a gateway needs of a project."""
 
     def __init__(self, folder: str | Path = ".") -> None:
         """Raises `InvalidInput` for a folder without a valid `coe.yaml`."""
