@@ -47,7 +47,7 @@ from benchmarks.serving_apps import MAX_PER_BATCH, first_tier
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.http.direct import DirectProtocol
-from coe.serving.http.number_arrays import loads, prepare
+from coe.serving.http.number_arrays import loads
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.replica_server import ReplicaServer
@@ -201,8 +201,7 @@ def _echo(pipe: Connection, *_: Any) -> None:
     _answering(pipe, len)
 
 
-def _reader(pipe: Connection, _members: object, setup: RouterSetup, _calls: object) -> None:
-    prepare(serving.NUMBERS[setup.body])
+def _reader(pipe: Connection, *_: Any) -> None:
     _answering(pipe, lambda body: len(np.asarray(loads(body)["items"][0]["input"], dtype=np.float32)))
 
 

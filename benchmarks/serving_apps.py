@@ -16,7 +16,7 @@ from ray import serve
 from ray.serve import Application
 from ray.serve.handle import DeploymentHandle
 
-from coe.serving.http.number_arrays import MANY, loads, prepare
+from coe.serving.http.number_arrays import loads
 
 CLASSES = 10
 MAX_PER_BATCH = 64
@@ -55,10 +55,7 @@ class Echo:
 
 @serve.deployment(num_replicas=1, max_ongoing_requests=1000)
 class Reader:
-    """The least that any service of a model does: it reads the numbers, with the fastest parser we know."""
-
-    def __init__(self) -> None:
-        prepare(MANY)
+    """The least that any service of a model does: it reads the numbers, with the parser that `coe` uses."""
 
     async def __call__(self, request: Request) -> Any:
         numbers = np.asarray(loads(await request.body())["items"][0]["input"], dtype=np.float32)

@@ -20,7 +20,6 @@ import uvloop
 from coe.ledger import LedgerReader
 from coe.router.queries import Answers, Overloaded, QueryCost
 from coe.serving.active_plan import ActivePlan
-from coe.serving.http import in_place
 from coe.serving.http.protocol import answer_headers
 from coe.serving.http.questions import answer_lines
 from coe.storage import files
@@ -31,6 +30,8 @@ from coe.web.load import request_bytes
 from tests.serving.web_case import FakeRouter, Served, item, planned, served
 
 NOT_PLAIN = "Content-Encoding: identity\r\n"
+LONG_BYTES = 2**18
+"""A body of this size arrives in several parts."""
 
 
 def body(*rows: int) -> bytes:
@@ -111,7 +112,7 @@ def test_a_doubtful_head_is_left_to_the_web_server(extra: str) -> None:
         assert (response(back)[0], service.router.direct) == (400, 0)
 
 
-@pytest.mark.parametrize("spaces", [0, in_place.LONG_BYTES])
+@pytest.mark.parametrize("spaces", [0, LONG_BYTES])
 def test_a_body_that_does_not_come_gives_its_place_back(spaces: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coe.serving.http.direct.BODY_S", 0.3)
     request = request_bytes("/predict", b" " * spaces + body(1))
@@ -131,31 +132,18 @@ def test_a_body_that_does_not_come_gives_its_place_back(spaces: int, monkeypatch
             with connected(service) as (client, back):
                 client.sendall(request)
                 assert response(back)[0] == 200
-    assert len(in_place._spare) == in_place.MAX_BODIES
 
 
-def test_more_long_bodies_at_once_than_there_is_memory_for_are_all_read() -> None:
-    rows = range(in_place.MAX_BODIES + 10)
-    requests = [request_bytes("/predict", b" " * (in_place.LONG_BYTES + row) + body(row)) for row in rows]
+def test_long_bodies_that_arrive_at_once_are_all_read() -> None:
+    rows = range(8)
+    requests = [request_bytes("/predict", b" " * (LONG_BYTES + row) + body(row)) for row in rows]
     with served(run_loop=uvloop.run) as service, ExitStack() as stack:
         clients = [stack.enter_context(connected(service)) for _ in rows]
         for (client, _), request in zip(clients, requests, strict=True):
             client.sendall(request[:-20])
-        deadline_s = time.monotonic() + 20
-        while in_place._spare and time.monotonic() < deadline_s:
-            time.sleep(0.005)
-        assert not in_place._spare
         for row, (client, back), request in zip(rows, clients, requests, strict=True):
             client.sendall(request[-20:])
             assert json.loads(response(back)[2])["answers"][0]["id"] == f"row{row}"
-    assert len(in_place._spare) == in_place.MAX_BODIES
-
-
-def test_memory_that_an_array_still_looks_at_is_not_lent_again() -> None:
-    memory = bytearray(b"abcd")
-    with memoryview(memory):
-        assert in_place._sized(memory, 4) is not memory
-    assert in_place._sized(memory, 4) is memory
 
 
 def test_queries_of_both_ways_are_counted_for_their_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coe.errors import InvalidInput
 from coe.serving.http import number_arrays
+from coe.serving.http.predict_api import parsed_items
 
 ROW = np.random.default_rng(0).normal(size=600).tolist()
+TEXT = orjson.dumps(ROW).decode()
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | st.text(max_size=3),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=2), inner, max_size=4),
@@ -72,3 +75,33 @@ def test_long_lists_become_arrays_of_their_shape() -> None:
     flat, nested = number_arrays.loads(orjson.dumps([{"a": ROW}, {"a": [ROW, ROW]}]))
     assert flat["a"].tolist() == ROW
     assert nested["a"].shape == (2, 600)
+
+
+@pytest.mark.parametrize(
+    "items",
+    [
+        '{"input": ROW}, {"id": "b", "input" : ROW}',
+        '{"id": "\\"input\\": [1]", "input": ROW}',
+        '{"input": ROW, "input": [1]}',
+        '{"\\u0069nput": ROW}, {"input": ROW}',
+        '{"id": {"data": ROW}, "input": ROW}',
+        '{"input": ROW, "data": ROW}',
+        '{"input": [ROW]}',
+        '{"input": ROW',
+        *(f'{{"input": {TEXT[:-1].rpartition(",")[0]}, {last}]}}' for last in ("3.4e38", "-3.5e38", "1e60")),
+        *(f'{{"input": [{first}, {TEXT.partition(",")[2]}}}' for first in ("1e39", "null", "NaN", "true", '"1"')),
+    ],
+)
+def test_requests_mean_the_same_with_and_without_quick_readers(items: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def outcome() -> object:
+        try:
+            found = parsed_items(f'{{"items": [{items}]}}'.replace("ROW", TEXT).encode(), (600,), iter("xyz"))
+        except InvalidInput as error:
+            return [(problem.where, problem.rule) for problem in error.problems]
+        return {name: (array.dtype, array.tobytes()) for name, array in found.items()}
+
+    as_arrays = outcome()
+    monkeypatch.setattr(number_arrays, "loads", orjson.loads)
+    packed = outcome()
+    monkeypatch.setattr(number_arrays, "finite_floats", lambda _value: None)
+    assert as_arrays == packed == outcome()

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, ClassVar
 
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE
 
-from coe.serving.http.in_place import InPlaceReader
 from coe.web.short_path import ServeProtocol
 from coe.web.web_server import BODY_S
 
@@ -36,7 +35,7 @@ class DirectProtocol(ServeProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """asyncio: a client has connected."""
         super().connection_made(transport)
-        self._socket, self._in_place = transport, InPlaceReader(transport, self)
+        self._socket = transport
         self._is_in_message = self._is_ending = False
         self._request: DirectRequest | None = None
         self._early = b""
@@ -52,11 +51,7 @@ class DirectProtocol(ServeProtocol):
             start = data.find(b"\r\n\r\n", 0, MAX_HEAD_BYTES) + 4
             request = self._request = self._begun(data[: start - 4]) if start > 4 else None
             if request is None:
-                self._leave_to_uvicorn(data)
-                return
-            if request.has_ended:
-                self._in_place.step_aside()
-            elif self._in_place.collect(request.lacking, memoryview(data)[start:], request.take):
+                super().data_received(data)
                 return
         end = start + request.lacking
         if len(data) > end:
@@ -64,10 +59,6 @@ class DirectProtocol(ServeProtocol):
             self.flow.pause_reading()
         if request.lacking:
             request.take(data[start:end])
-
-    def _leave_to_uvicorn(self, data: bytes) -> None:
-        self._in_place.step_aside()
-        super().data_received(data)
 
     def _begun(self, data: bytes) -> DirectRequest | None:
         """The request that begins with this head, if it can go the direct way."""
@@ -109,7 +100,7 @@ class DirectProtocol(ServeProtocol):
         elif self._early and not self._socket.is_closing():
             early, self._early = self._early, b""
             self.flow.resume_reading()
-            self._leave_to_uvicorn(early)
+            super().data_received(early)
 
     def _watch_later(self) -> None:
         self._watch = self.loop.call_later(min(BODY_S, self.timeout_keep_alive) / 4, self._watch_the_time)
@@ -123,7 +114,7 @@ class DirectProtocol(ServeProtocol):
             self.transport.close()
         elif self._request is not None and self._request.lacking and waited_s > BODY_S:
             self._is_ending = True
-            self._request.time_out(self._in_place.arrived_bytes)
+            self._request.time_out()
             self.transport.close()
         else:
             self._watch_later()
@@ -150,7 +141,6 @@ class DirectProtocol(ServeProtocol):
             self._watch.cancel()
         if self._request is not None and self._request.lacking:
             self._request.end(0)
-        del self._in_place  # it refers to this protocol, so both would wait for the garbage collector
         super().connection_lost(exc)
 
 

@@ -16,7 +16,6 @@ from starlette.responses import Response
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import Answers, Overloaded, Submit
 from coe.serving.http.direct import DirectProtocol
-from coe.serving.http.in_place import Body
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, TooSlow
 from coe.serving.http.questions import FAULT, Form, Forms, overloaded
@@ -90,14 +89,14 @@ class DirectRequest:
         self._connection, self._routes, self._head = connection, routes, head
         self.lacking = head.body_bytes
         """Bytes of the body that are still to come."""
-        self._parts: list[Body] = []
+        self._parts: list[bytes] = []
         self.has_ended = False
         """True once it is answered or refused; its body may still be arriving."""
         self._context, rejection = routes.access.begin(head.path, head.headers, connection.client)
         if rejection is not None:
             self._refuse(error_response(head.path, rejection.message, rejection.status, rejection.headers))
 
-    def take(self, part: Body) -> None:
+    def take(self, part: bytes) -> None:
         """Take a part of the body; with the last one the items join the router's queue."""
         self.lacking -= len(part)
         if not self.has_ended:
@@ -105,7 +104,7 @@ class DirectRequest:
         if self.lacking:
             return
         if not self.has_ended:
-            form, body, self._parts = self._head.form, b"".join(self._parts) if self._parts[1:] else part, []
+            form, body, self._parts = self._head.form, b"".join(self._parts), []
             try:
                 self._question = form.read(body)
                 self._routes.submit(*form.asked(self._question), self._answered)
@@ -126,10 +125,10 @@ class DirectRequest:
             self._fail(error)
         self._connection.go_on()
 
-    def time_out(self, held_bytes: int) -> None:
-        """Refuse a body that takes too long.   held_bytes: have arrived, and were not given to `take`."""
+    def time_out(self) -> None:
+        """Refuse a body that takes too long."""
         if not self.has_ended:
-            arrived = f"{self._head.body_bytes - self.lacking + held_bytes} bytes"
+            arrived = f"{self._head.body_bytes - self.lacking} bytes"
             self._fail(TooSlow(Problem("body", f"must come within {BODY_S:g} s", arrived)))
 
     def _fail(self, error: Exception) -> None:

@@ -10,7 +10,6 @@ from typing import Any
 import numpy as np
 
 from coe.data.images import FORMATS, BadPicture, as_item, as_pixels, is_picture
-from coe.serving.http.in_place import Body
 from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
 from coe.types import Pool
 
@@ -32,9 +31,9 @@ class PictureReader:
         """The reader for a pool; None where its items are no pictures."""
         return cls() if pool.is_picture else cls(pool.input_shape) if pool.is_pixels else None
 
-    def is_file(self, body: Body) -> bool:
+    def is_file(self, body: bytes) -> bool:
         """True for a body that is no JSON object, and so stands for one picture."""
-        return is_picture(bytes(body[:64])) or not _OBJECT.match(body)
+        return is_picture(body[:64]) or not _OBJECT.match(body)
 
     def takes(self, value: Any) -> bool:
         """False for pixels as numbers, where the models take those."""

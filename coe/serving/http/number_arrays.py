@@ -3,19 +3,11 @@
 from __future__ import annotations
 
 import math
-import re
-import secrets
 import struct
-import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import orjson
-
-from coe.serving.http.in_place import Body
-
-if TYPE_CHECKING:
-    from coe.serving.http.number_scanner import Scanner
 
 try:
     import simdjson  # type: ignore[import-untyped,import-not-found,unused-ignore]
@@ -26,80 +18,28 @@ LONG_BYTES = 1200
 """Mean size of a list from which it is read faster in this way."""
 _parser = None if simdjson is None else simdjson.Parser()
 """It keeps its memory for the next body."""
-MANY = 256
-"""Numbers of an item from which the compiled reader is worth its start, and 100 MB of memory."""
-_scanner: Scanner | None = None
-_LIST = re.compile(rb'"(?:input|data)"\s*:\s*(?=\[)')
-"""The keys of numbers for models. In JSON no text can hold this, since its quotes would be escaped."""
-_MARK = secrets.token_hex(8)
 
 
-def prepare(numbers: int) -> None:
-    """Get ready for items of so many numbers; that may take seconds."""
-    global _scanner
-    if numbers >= MANY and _scanner is None and sys.byteorder == "little":
-        from coe.serving.http.number_scanner import Scanner
-
-        _scanner = Scanner()
-
-
-def loads(body: Body) -> Any:
-    """The value of a JSON text, in which lists that hold numbers alone may be arrays of their shape: of float64, or under the
-    keys `input` and `data` of these rounded to float32, which are all finite.
+def loads(body: bytes) -> Any:
+    """The value of a JSON text, in which lists that hold only numbers may be float64 arrays of their shape.
 
     Raises `orjson.JSONDecodeError` for anything else than JSON.
     """
     if len(body) < LONG_BYTES:
         return orjson.loads(body)
-    if _scanner is not None and (value := _scanned(body, _scanner)) is not None:
-        return value
     lists = _lists_in(body, len(body) // LONG_BYTES)
     if _parser is None or lists is None:
         return orjson.loads(body)
     reader = _Reader()
     try:
         value = reader.read(_parser.parse(body))
-    except (
-        ValueError,
-        TypeError,
-        LookupError,
-        RuntimeError,
-    ):  # no JSON, or some that only orjson reads as it should be
+    except (ValueError, TypeError, LookupError, RuntimeError):  # not JSON, or JSON that only orjson reads correctly
         return orjson.loads(body)
     return value if reader.lists == lists else orjson.loads(body)
 
 
-def _scanned(body: Body, scanner: Scanner) -> Any:
-    """The value, for which orjson reads only what is around the lists; None where one of them is no array."""
-    around: list[Body] = []
-    arrays: dict[str, np.ndarray] = {}
-    position = 0
-    while key := _LIST.search(body, position):
-        found = scanner.array_at(body, key.end())
-        if found is None or found[0].size < MANY:
-            return None
-        mark = f"{_MARK}{len(arrays)}"
-        around += body[position : key.end()], f'"{mark}"'.encode()
-        arrays[mark], position = found
-    try:
-        return _with_arrays(orjson.loads(b"".join((*around, body[position:]))), arrays) if arrays else None
-    except RecursionError:
-        return None
-
-
-def _with_arrays(value: Any, arrays: dict[str, np.ndarray]) -> Any:
-    """The value with arrays in place of their marks."""
-    if isinstance(value, dict):
-        return {key: _with_arrays(part, arrays) for key, part in value.items()}
-    if isinstance(value, list):
-        return [_with_arrays(part, arrays) for part in value]
-    return arrays.get(value, value)
-
-
 def finite_floats(value: Any) -> np.ndarray | None:
-    """A flat list of numbers or a scanned array as float32, quickly; None for all else, and unless all are finite."""
-    if type(value) is np.ndarray:
-        return value if value.dtype == np.float32 else None
+    """A flat list of numbers as float32, quickly; None for all else, and unless all are finite."""
     if type(value) is not list or not value or type(value[0]) is bool:
         return None
     try:
@@ -109,7 +49,7 @@ def finite_floats(value: Any) -> np.ndarray | None:
     return np.frombuffer(bytearray(packed), np.float32) if math.isfinite(sum(value)) else None
 
 
-def _lists_in(body: Body, most: int) -> int | None:
+def _lists_in(body: bytes, most: int) -> int | None:
     """The number of opening brackets; None for more than `most`. `bytes.count` takes a fifth of the time of parsing."""
     position = -1
     for count in range(most + 1):

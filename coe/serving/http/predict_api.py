@@ -12,7 +12,6 @@ members that replied abstained, `answer` is null and `class` is -2, as in tables
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import repeat
@@ -29,7 +28,6 @@ from coe.errors import InvalidInput
 from coe.router.queries import Unanswered
 from coe.serving.http import number_arrays, protocol
 from coe.serving.http.image_items import PictureReader, with_pictures
-from coe.serving.http.in_place import Body
 from coe.serving.http.protocol import (
     Handler,
     ObjectKeys,
@@ -134,7 +132,7 @@ class PredictApi:
 
 
 def parsed_items(
-    body: Body,
+    body: bytes,
     input_shape: Sequence[int],
     fresh_ids: Iterator[str],
     max_items: int = MAX_ITEMS,
@@ -149,7 +147,7 @@ def parsed_items(
     Raises `InvalidInput` naming the field of the first mistake, `TooLarge` for more than `max_items`.
     """
     if pictures is not None and pictures.is_file(body):
-        return {next(fresh_ids): pictures.item("body", bytes(body))}
+        return {next(fresh_ids): pictures.item("body", body)}
     are_numbers = not is_text and records is None and (pictures is None or pictures.shape is not None)
     items = BODY.check("body", parsed_json(body, with_arrays=are_numbers))["items"]
     if not isinstance(items, list) or not items:
@@ -290,7 +288,6 @@ class Ready(protocol.JsonObject):
 def mount(api: FastAPI, service: Service) -> PredictApi:
     """Add the routes and their part of the OpenAPI document."""
     own, pool = PredictApi(service, FreshIds()), service.plan.pool
-    number_arrays.prepare(math.prod(pool.input_shape))
     api.add_api_route(
         "/predict",
         own.predict,

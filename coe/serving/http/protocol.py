@@ -28,7 +28,6 @@ from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import Answers, QueryCost, Unanswered
 from coe.serving.http import number_arrays
-from coe.serving.http.in_place import Body
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
 from coe.types import Access, Plan, Pool
@@ -185,7 +184,7 @@ def most_bytes(pool: Pool, max_items: int) -> int:
     return others + max_items * NUMBER_BYTES * math.prod(pool.input_shape)
 
 
-def parsed_json(body: Body, *, with_arrays: bool = False) -> Any:
+def parsed_json(body: bytes, *, with_arrays: bool = False) -> Any:
     """The JSON value of a body; `InvalidInput` where it is none.   with_arrays: long lists of numbers may be arrays.
 
     Values that orjson refuses are tried with Python's own parser: it accepts NaN, which then gets a better error message.

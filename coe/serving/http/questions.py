@@ -11,7 +11,6 @@ from starlette.responses import JSONResponse, Response
 
 from coe.errors import InvalidInput
 from coe.router.queries import Answers, Overloaded, Unanswered
-from coe.serving.http.in_place import Body
 from coe.serving.http.protocol import Service, answer_headers, body_of, context_of, retry_after
 from coe.types.records import Answer
 
@@ -27,7 +26,7 @@ class Form(Protocol[Q]):
     """A protocol with the options in the head of a request. It serves any number of bodies."""
 
     @property
-    def read(self) -> Callable[[Body], Q]:
+    def read(self) -> Callable[[bytes], Q]:
         """A function from a body to its question, which can be pickled. It raises `InvalidInput`."""
 
     def asked(self, question: Q) -> tuple[Mapping[str, np.ndarray], float]:

@@ -8,20 +8,19 @@ from __future__ import annotations
 import numpy as np
 
 from coe.data import tensor_bytes
-from coe.serving.http.in_place import Body
 from coe.serving.http.protocol import refused
 
 HEADER = "Inference-Header-Content-Length"
 
 
-def split(body: Body, header: str | None) -> tuple[Body, bytes]:
+def split(body: bytes, header: str | None) -> tuple[bytes, bytes]:
     """JSON and the binary part of a body; without the header all of it is JSON. `InvalidInput` for an impossible header."""
     if header is None:
         return body, b""
     is_count = header.isascii() and header.isdigit() and len(header) <= 19
     if not is_count or not 0 < int(header) <= len(body):
         raise refused(HEADER, f"must be a number of bytes from 1 to the body's {len(body)}", header[:40])
-    return body[: int(header)], bytes(memoryview(body)[int(header) :])
+    return body[: int(header)], body[int(header) :]
 
 
 def numbers(where: str, data: bytes, datatype: str, count: int) -> np.ndarray:

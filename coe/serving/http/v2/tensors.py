@@ -30,7 +30,6 @@ from coe.errors import InvalidInput
 from coe.members.column_tensors import ENCODED
 from coe.router.queries import Unanswered
 from coe.serving.http.image_items import PictureReader
-from coe.serving.http.in_place import Body
 from coe.serving.http.protocol import (
     ID,
     JsonSchema,
@@ -154,7 +153,7 @@ class Inference:
     outputs: dict[str, bool]
 
 
-def parsed(body: Body, header: str | None, model: ServedModel, fresh_ids: Iterator[str], max_items: int) -> Inference:
+def parsed(body: bytes, header: str | None, model: ServedModel, fresh_ids: Iterator[str], max_items: int) -> Inference:
     """A request from its body and its `Inference-Header-Content-Length`.
 
     Raises `InvalidInput` naming the field of the first mistake, `TooLarge` for more than `max_items`.
