@@ -26,6 +26,7 @@ from coe.servers.status import ServerStatus
 from coe.storage import files
 from coe.types import Access, FrozenModel, LedgerLimits, Name, NotNegative, Positive, TokenPrice
 from coe.types.base import ExtendedModel
+from coe.types.redis_address import RedisAddress
 from coe.types.servers import ServerPlan
 
 LIVE = ("models", "routes", "rental")
@@ -122,8 +123,8 @@ class GatewayConfig(ExtendedModel):
     folder: str | None = None
     """Folder for ledgers and the state of the routes, on the gateway's node; None keeps neither. Gateways with the same folder
     share what they learn."""
-    redis: str | None = None
-    """``host:port`` of a Redis through which gateways on several machines do so."""
+    redis: RedisAddress | None = None
+    """The address of a Redis through which gateways on several machines do so."""
     ledger: LedgerLimits = LedgerLimits()
     access: Access = Access()
     """The gateway's own tokens and rate limits. A key of the expensive model's provider is as good as a token."""

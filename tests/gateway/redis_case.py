@@ -18,13 +18,13 @@ SERVER = shutil.which("redis-server") or shutil.which("valkey-server")
 
 
 @contextmanager
-def redis(folder: Path, port: int | None = None) -> Iterator[str]:
-    """Its address, ``host:port``. What it has is in the folder after its end."""
+def redis(folder: Path, port: int | None = None, *settings: str) -> Iterator[str]:
+    """Its address, ``host:port``. What it has is in the folder after its end. settings: further options of the server."""
     if SERVER is None:
         pytest.skip("needs redis-server (apt install redis-server)")
     port = port or free_port()
     options = ["--port", str(port), "--bind", "127.0.0.1", "--dir", str(folder), "--appendonly", "yes", "--save", ""]
-    process = subprocess.Popen([SERVER, *options], stdout=subprocess.DEVNULL)
+    process = subprocess.Popen([SERVER, *options, *settings], stdout=subprocess.DEVNULL)
     try:
         for _ in range(200):
             try:

@@ -39,7 +39,7 @@ from coe.deploy.node_groups import (
     node_groups,
 )
 from coe.deploy.package import IN_IMAGE
-from coe.errors import InvalidInput
+from coe.errors import InvalidInput, Problem
 from coe.types import Plan
 from coe.types.hardware import provenance
 from coe.types.servers import AnyPlan
@@ -83,6 +83,9 @@ def cluster_files(
     A launcher file needs one cloud that we know, rayservice.yaml accelerators that Kubernetes knows; where one is left out a note
     says why. Raises `InvalidInput` for a plan that no cluster file can express, and for options that do not fit it.
     """
+    if setup.redis is not None and "://" in setup.redis:
+        rule = "must be host:port in cluster files, which pass it to Ray's head; only gateways take a URL"
+        raise InvalidInput(Problem("service.redis", rule, setup.redis))
     scalings = [application["args"].get("scaling") or {} for application in serve.get("applications", ())]
     setup = replace(setup, max_routers=max((scaling.get("max_routers", 1) for scaling in scalings), default=1))
     routers = node_groups(plan, setup.max_routers)[0]

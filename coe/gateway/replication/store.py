@@ -9,11 +9,9 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
-import socket
-import threading
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO, Protocol
+from typing import Protocol
 
 from coe.errors import Unavailable
 from coe.storage import files
@@ -80,27 +78,38 @@ class FolderStore:
 
 
 class RedisStore:
-    """A Redis, with a copy of every text in a folder: for `coe report`, and for a start while the Redis is away."""
+    """A Redis, with a copy of every text in a folder: for `coe report`, and for a start while the Redis is unavailable."""
 
     def __init__(self, address: str, copies: FolderStore) -> None:
-        """address: ``host:port``. The password is in the variable REDIS_PASSWORD, if it needs one."""
-        host, _, port = address.rpartition(":")
+        """address: a `RedisAddress`. The password, if it needs one, is in the variable REDIS_PASSWORD."""
+        import redis
+        from redis.backoff import NoBackoff
+        from redis.retry import Retry
+
         self.address, self._copies = address, copies
-        self._lock = threading.Lock()
-        self._at = host.strip("[]"), int(port)
-        self._connection: tuple[socket.socket, BinaryIO] | None = None
+        self._password = os.environ.get("REDIS_PASSWORD") or None
+        self._errors = (redis.RedisError, OSError, ValueError)
+        self._client = redis.Redis.from_url(
+            address if "://" in address else f"redis://{address}",
+            password=self._password,
+            socket_timeout=TIMEOUT_S,
+            socket_connect_timeout=TIMEOUT_S,
+            retry=Retry(NoBackoff(), 0),  # the next exchange is the retry
+            protocol=2,  # servers before Redis 6, and some proxies, have no other
+            **({"ssl_check_hostname": True} if address.startswith("rediss:") else {}),  # off before redis-py 6
+        )
 
     def read(self, name: str) -> str | None:
         """The text; None where there is none."""
-        found = self._ask(b"GET", _key(name))
-        text = found.decode() if isinstance(found, bytes) else None
+        stored = self._execute("GET", PREFIX + name)
+        text = stored.decode() if isinstance(stored, bytes) else None
         self._copy(name, text)
         return text
 
     def replace(self, name: str, before: str | None, text: str) -> bool:
         """Store a new text, if there is still the one of `before`."""
-        expected = hashlib.sha1((before or "").encode(), usedforsecurity=False).hexdigest().encode()
-        is_done = self._ask(b"EVAL", _REPLACE, b"1", _key(name), expected, text.encode()) == 1
+        expected = hashlib.sha1((before or "").encode(), usedforsecurity=False).hexdigest()
+        is_done = self._execute("EVAL", _REPLACE, 1, PREFIX + name, expected, text) == 1
         if is_done:
             self._copy(name, text)
         return is_done
@@ -117,53 +126,16 @@ class RedisStore:
             if text is not None and (there := self._copies.read(name)) != text:
                 self._copies.replace(name, there, text)
 
-    def _ask(self, *words: bytes) -> bytes | int | None:
+    def _execute(self, *command: str | bytes | int) -> object:
         """The reply to a command."""
         try:
-            with self._lock:
-                if self._connection is None:
-                    self._connection = self._connected()
-                return _reply_to(self._connection, *words)
-        except (OSError, ValueError) as error:
-            self.close()
-            raise Unavailable(f"the Redis at {self.address} does not answer: {error}") from None
-
-    def _connected(self) -> tuple[socket.socket, BinaryIO]:
-        connection = socket.create_connection(self._at, TIMEOUT_S)
-        pair = connection, connection.makefile("rb")
-        if password := os.environ.get("REDIS_PASSWORD"):
-            _reply_to(pair, b"AUTH", password.encode())
-        return pair
-
-    def close(self) -> None:
-        """Close the connection. The next command opens another one."""
-        if self._connection is not None:
-            for each in reversed(self._connection):
-                each.close()
-            self._connection = None
+            return self._client.execute_command(*command)  # type: ignore[no-untyped-call,unused-ignore]
+        except self._errors as error:  # a server that does not know AUTH repeats its arguments
+            reason = str(error).replace(self._password, "***") if self._password else error
+            raise Unavailable(f"the Redis at {self.address} does not answer: {reason}") from None
 
 
 def store_of(folder: Path, redis: str | None) -> Store:
-    """The store of a gateway. redis: ``host:port``; None for the folder itself."""
+    """The store of a gateway. redis: a `RedisAddress`; None for the folder itself."""
     files_here = FolderStore(folder)
     return files_here if redis is None else RedisStore(redis, files_here)
-
-
-def _key(name: str) -> bytes:
-    return f"{PREFIX}{name}".encode()
-
-
-def _reply_to(connection: tuple[socket.socket, BinaryIO], *words: bytes) -> bytes | int | None:
-    """The reply to a command, in Redis' protocol. ValueError for an error."""
-    sending, receiving = connection
-    sending.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
-    line = receiving.readline()
-    kind, rest = line[:1], line[1:].strip()
-    if kind == b"$":
-        size = int(rest)
-        return None if size < 0 else receiving.read(size + 2)[:size]
-    if kind == b":":
-        return int(rest)
-    if kind == b"+":
-        return rest
-    raise ValueError(rest.decode(errors="replace") if line else "it closed the connection")
