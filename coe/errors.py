@@ -3,6 +3,7 @@
 CoeError
 ├── InvalidInput     the user's file or option is wrong: fix it and run again      (exit 2)
 │   ├── WrongKind        a readable file, but not of the kind that the verb needs
+│   ├── NewerVersion     a file that a later release has written
 │   └── Stale            a file no longer matches the inputs it was made from
 ├── Infeasible       every input is fine, but no plan keeps all the promises       (exit 3)
 ├── GateExceeded     it ran, and a promise (cost, latency, accuracy) was missed    (exit 4)
@@ -75,6 +76,17 @@ class InvalidInput(CoeError):
 
 class WrongKind(InvalidInput):
     """A readable file of another kind than the verb needs (a plan where a pool is due)."""
+
+
+class NewerVersion(InvalidInput):
+    """A file in a format that only a later release reads. It must be left as it is."""
+
+
+def check_version(where: str, version: object, latest: int = 1) -> None:
+    """Raise `NewerVersion` for a version of a file format above the latest that this release knows."""
+    if isinstance(version, int) and version > latest:
+        rule = f"was written by a newer release of coe: this one reads up to version {latest}"
+        raise NewerVersion(Problem(where, rule, f"version {version}", "upgrade coe"))
 
 
 class Stale(InvalidInput):

@@ -13,19 +13,20 @@ import difflib
 import gzip
 import json
 import os
+import pkgutil
 import re
 import tempfile
 import zlib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any, TypeVar, get_args
 
 import numpy as np
 import yaml
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from coe.errors import InvalidInput, Problem, Unavailable, WrongKind
+from coe.errors import InvalidInput, Problem, Unavailable, WrongKind, check_version
 from coe.releases.files import present_form
 from coe.storage.permissions import take_over
 from coe.types import (
@@ -78,6 +79,17 @@ KINDS: dict[str, type[FrozenModel]] = {
     "tracing": Tracing,
 }
 """Kinds of YAML files: values of their key `kind`."""
+LAZY_KINDS = {
+    "server_speeds": "coe.types.servers:ServerSpeeds",
+    "server_plan": "coe.types.servers:ServerPlan",
+    "server_forecast": "coe.servers.planning.forecast:Forecast",
+    "timings": "coe.cost.estimate:CoreTimes",
+    "report": "coe.report.types:Report",
+    "live": "coe.report.live_types:LiveView",
+    "service": "coe.project.running:RunningService",
+    "cluster": "coe.deploy.local_cluster:ClusterState",
+}
+"""Further kinds, whose classes are imported only when `read_any` meets such a file."""
 
 PREDICTIONS_KIND = "coe-predictions"
 _OPTIONAL_ARRAYS = ("probs", "top", "tokens", "content", "groups")
@@ -131,9 +143,10 @@ def read_any(path: str | Path) -> FrozenModel | PredictionTable:
         return read_predictions(path)
     data, lines = _load(Path(path))
     kind = data.get("kind")
-    if not isinstance(kind, str) or kind not in KINDS:
-        raise WrongKind(_wrong_kind(path, kind, " or ".join(KINDS)))
-    return _validated(Path(path), data, lines, KINDS[kind])
+    if not isinstance(kind, str) or kind not in KINDS | LAZY_KINDS:
+        raise WrongKind(_wrong_kind(path, kind, " or ".join(KINDS | LAZY_KINDS)))
+    noun: type[FrozenModel] = KINDS.get(kind) or pkgutil.resolve_name(LAZY_KINDS[kind])
+    return _validated(Path(path), data, lines, noun)
 
 
 def read_prices(path: str | Path) -> Prices:
@@ -321,12 +334,11 @@ def _number(path: Path, node: yaml.Node, at: tuple[str | int, ...], lines: Lines
 
 def _validated(path: Path, data: dict[str, Any], lines: Lines, noun: type[N]) -> N:
     """The noun in `data`; strict, so that a quoted number is an error and not a guess."""
+    if "kind" in data and "version" in noun.model_fields:
+        check_version(str(path), data.get("version"), max(get_args(noun.model_fields["version"].annotation)))
     try:
         text = json.dumps(data)
-    except (
-        TypeError,
-        ValueError,
-    ) as error:  # YAML's own kinds of value, such as !!set; a number of thousands of digits
+    except (TypeError, ValueError) as error:  # YAML's own types, such as !!set; a number of thousands of digits
         raise InvalidInput(
             Problem(str(path), "holds a value that is none of ours", str(error), _REMEDY_SHOWN)
         ) from None
@@ -577,6 +589,7 @@ def _predictions_header(path: str | Path, arrays: dict[str, np.ndarray[Any, Any]
     if not isinstance(header, dict) or header.get("kind") != PREDICTIONS_KIND:
         found = header.get("kind") if isinstance(header, dict) else None
         raise WrongKind(_wrong_kind(path, found, f"{PREDICTIONS_KIND} (.npz)"))
+    check_version(str(path), header.get("version"))
     if header.get("version") != 1:
         raise InvalidInput(Problem(f"{path}: header.version", "must be 1", _shown(header.get("version"))))
     for key in ("members", "classes"):

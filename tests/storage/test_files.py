@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import os
+import pkgutil
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +21,7 @@ from coe.errors import CoeError, InvalidInput, WrongKind
 from coe.planner.call_prices import call_prices
 from coe.storage import files
 from coe.types import Cascade, Fleet, Front, Plan, Pool, Prices, Profiles, Workload
+from coe.types.servers import ServerSpeeds
 from coe.utils.plugins import import_path
 from tests import factories
 
@@ -94,7 +96,8 @@ CASES: list[tuple[str, dict[str, Any], str]] = [
         'a letter or digit, got "Gr\u00f6\u00dfe"',
     ),
     ("other currency", {**prices(), "currency": "EUR"}, "currency: must be 'USD', got \"EUR\""),
-    ("wrong version", {**CASCADE, "version": 2}, "version: must be 1, got 2"),
+    ("wrong version", {**CASCADE, "version": 0}, "version: must be 1, got 0"),
+    ("newer version", {**CASCADE, "version": 2}, "newer release of coe: this one reads up to version 1, got version 2"),
 ]
 
 
@@ -291,9 +294,17 @@ def test_a_truncated_or_foreign_npz_is_refused(tmp_path: Path) -> None:
         files.read_predictions(path)
 
 
-@pytest.mark.parametrize("kind", [Pool, Cascade, Profiles, Prices, Fleet, Workload, Plan])
-def test_every_kind_is_known_to_validate(kind: type) -> None:
-    assert kind in files.KINDS.values()
+def test_every_kind_of_file_is_known_to_read() -> None:
+    sources = "".join(path.read_text(encoding="utf-8") for path in Path(coe.__file__).parent.rglob("*.py"))
+    declared = set(re.findall(r'kind: Literal\["(\w+)"\] = .*\n +version:', sources))
+    classes = files.KINDS | {kind: pkgutil.resolve_name(name) for kind, name in files.LAZY_KINDS.items()}
+    assert declared == classes.keys()
+    assert all(each.model_fields["kind"].default == kind for kind, each in classes.items())
+
+
+def test_imported_speeds_are_read(tmp_path: Path) -> None:
+    coe.write(tmp_path / "speeds.yaml", ServerSpeeds())
+    assert coe.read(tmp_path / "speeds.yaml") == ServerSpeeds()
 
 
 def header(**changes: Any) -> np.ndarray:
@@ -307,7 +318,8 @@ def header(**changes: Any) -> np.ndarray:
         ({"header": np.array("{")}, "must be a file of kind coe-predictions"),
         ({"header": np.array("[1]")}, "must be a file of kind coe-predictions"),
         ({"header": header(kind="plan")}, "got kind 'plan'"),
-        ({"header": header(version=2)}, "header.version: must be 1, got 2"),
+        ({"header": header(version=0)}, "header.version: must be 1, got 0"),
+        ({"header": header(version=2)}, "newer release of coe"),
         ({"header": header(members=None)}, "header.members: must be a list of names, got null"),
         ({"header": header(classes=[1, 2])}, "header.classes: must be a list of names"),
         ({"labels": np.array([0.5])}, r"labels: must hold class indices \(whole numbers\), got float64"),

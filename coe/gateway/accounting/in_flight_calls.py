@@ -16,13 +16,15 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from coe.errors import check_version
 from coe.ledger.stored import files_in, ledgers_of
 from coe.storage.permissions import private_mode
 
 log = logging.getLogger("coe.gateway")
 
 PAGE_BYTES = 4096
-"""The file begins with the models' names as JSON, padded to whole pages; a count of 8 bytes for each follows."""
+"""The file begins with a JSON header that has its version and the models' names, padded to whole pages; a count of 8 bytes for
+each model follows. In release 0.3.0 the header was the list of names alone."""
 ENDING = ".calls"
 
 
@@ -36,11 +38,11 @@ class BegunCalls:
         self._slots = {name: number for number, name in enumerate(models)}
         self._file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL, private_mode(ledger.parent))
         fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        names = json.dumps(list(models)).encode()
-        names = names.ljust(_padded(len(names)))
-        os.write(self._file, names + bytes(8 * len(models)))
+        header = json.dumps({"kind": "calls", "version": 1, "models": list(models)}).encode()
+        header = header.ljust(_padded(len(header)))
+        os.write(self._file, header + bytes(8 * len(models)))
         self._map = mmap.mmap(self._file, 0)
-        self._counts = memoryview(self._map)[len(names) :].cast("q")
+        self._counts = memoryview(self._map)[len(header) :].cast("q")
 
     def add(self, model: str) -> None:
         """Count a call that is about to be sent."""
@@ -86,7 +88,10 @@ def _unrecorded(path: Path) -> list[tuple[str, str]]:
     with path.open("r+b") as file:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         data = file.read()
-        names, end = json.JSONDecoder().raw_decode(data.decode("latin-1")) if data else ([], 0)  # the JSON is ASCII
+        header, end = json.JSONDecoder().raw_decode(data.decode("latin-1")) if data else ([], 0)  # the JSON is ASCII
+        if isinstance(header, dict):
+            check_version(str(path), header.get("version"))
+        names = header["models"] if isinstance(header, dict) else header
         begun = dict(zip(names, struct.unpack_from(f"{len(names)}q", data, _padded(end)), strict=True))
         written: Counter[str] = Counter()
         fingerprint = ""

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from itertools import product
 from pathlib import Path
 
-from coe.errors import Unavailable
+from coe.errors import NewerVersion, Unavailable, check_version
 from coe.gateway.accounting.in_flight_calls import is_alive
 from coe.gateway.replication.journal import all_events, catch_up, delete_events
 from coe.gateway.replication.spending import SPENT, SharedSpending
@@ -23,7 +23,10 @@ from coe.gateway.routes.state import RouteState
 from coe.storage import files
 
 FORGET = "forget.json"
-"""The file with the names that a running gateway is to forget."""
+"""The file with the names that a running gateway is to forget: a JSON list that begins with its version.
+
+A gateway of release 0.3.0 may still be running, and needs a list.
+"""
 WAIT_S = 30.0
 SECONDS_PER_DAY = 86_400
 
@@ -58,7 +61,7 @@ def forget(folder: Path, client: str, now_s: float, store: Store | None = None) 
         delete_events(folder)
         return
     request = folder / FORGET
-    files.write_text(request, json.dumps([*_wanted(folder), client]))
+    files.write_text(request, json.dumps([{"version": 1}, *_wanted(folder), client]))
     ends_s = time.monotonic() + WAIT_S
     while request.exists():
         if time.monotonic() > ends_s:
@@ -95,13 +98,28 @@ def delete_old(folder: Path, states: Mapping[Path, RouteState], keep_days: float
         state.bill.forget_before(month_of(before_s))
     left = [path for path in (folder / "routes").glob("*.json") if path not in states]
     for path in [*left, folder / SPENT]:
-        if path.exists() and path.stat().st_mtime < before_s:
+        if path.exists() and path.stat().st_mtime < before_s and not _is_newer(path):
             path.unlink()
             log.warning("deleted %s, as keep_days says", path)
 
 
-def _wanted(folder: Path) -> list[str]:
+def _is_newer(path: Path) -> bool:
+    """True for a state that a later release has written."""
     try:
-        return [str(name) for name in json.loads((folder / FORGET).read_text(encoding="utf-8"))]
+        check_version(str(path), json.loads(path.read_bytes()).get("version"))
+    except NewerVersion:
+        return True
+    except (ValueError, AttributeError):  # damaged
+        pass
+    return False
+
+
+def _wanted(folder: Path) -> list[str]:
+    """The names in the file `FORGET`. Raises `NewerVersion`."""
+    try:
+        entries = json.loads((folder / FORGET).read_text(encoding="utf-8"))
     except (OSError, ValueError):
         return []
+    if entries and isinstance(entries[0], dict):
+        check_version(str(folder / FORGET), entries.pop(0).get("version"))
+    return [str(name) for name in entries]

@@ -9,12 +9,14 @@ import os
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 import orjson
 
+from coe.errors import NewerVersion, check_version
 from coe.gateway.routes.events import Shared, arguments_of
 from coe.storage.permissions import private_folder, private_mode
 from coe.types import FrozenModel
@@ -24,6 +26,8 @@ log = logging.getLogger("coe.gateway")
 FOLDER, ENDING = "events", ".events"
 PART_BYTES = 1_000_000
 """The size of each file."""
+HEADER = b'{"kind":"events","version":1}\n'
+"""The first line of each file. Those of release 0.3.0 have none, and are version 1."""
 
 StateOf = Callable[[str], Shared | None]
 """A state by its name; None for one that is not wanted."""
@@ -91,7 +95,7 @@ class Journal:
         """Write an event, which gets the next number."""
         line = orjson.dumps([self.number + 1, state, name, arguments], _plain, orjson.OPT_APPEND_NEWLINE)
         if self._at + len(line) > PART_BYTES:
-            self._at, self._is_kept = 0, self._begin_part()
+            self._at, self._is_kept = len(HEADER), self._begin_part()
         end = self._at + len(line)
         if self._is_kept and end <= PART_BYTES:
             self._parts[-1].memory[self._at : end] = line
@@ -107,7 +111,7 @@ class Journal:
             private_folder(self._folder)
             file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, private_mode(self._folder))
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            os.write(file, bytes(PART_BYTES))  # memory of a full disk could not be written
+            os.write(file, HEADER.ljust(PART_BYTES, b"\0"))  # memory of a full disk could not be written
             self._parts.append(_Part(path, file, mmap.mmap(file, PART_BYTES), self.number))
         except (OSError, ValueError) as error:  # the latter for a file that is too short
             log.error("if this gateway is killed now, its latest requests are missing in the bill: %s", error)
@@ -173,6 +177,7 @@ class OrphanedJournal:
     def __init__(self, path: Path, file: BinaryIO, state_of: StateOf) -> None:
         self.gateway = path.name.partition("-")[0]
         self._path, self._file = path, file
+        _skip_header(path, file)
         self.events = _events(path, file, state_of)
 
     @classmethod
@@ -185,10 +190,12 @@ class OrphanedJournal:
                 continue
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return cls(path, file, state_of)
             except BlockingIOError:  # its gateway is alive, or another one reads it
                 file.close()
-                continue
-            return cls(path, file, state_of)
+            except NewerVersion as error:
+                file.close()
+                _log_once(str(error))
         return None
 
     def close(self, *, is_stored: bool) -> None:
@@ -202,13 +209,33 @@ def all_events(folder: Path, state_of: StateOf) -> Iterator[Event]:
     """The events in a gateway's folder that the states lack, also those of gateways that are alive."""
     for path in sorted((folder / FOLDER).glob(f"*{ENDING}")):
         with path.open("rb") as file:
+            _skip_header(path, file)
             yield from _events(path, file, state_of)
 
 
 def delete_events(folder: Path) -> None:
-    """Delete the events in a gateway's folder, once the states there have them."""
+    """Delete the events in a gateway's folder, once the states there have them. Raises `NewerVersion`."""
     for path in (folder / FOLDER).glob(f"*{ENDING}"):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            _skip_header(path, file)
         path.unlink(missing_ok=True)
+
+
+def _skip_header(path: Path, file: BinaryIO) -> None:
+    """Go to the first event of a file. Raises `NewerVersion`."""
+    try:
+        header = orjson.loads(file.readline())
+    except ValueError:
+        header = None
+    if isinstance(header, dict):
+        check_version(str(path), header.get("version"))
+    else:
+        file.seek(0)
+
+
+@lru_cache
+def _log_once(problem: str) -> None:
+    log.error("events of a killed gateway are not counted yet: %s", problem)
 
 
 def _events(path: Path, file: BinaryIO, state_of: StateOf) -> Iterator[Event]:

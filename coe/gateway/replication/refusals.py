@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Annotated
 
 from pydantic import TypeAdapter
 
 from coe.gateway.providers import Provider
-from coe.gateway.routes.events import Shared, event
+from coe.gateway.routes.events import Shared, event, known_version
 from coe.llm.dialect import Rule
 
 REFUSED = "refused.json"
@@ -23,6 +24,7 @@ class Refusals(Shared):
     learnt: dict[str, list[tuple[Rule, float]]] = field(default_factory=dict)
     """Model and address -> its rules, each with the time when it was learnt."""
     counted: dict[str, int] = field(default_factory=dict)
+    version: Annotated[int, known_version(REFUSED)] = 1
 
     @event
     def learn(self, server: str, rules: tuple[Rule, ...], now_s: float) -> None:

@@ -22,7 +22,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from coe.errors import Unavailable
+from coe.errors import NewerVersion, Unavailable
 from coe.gateway.replication.journal import Event, Journal, OrphanedJournal, catch_up
 from coe.gateway.replication.store import Store
 from coe.gateway.routes.events import Shared
@@ -82,7 +82,7 @@ class _Copy(Generic[S]):
         self._text = None
 
     async def exchange(self, store: Store) -> None:
-        """Learn from the stored state, and add to it what it lacks. Raises `Unavailable`."""
+        """Learn from the stored state, and add to it what it lacks. Raises `Unavailable` or `NewerVersion`."""
         for _ in range(TRIES):
             text = await asyncio.to_thread(store.read, self.name)
             if text is not None and text != self._text:
@@ -173,7 +173,7 @@ class Sharing:
         try:
             for copy in list(self._copies.values()):
                 await copy.exchange(self.store)
-        except Unavailable as error:
+        except (Unavailable, NewerVersion) as error:
             self._failed(error)
             return
         if self._fails_since_s is not None:
@@ -186,7 +186,7 @@ class Sharing:
     def _waiting(self) -> list[Event]:
         return [event for copy in self._copies.values() for event in copy.waiting]
 
-    def _failed(self, error: Unavailable) -> None:
+    def _failed(self, error: Unavailable | NewerVersion) -> None:
         if self._fails_since_s is None:
             self._fails_since_s = now_s()
             log.error("what the routes learn is not shared: %s", error)

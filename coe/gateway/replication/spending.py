@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Annotated
 
 from pydantic import TypeAdapter
 
-from coe.gateway.routes.events import Shared, event
+from coe.gateway.routes.events import Shared, event, known_version
 from coe.web.limits import Spending
 
 SPENT = "spent-today.json"
@@ -18,6 +19,7 @@ class SharedSpending(Spending, Shared):
     """The dollars of this day, of the clients of all gateways."""
 
     counted: dict[str, int] = field(default_factory=dict)
+    version: Annotated[int, known_version(SPENT)] = 1
 
     @event
     def add(self, client: str, usd: float, day: int) -> None:

@@ -23,7 +23,9 @@ from dataclasses import fields
 from functools import cache, update_wrapper
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_type_hints
 
-from pydantic import TypeAdapter
+from pydantic import BeforeValidator, TypeAdapter
+
+from coe.errors import check_version
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -31,6 +33,19 @@ S = TypeVar("S", bound="Shared")
 MAX_GATEWAYS = 1_000
 """The most gateway processes whose latest event a state names."""
 Tell = Callable[[Any, str, tuple[Any, ...], Any], None]
+
+
+def known_version(where: str) -> BeforeValidator:
+    """A validator for the `version` of a stored state; those of release 0.3.0 and earlier have none, and are version 1.
+
+    It raises `NewerVersion`. That is no ValueError, so the state is not taken for a damaged one and replaced.
+    """
+
+    def checked(version: object) -> object:
+        check_version(where, version)
+        return version
+
+    return BeforeValidator(checked)
 
 
 class Shared:

@@ -25,7 +25,7 @@ from pydantic import Field, TypeAdapter
 
 from coe.cost.tokens import TokenUsage
 from coe.gateway.routes.answers import is_whole
-from coe.gateway.routes.events import Shared, event
+from coe.gateway.routes.events import Shared, event, known_version
 from coe.gateway.routes.facts import FACTS, STRICTNESSES
 from coe.gateway.routes.judging import PendingComparison, Question, pending_comparisons
 from coe.gateway.routes.money import NOBODY, Bill, is_of, team_of
@@ -115,6 +115,7 @@ class RouteState(Shared):
     configured_s: float = 0.0
     """When a gateway first had `route` in its coe.yaml."""
     counted: dict[str, int] = field(default_factory=dict)
+    version: Annotated[int, known_version("routes/*.json")] = 1
 
     # --- Before the request is answered -----------------------------------------------------------------------------------
 
