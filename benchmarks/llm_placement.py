@@ -24,12 +24,12 @@ from benchmarks.figures import publish, save
 from benchmarks.llm_speed import size_of
 from benchmarks.melange import melange_usd_per_hour
 from coe.cli.console import quiet_solver
-from coe.cli.request_traces import read_trace
 from coe.cost import machines
 from coe.errors import Infeasible
 from coe.gateway.routes.proof import CHECKED
 from coe.project.servers.plan import command_of
 from coe.project.servers.traffic import read_lengths, spread
+from coe.project.traces import read_trace
 from coe.servers.planning.options import OwnModel, options_of
 from coe.servers.planning.placement import Demand, place_servers
 from coe.servers.planning.queueing import Lengths, most_per_s

@@ -30,7 +30,7 @@ from coe.deploy import local_cluster, service
 from coe.deploy.connection import connected
 from coe.deploy.server_status import ServerWatch
 from coe.errors import Unavailable
-from coe.project.gateway import routes as gateway
+from coe.project.gateway import bills as gateway_bills
 from coe.project.gateway.bench import made_up
 from coe.project.gateway.deployment import HEAD_HERE
 from coe.servers.status import ServerStatus
@@ -182,11 +182,11 @@ def run(trial: Trial, per_s: float, usd_per_hour: float) -> bool:
             trial.report_when(trial.is_whole, began_s)
     project, clock_s = coe.open(trial.folder), time.time() - since_s
     project.down()
-    report = gateway.report(project)
+    report = gateway_bills.report(project)
     billed_s = 3600 * sum(server.usd for server in report.servers) / usd_per_hour
     failed = [error for phase in trial.phases for error in phase.failed]
     print(f"\nBilled: {billed_s:.0f} s of two machines; by the clock: {clock_s:.0f} s.", *failed, sep="\n")
-    print(gateway.in_words(report))
+    print(gateway_bills.in_words(report))
     return not failed and abs(billed_s - clock_s) < MAX_UNBILLED_S
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import coe
 from benchmarks.overview import overview
-from coe.project.service import LEDGER
+from coe.project.on_cluster import LEDGER
 from coe.report.money import monthly
 from coe.storage import files
 

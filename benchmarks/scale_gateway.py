@@ -40,7 +40,7 @@ from coe.gateway.routes.routing import Observation
 from coe.gateway.routes.state import RouteState, as_shared
 from coe.gateway.service import SHARED_EVERY_S
 from coe.project.folder import ProjectFolder
-from coe.project.gateway.routes import gateway_config
+from coe.project.gateway.config import gateway_config
 from coe.web.load import closed_loop, request_bytes
 from coe.web.open_files import allow_open_files
 

@@ -36,6 +36,7 @@ from coe.ledger.lines import header_line
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position, SumsWriter
 from coe.project.on_cluster import remember
+from coe.project.opening import kind_of
 from coe.project.statement import statement
 from coe.report.focus import focus_csv
 from coe.report.ledger_totals import LedgerTotals
@@ -107,7 +108,7 @@ def month_report(folder: Path, queries: int) -> None:
 
 
 def month_as_focus(folder: Path) -> None:
-    focus_csv("month", {}, statement(coe.open(folder)).charges)
+    focus_csv("month", {}, statement(kind_of(coe.open(folder))).charges)
 
 
 def _measured(step: Callable[[], float | None]) -> tuple[float, float]:

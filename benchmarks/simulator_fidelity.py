@@ -21,7 +21,7 @@ import numpy as np
 from benchmarks.figures import publish
 from coe.cascade.evaluate import route
 from coe.data.dataset import read_data
-from coe.project.classifiers.bench import drive
+from coe.project.classifiers.load_test import drive
 from coe.simulator.compiled_run import run_compiled_load
 from coe.simulator.figures import Simulated
 from coe.simulator.network import QueryLoad

@@ -31,8 +31,8 @@ from benchmarks.figures import publish
 from benchmarks.timing_projects import PROJECTS
 from coe.cost.capacity import service_s
 from coe.ledger import read_ledger
-from coe.project.classifiers.bench import drive
-from coe.project.service import LEDGER
+from coe.project.classifiers.load_test import drive
+from coe.project.on_cluster import LEDGER
 from coe.types import Plan
 from coe.types.records import Answer, BatchRun
 

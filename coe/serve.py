@@ -56,18 +56,16 @@ class PlannedArgs(CascadeArgs):
 def app(args: ProjectArgs) -> Application:
     """The application of a project: its cascade is certified, placed, and matched with the nodes of the cluster."""
     from coe.cli.consent import ask_first
-    from coe.project.classifiers.application import application
-    from coe.project.project import Project
+    from coe.project.folder import ProjectFolder
+    from coe.project.opening import kind_of
 
     with _one_line_errors():
         folder = _found([args.project], "coe.yaml", "args.project")
         ask_first(folder)
-        project, is_local = Project(folder), args.local
+        kind, is_local = kind_of(ProjectFolder(folder)), args.local
         if not ray.is_initialized():  # on the command line, before Ray Serve connects
             is_local = not _joined_cluster() or is_local
-        return application(
-            project, is_local=is_local, needs_nodes=not (args.wait_for_nodes or _is_autoscaled()), tell=_say
-        )
+        return kind.application(is_local=is_local, needs_nodes=not (args.wait_for_nodes or _is_autoscaled()), tell=_say)
 
 
 def planned(args: PlannedArgs) -> Application:

@@ -1,1 +1,1 @@
-"""The command line: every verb reads files, calls one function and writes one file."""
+"""The command line: each command parses its options, calls one function and prints."""

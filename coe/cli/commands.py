@@ -1,26 +1,25 @@
-"""The verbs of a project: each opens the folder's `coe.yaml`, calls one function and prints."""
+"""The commands on a project. Each parses its options, calls the project's kind, and prints the result."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from coe.cli.consent import ask_first
-from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, show, steps, today, wrote
-from coe.cli.regions import Regions, plan_regions
-from coe.cli.statement import CloudExport, Focus, Month, print_statement
-from coe.errors import CannotCertify, GateExceeded, InvalidInput, Problem
-from coe.types import ApiPrice, Offer
+from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, show, steps
+from coe.errors import InvalidInput, Problem
+from coe.project.file import FILE
+from coe.project.folder import ProjectFolder
+from coe.project.gateway.kind import Gateway
+from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, ReportOptions, SimulateOptions, json_text
+from coe.project.opening import kind_of
+from coe.project.quantities import increase, per_second
 
-if TYPE_CHECKING:
-    from coe.project.folder import ProjectFolder
-
-SOON_S = 60.0
-"""The longest that a simulation takes without saying so beforehand."""
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
@@ -78,8 +77,6 @@ def check(
       coe check my-project --json
       coe check requests.jsonl
     """
-    from coe.project.folder import ProjectFolder
-
     if folder.is_file():
         if as_json or svg is not None:
             rule = "is for a project, not for a log of requests"
@@ -94,80 +91,18 @@ def check(
         rule = "is for a log of requests, not for a project"
         raise InvalidInput(Problem("--requests-per-month", rule, str(folder), "name the log: coe check requests.jsonl"))
     ask_first(folder, yes=yes)
-    gateway = ProjectFolder(folder)
-    if gateway.file.routes and svg is None:
-        _check_routes(gateway, as_json)
-        return
-    from coe.project.project import Project
-
-    with steps() as progress:
-        found = (project := Project(folder, progress, lambda quote: _agrees(quote, yes))).check()
-    if svg is not None:
-        from coe.report.front_plot import front_plot
-        from coe.storage import files
-
-        files.write_text(svg, front_plot(project.front()))
-        wrote(svg, "accuracy over cost")
-    _print_json(found.as_dict()) if as_json else show(str(found))
-    if found.refusal:
-        raise CannotCertify("the cascade in coe.yaml is not certified, so coe up and serve run refuse it")
-    if as_json:
-        return
-    _tell_age(found.plan.offers)
-    if found.is_choice_open:
-        say("\nnext: choose in coe.yaml, as described above. Until then, coe up serves the more expensive plan")
-    else:
-        say("\nnext: coe up --local   (every model on this machine), or coe plan")
-
-
-def _check_routes(project: ProjectFolder, as_json: bool) -> None:
-    """The content of a coe.yaml with routes, where it could be served."""
-    from coe.cost.hosted import listed_price
-    from coe.project.gateway.access_notes import access_notes
-    from coe.project.gateway.prompts import who_gets_prompts
-    from coe.project.gateway.routes import complete_config, found_routes
-
-    verdict = {}
-    if project.has_servers:
-        from coe.cli import server_plans
-
-        verdict = server_plans.check(project, as_json=as_json)
-    config = complete_config(project)
-    if as_json:
-        _print_json(verdict | config.model_dump(mode="json", include={"models", "routes"}, exclude_none=True))
-        return
-    print(f"{found_routes(config)}\n\n{who_gets_prompts(config)}")
-    for note in access_notes(config):
-        say(f"\n{note}")
-    listed = [listed_price(model.openai, model.at) for model in config.models.values()]
-    _tell_age([price for price in listed if price is not None])
-    say("\nnext: coe up --local, or coe check requests.jsonl   (what the first route would have saved on a log)")
-
-
-def _tell_age(priced: Sequence[Offer | ApiPrice]) -> None:
-    """The age of the oldest listed price that a verdict rests on, and the way to newer ones."""
-    from coe.types.hardware import age_days
-
-    listed = [
-        price for price in priced if isinstance(price, ApiPrice) or price.market in ("on_demand", "spot", "reserved")
-    ]
-    if listed:
-        oldest = min(listed, key=lambda price: price.date)
-        days = age_days(oldest, today())
-        say(
-            f"\nPrices: of {oldest.date}{f', {days} days old' if days > 0 else ''}. For newer ones: coe import prices latest"
-        )
+    with _opened(folder, yes=yes) as kind:
+        output = kind.check(svg=svg, as_json=as_json)
+    _print(output)
 
 
 def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float | None) -> None:
     """The verdict on a route of this folder's coe.yaml, from a log; without routes, what the log itself says."""
     from coe.cli.judging import person_judge
-    from coe.project.file import FILE
-    from coe.project.folder import ProjectFolder
-    from coe.project.gateway.routes import check_log, overview
+    from coe.project.gateway.log_check import check_log, overview
 
     reading = f"read {log.name}"
-    if not (HERE / FILE).exists() or not ProjectFolder(HERE).file.routes:
+    if not (HERE / FILE).exists() or not isinstance(kind_of(ProjectFolder(HERE)), Gateway):
         with steps() as progress:
             progress(reading, 0, 1)
             shown = overview(log, *more, requests_per_month=per_month)
@@ -207,13 +142,9 @@ def up(
       coe up --local
       RAY_ADDRESS=10.0.0.5:6379 coe up
     """
-    from coe.project.deployment import up as start
-    from coe.project.project import Project
-
     ask_first(folder, yes=yes)
-    with steps() as progress:
-        project = Project(folder, progress, lambda quote: _agrees(quote, yes))
-        service = start(project, local=local, address=address, replace=replace, tell=say)
+    with _opened(folder, yes=yes) as kind:
+        service = kind.up(local=local, address=address, replace=replace, tell=say)
     print(service)
 
 
@@ -229,8 +160,7 @@ def forget(
     Example:
       coe forget shop
     """
-    from coe.project.folder import ProjectFolder
-    from coe.project.gateway.routes import forget as forget_client
+    from coe.project.gateway.bills import forget as forget_client
 
     forget_client(ProjectFolder(folder), client)
     say(
@@ -245,25 +175,9 @@ def down(folder: Folder = HERE) -> None:
     Example:
       coe down
     """
-    from coe.project.project import Project
-    from coe.project.service import down as end
+    from coe.project.shutdown import down as end
 
-    say("ended" if end(Project(folder)) else "nothing was running")
-
-
-def _report_routes(project: ProjectFolder, html: Path | None, *, as_json: bool) -> None:
-    """`report` for language models behind one address."""
-    from coe.project.gateway import routes as gateway
-    from coe.storage import files
-
-    found = gateway.report(project)
-    if html is not None:
-        from coe.gateway.routes.page import as_page
-
-        files.write_text(html, as_page(found))
-        wrote(html, "open it in a browser")
-    else:
-        print(found.model_dump_json(indent=1)) if as_json else show(gateway.in_words(found))
+    say("ended" if end(ProjectFolder(folder)) else "nothing was running")
 
 
 def report(
@@ -276,9 +190,18 @@ def report(
         bool, typer.Option("--bench", help="Only the last `coe bench`, with the accuracy that its labels show.")
     ] = False,
     every: Annotated[bool, typer.Option("--all", help="Every plan served so far, a line each, and the sum.")] = False,
-    month: Month = None,
-    exports: CloudExport = None,
-    focus: Focus = False,
+    month: Annotated[
+        str | None, typer.Option("--month", metavar="YYYY-MM", help="The charges of all plans in this month (UTC).")
+    ] = None,
+    exports: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--cloud-export", metavar="PATH", help="Take what was paid from this export: AWS, Google Cloud, FOCUS."
+        ),
+    ] = None,
+    focus: Annotated[
+        bool, typer.Option("--focus", help="Print the charges of all plans as CSV in the columns of FOCUS 1.2.")
+    ] = False,
 ) -> None:
     """Print the service's bill since its plan was deployed, and what it would have been otherwise.
 
@@ -288,8 +211,6 @@ def report(
       coe report --html report.html
       coe report --month 2026-12 --focus
     """
-    from coe.project.folder import ProjectFolder
-
     refuse_together(all=every, html=html)
     refuse_together(all=every, bench=benched)
     refuse_together(html=html, json=as_json)
@@ -297,45 +218,29 @@ def report(
         refuse_together(focus=focus, json=as_json)
         option = "focus" if focus else "cloud_export" if exports else "month"
         refuse_together(**{option: True}, html=html, bench=benched)
-        print_statement(folder, month, exports or (), focus=focus, as_json=as_json)
-        return
-    gateway = ProjectFolder(folder)
-    if gateway.file.routes:
-        for option, is_given in (("--bench", benched), ("--all", every)):
-            if is_given:
-                rule = "is for classifiers, and these are routes between language models"
-                raise InvalidInput(Problem(option, rule, str(folder / "coe.yaml"), "leave it out"))
-        _report_routes(gateway, html, as_json=as_json)
-        return
-    from coe.project.project import Project
-    from coe.project.service import report as summarise
-
-    project = Project(folder)
-    if every:
-        from coe.project.service import past_bills
-        from coe.report.text import render_history
-
-        bills = past_bills(project)
-        as_text = render_history(bills)
-        print(json.dumps([bill.model_dump(mode="json") for bill in bills]) if as_json else as_text.rstrip())
+        _print_statement(folder, month, exports or (), focus=focus, as_json=as_json)
         return
     if benched:  # compares with the models' answers, and makes them again where the models have changed
         ask_first(folder)
-    with steps() as progress:
-        progress("read the ledger", 0, 1)
-        found = summarise(project, benched=benched)
-    if html is not None:
-        from coe.report.html import render_html
-        from coe.storage import files
+    with _opened(folder) as kind:
+        output = kind.report(ReportOptions(html, as_json, benched, every))
+    _print(output)
 
-        files.write_text(html, render_html(found))
-        wrote(html, "open it in a browser")
-    elif as_json:
-        print(found.model_dump_json(indent=1))
+
+def _print_statement(folder: Path, month: str | None, exports: Sequence[Path], *, focus: bool, as_json: bool) -> None:
+    """Print a project's statement as a table, as FOCUS or as JSON."""
+    from coe.project.statement import statement
+    from coe.report.focus import focus_csv
+    from coe.report.text import render_statement
+
+    with _opened(folder) as kind:
+        kind.project.progress("read the charges", 0, 1)
+        result = statement(kind, month=month, exports=exports)
+    if focus:
+        print(focus_csv(kind.project.name, kind.project.file.service.billing.tags, result.charges), end="")
+        _print(Output(notes=result.notes))
     else:
-        from coe.report.text import render_text
-
-        show(render_text(found))
+        _print(Output(verbatim=json_text(asdict(result))) if as_json else Output(render_statement(result)))
 
 
 def plan(
@@ -369,7 +274,12 @@ def plan(
     as_yaml: Annotated[
         bool, typer.Option("--yaml", help="Print the plan as the keys `cascade` and `placement` of coe.yaml.")
     ] = False,
-    regions: Regions = None,
+    regions: Annotated[
+        str | None,
+        typer.Option(
+            "--regions", metavar="A=60%,B=40%", help="A cluster in each region; without shares, the cheapest ones."
+        ),
+    ] = None,
 ) -> None:
     """Print which model runs on which machine, why, and what it costs line by line.
 
@@ -383,8 +293,6 @@ def plan(
       coe plan --measure 10.0.0.5:6379
     """
     from coe.planner.what_if import settings
-    from coe.project.project import Project
-    from coe.project.quantities import increase
 
     changes = settings([*(what_if or ()), *(word for word in words or () if "=" in word)])
     folders = [word for word in words or () if "=" not in word]
@@ -398,54 +306,12 @@ def plan(
         )
     allowed = None if at_most is None else _number("--at-most", at_most, increase)
     folder = Path(folders[0]) if folders else HERE
-    ask_first(folder)
-    if (project := Project(folder)).has_servers:
-        from coe.cli import server_plans
-
-        server_plans.refuse_options(svg=svg, regions=regions, yaml=as_yaml)
-        server_plans.plan(project, changes, against, allowed, write, measure, as_json=as_json)
-        return
     if regions is not None:
         refuse_together(regions=True, what_if=changes, against=against, measure=measure, svg=svg, yaml=as_yaml)
-        plan_regions(folder, regions, write, as_json=as_json)
-        return
-    with steps() as progress:
-        project = Project(folder, progress)
-        if measure is not None:
-            project.measure(measure)
-        found = project.plan()
-        other = project.plan(what_if=changes) if changes else None
-    if svg is not None:
-        from coe.report.plan_plot import plan_plot
-        from coe.storage import files
-
-        files.write_text(svg, plan_plot(other or found))
-        wrote(svg, "the plan as a picture")
-    if as_json:
-        print((other or found).model_dump_json(indent=1, exclude_none=True))
-    elif as_yaml:
-        from coe.project.classifiers.placement_key import as_keys
-
-        print(as_keys(other or found), end="")
-    elif other is not None:
-        _print_difference(found, other, ("now", ", ".join("=".join(change) for change in changes.items())), None)
-    elif against is not None:
-        from coe.storage import files
-        from coe.types import Plan
-
-        _print_difference(files.read(against, Plan), found, (str(against), "now"), allowed)
-    elif write is not None:
-        from coe.project.deployment import write_cluster_files
-
-        for note in write_cluster_files(project, write):
-            say(note)
-        names = ", ".join(sorted(path.name for path in write.iterdir() if path.is_file()))
-        wrote(write, f"{names}; each says how to use it")
-    else:
-        from coe.report.money import monthly
-
-        placement = f"\n{project.check().placement()}" if project.file.placement else ""
-        show(f"{monthly(found).sentence}{placement}\n\n{found.explain(project.profiles())}")
+    ask_first(folder)
+    with _opened(folder) as kind:
+        output = kind.plan(PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml), say)
+    _print(output)
 
 
 def simulate(
@@ -476,65 +342,20 @@ def simulate(
       coe simulate --scenario failures.yaml
       coe simulate --page
     """
-    from dataclasses import asdict
-    from functools import partial
-
-    from coe.cli.request_traces import read_trace
-    from coe.project.project import Project
-    from coe.project.quantities import per_second
-    from coe.simulator.arrivals import poisson, replay, stream
-    from coe.simulator.trial import DURATION_S, Simulation, Trial
-    from coe.storage import files
-    from coe.types import Scenario
-
     if trace is not None and load is not None:
         raise InvalidInput(Problem("--load", "a trace has its own load", remedy="leave one of them out"))
     for name, given in {"json": as_json, "trace": trace, "scenario": scenario, "seconds": seconds}.items():
         refuse_together(**{"page": page, name: given})
     asked_per_s = None if load is None else _number("--load", load, per_second)
     ask_first(folder)
-    if (project := Project(folder)).has_servers:
-        from coe.cli import server_plans
-
-        server_plans.refuse_options(scenario=scenario, page=page)
-        server_plans.simulate(project, asked_per_s, trace, seconds, as_json=as_json)
-        return
-    with steps() as progress:
-        project = Project(folder, progress)
-        plan, table = project.plan(), project.predictions()
-        trial = Trial(
-            plan,
-            project.profiles(),
-            table.split("test" if (table.splits == "test").any() else "certification"),
-            None if scenario is None else files.read(scenario, Scenario),
-        )
-        if page:
-            from coe.cli.simulated_page import SimulatedService, serve_page
-
-            advance = partial(progress, "simulate the last minutes")
-            simulated = SimulatedService(trial, asked_per_s or plan.workload.rate_per_s, advance)
     if page:
-        serve_page(simulated, lambda address: say(f"{address} shows the simulated service; Ctrl-C ends it."))
+        with _opened(folder) as kind:
+            serve = kind.dashboard(asked_per_s)
+        serve(lambda address: say(f"{address} shows the simulated service; Ctrl-C ends it."))
         return
-    with steps() as progress:
-        if trace is not None:
-            arrival_s = replay(read_trace(trace)[0])
-            arrival_s = arrival_s if seconds is None else arrival_s[arrival_s < seconds]
-        else:
-            arrival_s = poisson(stream(0, "arrivals"), asked_per_s or plan.workload.rate_per_s, seconds or DURATION_S)
-        step, lasts_s = "simulate", trial.lasts_s(len(arrival_s))
-        if lasts_s > SOON_S:
-            step += (
-                f" {len(arrival_s):,} queries, which takes some {lasts_s / 60:.0f} min; less with --seconds or --load"
-            )
-        progress(step, 0, 1)
-        found = Simulation(plan, (trial.run(arrival_s, progress=partial(progress, step)),))
-    if as_json:
-        _print_json([{**asdict(run.figures), "engine": run.engine} for run in found.runs])
-    else:
-        print(found)
-    if not found.verdict.kept:
-        raise GateExceeded([str(found.verdict)])
+    with _opened(folder) as kind:
+        output = kind.simulate(SimulateOptions(asked_per_s, trace, scenario, seconds, as_json))
+    _print(output)
 
 
 def bench(
@@ -558,23 +379,33 @@ def bench(
       coe bench && coe report --bench
       coe bench --load 400/s --seconds 60
     """
-    from coe.project.project import Project
-    from coe.project.quantities import per_second
-    from coe.project.service import bench as drive
-
     rate_per_s = None if load is None else _number("--load", load, per_second)
     ask_first(folder)
-    project = Project(folder)
-    if project.file.routes:
-        from coe.project.gateway.bench import bench_routes
+    with _opened(folder) as kind:
+        output = kind.bench(BenchOptions(rate_per_s, seconds, url, token, requests))
+    _print(output)
 
-        print(bench_routes(project, load=rate_per_s, seconds=seconds, url=url, token=token, log=requests))
-        return
-    if requests is not None:
-        raise InvalidInput(
-            Problem("--requests", "is for routes between language models", str(requests), "leave it out")
-        )
-    print(drive(project, load=rate_per_s, seconds=seconds, url=url, token=token))
+
+@contextmanager
+def _opened(folder: Path, *, yes: bool | None = None) -> Iterator[ProjectKind]:
+    """The project of a folder, with its progress on standard error.
+
+    yes: the value of `--yes`; None for a command without it, which sends no request that costs money.
+    """
+    with steps() as progress:
+        yield kind_of(ProjectFolder(folder, progress, None if yes is None else lambda quote: _agrees(quote, yes)))
+
+
+def _print(output: Output) -> None:
+    """Print the result of a command, then raise its failure."""
+    if output.prose:
+        show(output.prose)
+    if output.verbatim:
+        print(("\n" if output.prose else "") + output.verbatim.rstrip("\n"))
+    for note in output.notes:
+        say(note)
+    if output.failure is not None:
+        raise output.failure
 
 
 def _number(option: str, text: str, read: Callable[[object], float]) -> float:
@@ -589,19 +420,3 @@ def _agrees(quote: str, yes: bool) -> bool:
     """Ask the user to agree to requests that cost money; True if so, or with `yes`."""
     say(quote)
     return yes or typer.confirm("Send these requests?", err=True)
-
-
-def _print_json(value: object) -> None:
-    import json
-
-    print(json.dumps(value, indent=1))
-
-
-def _print_difference(before: object, after: object, names: tuple[str, str], at_most: float | None) -> None:
-    """Print the differences between two plans; exit 4 where it costs more than allowed."""
-    from coe.planner.diff import as_text, diff
-
-    found = diff(before, after, names)  # type: ignore[arg-type]  # plans
-    print(as_text(found), end="")
-    if at_most is not None and found.cost_increase > at_most + 1e-9:
-        raise GateExceeded([f"a query costs {found.cost_increase:.1%} more, allowed are {100 * at_most:g}%"])

@@ -22,8 +22,9 @@ def ask_first(folder: Path, *, yes: bool = False) -> None:
     from coe.project.consent import agree, agree_to_folder, new_actions
     from coe.project.file import FILE
     from coe.project.folder import ProjectFolder
+    from coe.project.opening import kind_of
 
-    new = new_actions(folder, ProjectFolder(folder).file)
+    new = new_actions(folder, kind_of(ProjectFolder(folder)).actions)
     if not new or os.environ.get(AGREED):
         return
     if not yes and not is_attended():

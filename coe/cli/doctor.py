@@ -1,16 +1,13 @@
-"""The verb doctor."""
+"""The command `coe doctor`."""
 
 from __future__ import annotations
 
 import os
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
-
-if TYPE_CHECKING:
-    from coe.project.project import Project
 
 
 def doctor(
@@ -29,11 +26,13 @@ def doctor(
     """
     from coe.deploy import local_cluster
     from coe.deploy.doctor import examine
-    from coe.deploy.server_status import servers_in_words
+    from coe.project.file import FILE
+    from coe.project.folder import ProjectFolder
+    from coe.project.opening import kind_of
     from coe.project.running import running
-    from coe.project.service import served_as
+    from coe.project.shutdown import served_as
 
-    project = None if address is not None else _project_here()
+    project = ProjectFolder(".") if address is None and Path(FILE).exists() else None
     service = None if project is None else running(project)
     address = address or (os.environ.get("RAY_ADDRESS") if service is None else service.address)
     plan_file = None if project is None else project.cache.path("plan.yaml")
@@ -44,13 +43,5 @@ def doctor(
     logs = f"the logs in {cluster.temp_dir}/*/session_latest/logs/serve" if cluster else "Ray's logs"
     name = partial(served_as, project, service)
     print(examine(address, url=service.url, logs=logs, served_as=name, plan_file=plan_file).text)
-    if project.has_servers:
-        print(servers_in_words(service.address, service.application))
-
-
-def _project_here() -> Project | None:
-    """The project in this folder, if there is one."""
-    from coe.project.file import FILE
-    from coe.project.project import Project
-
-    return Project(".") if Path(FILE).exists() else None
+    if status := kind_of(project).status(service):
+        print(status)

@@ -1,4 +1,4 @@
-"""The verb gateway."""
+"""The command `coe gateway`."""
 
 from __future__ import annotations
 
@@ -34,13 +34,15 @@ def gateway(
     from coe.project.file import FILE
     from coe.project.folder import ProjectFolder
     from coe.project.gateway.access_notes import access_notes
+    from coe.project.gateway.config import standalone_config
+    from coe.project.gateway.kind import Gateway
     from coe.project.gateway.prompts import who_gets_prompts
-    from coe.project.gateway.routes import standalone_config
+    from coe.project.opening import kind_of
     from coe.web.open_files import allow_open_files
 
     ask_first(folder, yes=yes)
     project = ProjectFolder(folder)
-    if not project.file.routes:
+    if not isinstance(kind_of(project), Gateway):
         rule, remedy = "has no routes between language models", "serve your own models with coe up"
         raise InvalidInput(Problem(str(Path(folder) / FILE), rule, remedy=remedy))
     project.cache.make_folder()

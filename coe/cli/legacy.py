@@ -430,7 +430,7 @@ def bench(
 ) -> None:
     """A labelled split sent to a service. Today: coe bench, in a folder with a coe.yaml."""
     from coe.data.dataset import read_data
-    from coe.project.classifiers.bench import drive
+    from coe.project.classifiers.load_test import drive
 
     if rate is None and workload is None:
         raise InvalidInput(Problem("--rate", "is missing", remedy="give it, or --workload"))

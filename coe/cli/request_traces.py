@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import csv
-import datetime
-from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -13,19 +11,8 @@ import typer
 
 from coe.cli.console import Out, place, wrote
 from coe.errors import InvalidInput, Problem
+from coe.project.traces import Unit, read_trace
 from coe.storage import files
-from coe.types import FloatArray
-
-MAX_PROBLEMS = 20
-
-
-class Unit(StrEnum):
-    """The unit of the times of a trace."""
-
-    s = "s"
-    ms = "ms"
-    iso = "iso"
-    """Dates with times, 2026-11-01T12:00:00.250Z; without a zone they count as UTC."""
 
 
 def lengths(
@@ -110,36 +97,3 @@ def trace(
         work = files.read(workload, Workload).model_copy(update={"rate_per_s": found.peak_per_s})
         files.write(workload, work, f"Rate of the busiest {peak_s:g} s of {path.name}.")
         wrote(workload, f"rate_per_s: {found.peak_per_s:g}")
-
-
-def read_trace(
-    path: Path, time_column: str = "t_s", unit: Unit = Unit.s, item_column: str | None = None
-) -> tuple[FloatArray, list[str] | None]:
-    """Times in seconds as the file has them, and item names if a column has them."""
-    from coe.cost.sources.table import rows
-
-    columns = [time_column, *([item_column] if item_column else [])]
-    problems: list[Problem] = []
-    times, names = [], []
-    for line in rows(path, columns, problems, "a trace of arrivals"):
-        if unit is Unit.iso:
-            times.append(_moment(line.text(time_column), f"{line.where}: {time_column}", problems))
-        else:
-            times.append(line.number(time_column, least=-1e18) / (1000 if unit is Unit.ms else 1))
-        if item_column:
-            names.append(line.text(item_column))
-        if len(problems) >= MAX_PROBLEMS:
-            break
-    if problems:
-        raise InvalidInput(problems)
-    return np.array(times, dtype=np.float64), names if item_column else None
-
-
-def _moment(text: str, where: str, problems: list[Problem]) -> float:
-    """Seconds since 1970 of a date and time."""
-    try:
-        moment = datetime.datetime.fromisoformat(text)
-    except ValueError:
-        problems.append(Problem(where, "must be a date with a time, such as 2026-11-01T12:00:00.25Z", f"'{text}'"))
-        return np.nan
-    return (moment if moment.tzinfo else moment.replace(tzinfo=datetime.UTC)).timestamp()

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from coe import __version__
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.storage import files
 from coe.storage.permissions import PRIVATE, private_folder
+from coe.utils.release import release_id
 
 FOLDER = PRIVATE
 LIST = "made.json"
@@ -50,12 +50,12 @@ class ProjectCache:
         """The reason why a file must be made (again), in words; None where it is up to date.
 
         is_measured: a measurement holds in every release, and so does a search whose result was certified; others may compute
-        something else from the same inputs.
+        something else from the same inputs. Any change to the code of `coe` is another release.
         """
         before = self.inputs(name)
         if not before:
             return "not made yet" if not self.path(name).is_file() else "not as it was written"
-        now = {**inputs, "coe": before.get("coe", "") if is_measured else __version__}
+        now = {**inputs, "coe": before.get("coe", "") if is_measured else release_id()}
         changed = [key for key in {**now, **before} if now.get(key) != before.get(key)]
         return f"{', '.join(changed)} changed" if changed else None
 
@@ -92,7 +92,7 @@ class ProjectCache:
         private_folder(path.parent)
         write(path)
         entries = self._list()
-        entries[name] = {"inputs": {**inputs, "coe": __version__}, "sha256": file_digest(path)}
+        entries[name] = {"inputs": {**inputs, "coe": release_id()}, "sha256": file_digest(path)}
         files.write_text(self.path(LIST), json.dumps(entries, indent=1) + "\n")
 
     def inputs(self, name: str) -> Mapping[str, str]:

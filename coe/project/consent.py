@@ -11,7 +11,7 @@ import hashlib
 import ipaddress
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib.machinery import all_suffixes
@@ -66,11 +66,11 @@ class Actions:
         yield from (f"key {key} {address}" for key, address in self.keys)
 
 
-def new_actions(folder: Path, project: ProjectFile) -> Actions:
-    """What the user has not agreed to yet. Imports and sends nothing."""
+def new_actions(folder: Path, actions: Callable[[], Actions]) -> Actions:
+    """The part of a project's actions that the user has not agreed to yet. Imports and sends nothing."""
     if _is_agreed(_ownership(folder)):
         return Actions()
-    found = _of_routes(folder, project) if project.routes else _of_members(folder, project)
+    found = actions()
     is_known = _is_agreed(f"code {found.code}")
     keys = tuple(pair for pair in found.keys if not _is_agreed("key {} {}".format(*pair)))
     return Actions(() if is_known else found.functions, found.code, keys)
@@ -90,7 +90,8 @@ def agree_to_folder(folder: Path) -> None:
 # --- What a project does ------------------------------------------------------------------------------------------------
 
 
-def _of_members(folder: Path, project: ProjectFile) -> Actions:
+def of_members(folder: Path, project: ProjectFile) -> Actions:
+    """The actions of a project of classifiers."""
     members = []
     for name, form in project.models.items():
         with suppress(InvalidInput):  # reported when the models are read, before any of them runs
@@ -114,7 +115,8 @@ def _functions(member: Member) -> Iterator[str]:
         yield from map(str, member.options.get("trusted", ()))
 
 
-def _of_routes(folder: Path, project: ProjectFile) -> Actions:
+def of_routes(folder: Path, project: ProjectFile) -> Actions:
+    """The actions of a gateway, and of its self-hosted servers."""
     named = [route.get(key) for route in project.routes.values() for key in ("judge", "answers")]
     functions = tuple(dict.fromkeys(text for text in named if isinstance(text, str) and ":" in text))
     keys = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 from coe.errors import Unavailable
@@ -10,8 +11,9 @@ from coe.ledger.archive import Store
 from coe.ledger.stored import FROM_STORE
 from coe.project.folder import ProjectFolder
 from coe.report.hourly import sampling_notes
+from coe.types.billing import Charge
 from coe.types.records import NodeSpan
-from coe.types.sums import CallSums
+from coe.types.sums import CallSums, Period
 
 
 def fetch_from_store(project: ProjectFolder, folder: Path) -> None:
@@ -31,3 +33,8 @@ def gateway_ledger(project: ProjectFolder, folder: Path) -> tuple[list[CallSums 
     charges = [each for reader in readers for each in reader.charges()]
     notes = dict.fromkeys(note for reader in readers for note in reader.notes)
     return charges, (*notes, *sampling_notes((each for each in charges if isinstance(each, CallSums)), {}))
+
+
+def in_period(charges: Sequence[Charge], period: Period) -> tuple[Charge, ...]:
+    """The charges that start in a period."""
+    return tuple(charge for charge in charges if period[0] <= charge.start_s < period[1])

@@ -24,7 +24,7 @@ from coe.types.access import address as url_address
 
 if TYPE_CHECKING:
     from coe.project.cache import ProjectCache
-    from coe.project.classifiers.results import ProjectResults
+    from coe.project.folder import ProjectFolder
 
 log = logging.getLogger("coe")
 
@@ -44,7 +44,7 @@ class Found:
     """The assumptions about the prices of its nodes."""
 
 
-def remote_ledger(project: ProjectResults) -> str:
+def remote_ledger(project: ProjectFolder) -> str:
     """The ledger's folder on routers' machines."""
     return f"~/.coe/{project.name}/{LEDGER}"
 
@@ -65,7 +65,7 @@ def last_served(cache: ProjectCache) -> Plan | None:
         return None
 
 
-def collect(project: ProjectResults, *, every_line: bool = False) -> Found:
+def collect(project: ProjectFolder, *, every_line: bool = False) -> Found:
     """Bring the served plan and the ledger from the cluster into `.coe`; of a large ledger only the sums, unless `every_line`.
 
     The cluster is the one that `coe up` deployed on, or else the one that `serve run` would use. Without any, the ledger may
@@ -84,7 +84,7 @@ def collect(project: ProjectResults, *, every_line: bool = False) -> Found:
     return Found()
 
 
-def _from_cluster(project: ProjectResults, address: str, state: RunningService | None, every_line: bool) -> Found:
+def _from_cluster(project: ProjectFolder, address: str, state: RunningService | None, every_line: bool) -> Found:
     from coe.deploy import applications, service  # imports Ray
     from coe.deploy.connection import connected
     from coe.project.other_applications import own_application
@@ -109,7 +109,7 @@ def _from_cluster(project: ProjectResults, address: str, state: RunningService |
         return Found(url, tuple(service.matching(plan).assumptions()))
 
 
-def _from_this_machine(project: ProjectResults) -> None:
+def _from_this_machine(project: ProjectFolder) -> None:
     """Copy the ledger that a router left in this user's home."""
     target = project.cache.path(LEDGER)
     known = plans_in(target)

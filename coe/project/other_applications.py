@@ -18,11 +18,11 @@ from coe.project.file import FILE, read_project
 from coe.types import Plan
 
 if TYPE_CHECKING:
-    from coe.project.classifiers.results import ProjectResults
+    from coe.project.folder import ProjectFolder
     from coe.project.running import RunningService
 
 
-def own_application(project: ProjectResults, plan: Plan | None, state: RunningService | None) -> str:
+def own_application(project: ProjectFolder, plan: Plan | None, state: RunningService | None) -> str:
     """The name of the application that serves this project on the connected cluster; empty where none does.
 
     plan: the project's own; None for routes. state: the service that it began before.
@@ -33,7 +33,7 @@ def own_application(project: ProjectResults, plan: Plan | None, state: RunningSe
 
 
 def find_place(
-    project: ProjectResults, address: str, plan: Plan | None, state: RunningService | None, *, replace: bool
+    project: ProjectFolder, address: str, plan: Plan | None, state: RunningService | None, *, replace: bool
 ) -> str:
     """The name of the application that this project deploys on the connected cluster: the one that it has there, or its own.
 
@@ -56,7 +56,7 @@ def find_place(
     return name
 
 
-def _why_not(project: ProjectResults, address: str, other: str, served: Served, where: str, *, has_name: bool) -> str:
+def _why_not(project: ProjectFolder, address: str, other: str, served: Served, where: str, *, has_name: bool) -> str:
     """The message for an application that has the project's name or its route, with the line that gives the project another."""
     whose = _project_of(served)
     them = f"the project {whose}" if whose else f"the application {other}"
@@ -75,7 +75,7 @@ def _why_not(project: ProjectResults, address: str, other: str, served: Served, 
     )
 
 
-def _is_ours(project: ProjectResults, served: Served, plan: Plan | None, state: RunningService | None) -> bool:
+def _is_ours(project: ProjectFolder, served: Served, plan: Plan | None, state: RunningService | None) -> bool:
     """True where an application serves this project."""
     if served.plan is None and served.folder is None:
         return False

@@ -10,8 +10,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coe.project.classifiers.inputs import GoOn, Progress
 from coe.project.classifiers.results import ProjectResults
+from coe.project.folder import GoOn, Progress
+from coe.project.opening import kind_of
 
 if TYPE_CHECKING:
     from coe.project.running import RunningService
@@ -26,25 +27,21 @@ class Project(ProjectResults):
     400.0
     """
 
-    # Ray is imported only here
-
     def up(self, *, local: bool = False, address: str | None = None) -> RunningService:
-        """Deploy the `plan`, and return when it answers; see `coe.project.deployment.up`."""
-        from coe.project import deployment
-
-        return deployment.up(self, local=local, address=address)
+        """Deploy the `plan`, and return when it answers. It rents nothing."""
+        return kind_of(self).up(local=local, address=address)
 
     def report(self) -> Report:
         """The bill of the service so far, and its alternative: the cost of the best single model."""
-        from coe.project import service
+        from coe.project.classifiers.bills import report
 
-        return service.report(self)
+        return report(self)
 
     def down(self) -> bool:
         """End what `up` began; False where nothing was running."""
-        from coe.project import service
+        from coe.project.shutdown import down
 
-        return service.down(self)
+        return down(self)
 
 
 def open_project(folder: str | Path = ".", progress: Progress | None = None, go_on: GoOn | None = None) -> Project:

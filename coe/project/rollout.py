@@ -6,15 +6,13 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 import yaml
 
-from coe import __version__
-from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy import applications, local_cluster, service
-from coe.deploy.applications import FOLDER_ENV, ON_HEAD_ALONE, RELEASE_ENV
+from coe.deploy.applications import ON_HEAD_ALONE, RELEASE_ENV
 from coe.deploy.changeover import bring
 from coe.deploy.contents import Contents, contents
 from coe.deploy.node_groups import ALL_ADDRESSES, LOOPBACK, LOOPBACKS
@@ -22,15 +20,13 @@ from coe.deploy.package import IN_IMAGE, publish, stage, upload
 from coe.deploy.shares import shares
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.project.file import FILE
+from coe.project.folder import ProjectFolder, Tell
 from coe.project.running import STATE, RunningService, Where, running
-from coe.project.service import down
+from coe.project.shutdown import down
 from coe.storage import files
 from coe.types import Fleet, FleetNode, Offer
 from coe.types.access import address as url_address
-from coe.types.servers import ServerPlan
-
-if TYPE_CHECKING:
-    from coe.project.classifiers.results import ProjectResults
+from coe.utils.release import release_id
 
 CONFIG = "serve.yaml"
 CODE = "code"
@@ -38,11 +34,10 @@ RENTS_NOTHING = (
     "coe rents nothing: write files for them with `coe plan --write cluster`, or try everything on this machine with "
     "`coe up --local`"
 )
-Tell = Callable[[str], None]
 
 
 @contextmanager
-def cluster_here(project: ProjectResults, fleet: Fleet, tell: Tell) -> Iterator[str]:
+def cluster_here(project: ProjectFolder, fleet: Fleet, tell: Tell) -> Iterator[str]:
     """The address of the project's own cluster, which is started unless it is running already.
 
     For another port it is started anew, since Ray Serve keeps its first one, and for another release of `coe`, whose code its
@@ -51,12 +46,12 @@ def cluster_here(project: ProjectResults, fleet: Fleet, tell: Tell) -> Iterator[
     """
     state, before = local_cluster.current(project.cache.folder), running(project)
     has_port = before is None or _has_port(before, project.file.service.port)
-    is_ours = before is None or _release(project) == __version__
+    is_ours = before is None or _release(project) == release_id()
     if state is not None and has_port and is_ours and not _lacks(state, fleet):
         yield state.address
         return
     if state is not None and not is_ours:
-        tell(f"the service is of another release of coe: starting it anew with {__version__}")
+        tell(f"the service is of another release of coe: starting it anew with {release_id()}")
     state = _started(project, fleet, tell)
     try:
         yield state.address
@@ -67,7 +62,7 @@ def cluster_here(project: ProjectResults, fleet: Fleet, tell: Tell) -> Iterator[
         raise
 
 
-def refuse_taken_ports(project: ProjectResults) -> None:
+def refuse_taken_ports(project: ProjectFolder) -> None:
     """Raise `InvalidInput` where another program has a port of the service. Ray Serve would find out after a minute.
 
     The running service of this project keeps its own ports.
@@ -128,7 +123,7 @@ def restart_serve(config: Mapping[str, Any], name: str, address: str, *, replace
 
 
 def change_to(
-    project: ProjectResults,
+    project: ProjectFolder,
     config: Mapping[str, Any],
     state: RunningService,
     tell: Tell,
@@ -155,7 +150,7 @@ def change_to(
     return state
 
 
-def _started(project: ProjectResults, fleet: Fleet, tell: Tell) -> local_cluster.ClusterState:
+def _started(project: ProjectFolder, fleet: Fleet, tell: Tell) -> local_cluster.ClusterState:
     project.cache.make_folder()
     down(project)  # a cluster that was started for other machines
     count = sum(n.count for n in fleet.nodes)
@@ -163,15 +158,12 @@ def _started(project: ProjectResults, fleet: Fleet, tell: Tell) -> local_cluster
     return local_cluster.up(fleet, project.cache.folder)
 
 
-def environment(project: ProjectResults) -> dict[str, Any]:
-    """The environment of all replicas, which says whose they are."""
-    variables = {RELEASE_ENV: __version__}
-    if project.file.routes:
-        variables[FOLDER_ENV] = str(project.folder.resolve())
-    return {"env_vars": variables}
+def environment(**variables: str) -> dict[str, Any]:
+    """The `runtime_env` of all replicas, which names the release that deployed them."""
+    return {"env_vars": {RELEASE_ENV: release_id(), **variables}}
 
 
-def _release(project: ProjectResults) -> str:
+def _release(project: ProjectFolder) -> str:
     """The release of `coe` that has deployed the service; empty for 0.2.0 and earlier, which did not say it."""
     try:
         application = yaml.safe_load(project.cache.path(CONFIG).read_text(encoding="utf-8"))["applications"][0]
@@ -180,7 +172,7 @@ def _release(project: ProjectResults) -> str:
         return ""
 
 
-def packages(project: ProjectResults, where: Where, named: Mapping[str, list[Any]], tell: Tell) -> dict[str, str]:
+def packages(project: ProjectFolder, where: Where, named: Mapping[str, list[Any]], tell: Tell) -> dict[str, str]:
     """Deployment -> the URI from which the connected cluster's nodes get its code and weights. named: texts that name these.
 
     They are put into the place that `service.code` names. Without one, a cluster on this machine reads them from `.coe`, and
@@ -205,19 +197,19 @@ def packages(project: ProjectResults, where: Where, named: Mapping[str, list[Any
     return uris
 
 
-def forget_packages(project: ProjectResults, code: Mapping[str, str]) -> None:
+def forget_packages(project: ProjectFolder, code: Mapping[str, str]) -> None:
     """Delete what earlier versions of the service had: no replica of theirs is left."""
     for old in project.cache.path(CODE).resolve().glob("*.zip"):
         if old.as_uri() not in code.values():
             old.unlink()
 
 
-def travelling(project: ProjectResults, named: list[Any], *others: str | Path) -> Contents:
+def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) -> Contents:
     """The files of the project that travel to other machines, without `others`."""
     return contents(project.folder, named, [*not_served(project), *(project.folder / name for name in others if name)])
 
 
-def not_served(project: ProjectResults) -> list[Path]:
+def not_served(project: ProjectFolder) -> list[Path]:
     """Files that no model needs, so that a new price or load does not change the package."""
     return [*project.data_files, project.folder / FILE]
 
@@ -246,27 +238,6 @@ def _lacks(state: local_cluster.ClusterState, fleet: Fleet) -> bool:
 def fleet_here(*offers: Offer) -> Fleet:
     """One node of each offer, at the full speed of this machine; the first is the head."""
     return Fleet(name="this-machine", nodes=tuple(FleetNode(offer=offer, count=1, cpu_share=1.0) for offer in offers))
-
-
-def missing_machines(plan: ServerPlan, nodes: Mapping[str, int], unlabelled: Mapping[str, str]) -> str:
-    """The message that names the machines to add. unlabelled: addresses of those without a type -> their accelerators."""
-    wanted = ", ".join(f"{count} x {node_type}" for node_type, count in nodes.items())
-    if unlabelled:
-        left = [node_type for node_type, count in nodes.items() for _ in range(count)]
-        lines = []
-        for address, accelerator in unlabelled.items():
-            fitting = (n for n in left if plan.offer(n).accelerators_per_node == 0 and not accelerator)
-            same = (n for n in left if accelerator and plan.offer(n).accelerator.lower() == accelerator.lower())
-            if (likely := next(same, next(fitting, None))) is not None:
-                left.remove(likely)
-            line = "not of this plan" if likely is None else f"--labels {NODE_TYPE_LABEL}={likely}"
-            lines.append(f"{address} ({accelerator or 'no accelerator'}): {line}")
-        more = f"; and {len(lines) - 8} more" if len(lines) > 8 else ""
-        return (
-            f"the Ray cluster lacks machines of the plan: {wanted}. It has some of unknown type: start Ray anew there "
-            f"with the label that fits. {'; '.join(lines[:8])}{more}"
-        )
-    return f"the Ray cluster lacks machines of the plan: {wanted}. {RENTS_NOTHING}"
 
 
 def no_cluster(nodes: Mapping[str, int]) -> str:

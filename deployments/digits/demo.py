@@ -22,8 +22,10 @@ from coe.deploy.profile import device_clock
 from coe.members import local_hardware
 from coe.members.base import make_runner
 from coe.profiling.measure import measure
-from coe.project import deployment, service
+from coe.project import shutdown
 from coe.project.cache import FOLDER, LIST
+from coe.project.classifiers import bench, bills
+from coe.project.opening import kind_of
 from coe.report import formatting
 from coe.report.html import render_html
 from coe.report.plots import report_plots
@@ -53,17 +55,17 @@ def main() -> int:
     with quiet_solver():
         by_hand = placed_by_hand(project)
         try:
-            running = deployment.up(project, tell=say)
+            running = kind_of(project).up(tell=say)
             say("sending digits that no model and no search has seen")
-            service.bench(project)
+            bench.bench(project)
             time.sleep(LEDGER_S)
-            report = service.report(project, benched=True)
+            report = bills.report(project, benched=True)
             page = project.cache.folder / "report.html"
             files.write_text(page, render_html(report, report_plots(report)))
         finally:
             if not keep:
                 say("ending the service")
-                service.down(project)
+                shutdown.down(project)
     card = local_hardware.hardware().accelerator
     own = [on_own_gpu(project, card)] if card else []
     print(f"\n{screen(project, report, by_hand, page, running.url, own, kept_up=keep)}")

@@ -305,7 +305,7 @@ def test_the_bench_has_rows_of_a_saved_folder_to_send(
     model: CascadeClassifier, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All that was held back served search and certificate, so the rows of the certificate are sent."""
-    from coe.project import service
+    from coe.project.classifiers import bench
 
     sent: list[DataSet] = []
 
@@ -316,9 +316,9 @@ def test_the_bench_has_rows_of_a_saved_folder_to_send(
         sent.append(data)
         raise Stop
 
-    monkeypatch.setattr(service, "drive", drive)
+    monkeypatch.setattr(bench, "drive", drive)
     with pytest.raises(Stop):
-        service.bench(coe.open(model.save(tmp_path)), url="http://127.0.0.1:1")
+        bench.bench(coe.open(model.save(tmp_path)), url="http://127.0.0.1:1")
     assert set(sent[0].splits.tolist()) == {"certification"}
 
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from coe.project.consent import agree, agree_to_folder, new_actions
-from coe.project.file import read_project
+from coe.project.folder import ProjectFolder
+from coe.project.opening import kind_of
 
 PROGRAM = Path(sys.executable).parent / "coe"
 MODELS = "open({0!r}, 'a').write('ran ')\nraise ImportError('only a mark')\n"
@@ -119,7 +120,7 @@ def test_keys_that_models_do_have_are_no_secrets_of_others(
 ) -> None:
     monkeypatch.setenv(key, "a key")
     (folder / "coe.yaml").write_text(f"models: {{a: {{openai: m, at: 'https://models.example/v1', key: {key}}}}}")
-    found = new_actions(folder, read_project(folder))
+    found = new_actions(folder, kind_of(ProjectFolder(folder)).actions)
     assert found.keys == ((key, "https://models.example"),)
     assert found.secrets_of_others == ()
 
@@ -169,10 +170,10 @@ def test_a_key_for_an_address_is_a_question_unless_it_belongs_there(
     }[kind]
     routes = "routes: {m: {ask: [a], else: a}}" if kind == "routes" else ""
     (folder / "coe.yaml").write_text(f"models: {{a: {form}}}\n{routes}")
-    found = new_actions(folder, read_project(folder))
+    found = new_actions(folder, kind_of(ProjectFolder(folder)).actions)
     assert found.keys == (((key, at),) if is_asked else ())
     agree(found)
-    assert not new_actions(folder, read_project(folder))
+    assert not new_actions(folder, kind_of(ProjectFolder(folder)).actions)
 
 
 @pytest.mark.parametrize(
@@ -192,11 +193,11 @@ def test_every_way_to_name_code_is_seen(folder: Path, text: str, functions: tupl
     (folder / "a.onnx").touch()
     (folder / "a.skops").touch()
     (folder / "coe.yaml").write_text(text)
-    assert new_actions(folder, read_project(folder)).functions == functions
+    assert new_actions(folder, kind_of(ProjectFolder(folder)).actions).functions == functions
 
 
 def test_a_user_without_a_home_can_work(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (folder / "file").touch()
     monkeypatch.setenv("XDG_CONFIG_HOME", str(folder / "file"))
     agree_to_folder(folder)
-    assert new_actions(folder, read_project(folder)).functions
+    assert new_actions(folder, kind_of(ProjectFolder(folder)).actions).functions

@@ -7,8 +7,8 @@ import contextlib
 
 import pytest
 
-from coe.cli import simulated_page
-from coe.cli.simulated_page import PIECE_S, SimulatedService
+from coe.project.classifiers import simulated_page
+from coe.project.classifiers.simulated_page import PIECE_S, SimulatedService
 from coe.simulator.trial import Trial
 from tests import factories
 from tests.plan_case import planned

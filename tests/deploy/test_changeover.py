@@ -9,12 +9,14 @@ import pytest
 from ray.serve import Deployment
 from ray.serve._private.build_app import BuiltApplication
 
+import coe
+from coe.cluster import versions
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.applications import built
 from coe.deploy.build import serve_config
 from coe.deploy.changeover import Changeover, FreeResources, changeover, without_room
 from coe.gateway.config import GatewayConfig, serve_entry
-from coe.project.gateway.routes import gateway_config
+from coe.project.gateway.config import gateway_config
 from coe.serving.scaling_policy import ROUTER
 from coe.types import Access, Plan
 from tests.fleet_case import aws_plan
@@ -144,6 +146,12 @@ def test_packages_in_ray_are_in_use_even_where_the_only_replica_that_needs_one_d
     config = serve_config(PLAN, ledger_dir=None, code={ROUTER: "gcs://router.zip", NAMES[0]: "gcs://model.zip"})
     (keeper,) = (d for d in built(config).deployments if d.name == "packages")
     assert keeper.ray_actor_options["runtime_env"]["py_modules"] == ["gcs://model.zip", "gcs://router.zip"]
+
+
+def test_other_code_of_the_same_version_restarts_the_router_and_the_models(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = version()
+    monkeypatch.setattr(versions, "release_id", lambda: f"{coe.__version__}+000000000000")
+    assert set().union(*restarted(changeover(before, version(), EMPTY))) == {ROUTER, *NAMES}
 
 
 def test_machines_that_others_use_are_named() -> None:

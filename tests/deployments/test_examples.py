@@ -15,15 +15,14 @@ from typing import Any
 import httpx
 import numpy as np
 import pytest
-import torch
 import yaml
 
 from coe.gateway.gateway import Gateway
-from coe.project.gateway.routes import gateway_config
+from coe.project.gateway.config import gateway_config
 from coe.project.project import Project
 from coe.project.starter import write_starter
 from tests.gateway.provider_case import running
-from tests.members.hub_case import present_commit
+from tests.members.hub_case import downloaded
 
 EXAMPLES = Path(__file__).parents[2] / "deployments"
 FOLDERS = sorted(path.parent for path in EXAMPLES.glob("*/coe.yaml"))
@@ -64,13 +63,13 @@ def test_an_example_without_its_data_says_so_in_one_line(
     assert told == f"this example needs the folder {data}: set COE_DATA to the folder that holds it\n"
 
 
-@pytest.mark.slow
+@pytest.mark.network
 def test_the_encoder_of_texts_gives_probabilities_and_tells_alike_from_other(tmp_path: Path) -> None:
     shutil.copy(EXAMPLES / "texts" / "models.py", tmp_path)
     random = np.random.default_rng(0)
     np.savez(tmp_path / "encoder.npz", weights=random.normal(size=(77, 384)), bias=np.zeros(77))
     example = runpy.run_path(str(tmp_path / "models.py"))
-    present_commit(example["ENCODER"]["pretrained_model_name_or_path"])
+    downloaded(example["ENCODER"]["pretrained_model_name_or_path"])
     card, lost, rate = example["encoded"](["Where is my card?", "My card has not come", "What is the exchange rate?"])
     assert card @ lost > 0.5 > card @ rate
     found = example["encoder"](np.array([["Where is my card?"], ["My card has not come"]]))
@@ -78,14 +77,14 @@ def test_the_encoder_of_texts_gives_probabilities_and_tells_alike_from_other(tmp
     assert found.sum(axis=1) == pytest.approx([1, 1])
 
 
-@pytest.mark.slow
+@pytest.mark.network
 @pytest.mark.xdist_group("hub")
 def test_the_example_of_the_hub_is_trained_and_certified(tmp_path: Path) -> None:
     """With the smallest encoder that is larger than the first in place of the large one, and made-up requests."""
     pytest.importorskip("sentence_transformers", reason="needs pip install '.[embeddings]'")
     folder = shutil.copytree(EXAMPLES / "hub", tmp_path / "hub")
     told, larger = yaml.safe_load((folder / "coe.yaml").read_text()), "sentence-transformers/all-MiniLM-L12-v2"
-    told["models"]["large"] |= {"embeddings": larger, "revision": present_commit(larger), "engine": "torch"}
+    told["models"]["large"] |= {"embeddings": larger, "revision": downloaded(larger), "engine": "torch"}
     told["promise"]["accuracy"] = "within 15% of large"
     told["timings"] = {"small": {"core": {1: "5 ms", 64: "320 ms"}}, "large": {"core": {1: "40 ms", 64: "2560 ms"}}}
     (folder / "coe.yaml").write_text(yaml.safe_dump(told, sort_keys=False))
@@ -98,7 +97,10 @@ def test_the_example_of_the_hub_is_trained_and_certified(tmp_path: Path) -> None
     assert check.plan.stats.accuracy > 0.95
 
 
+@pytest.mark.slow
 def test_the_nets_answer_about_photos_and_each_is_larger_than_the_one_before() -> None:
+    import torch
+
     example = runpy.run_path(str(EXAMPLES / "pictures" / "models.py"))
     told = yaml.safe_load((EXAMPLES / "pictures" / "coe.yaml").read_text())["models"]
     sizes = []

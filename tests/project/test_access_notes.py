@@ -10,7 +10,7 @@ import pytest
 import coe
 from coe.cli.main import run
 from coe.project.gateway.access_notes import access_notes
-from coe.project.gateway.routes import complete_config
+from coe.project.gateway.config import complete_config
 
 FILE = """\
 models:

@@ -18,13 +18,16 @@ from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy import applications, local_cluster, service
 from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.errors import InvalidInput, Unavailable
-from coe.project import deployment, rollout
+from coe.project import rollout
+from coe.project.classifiers import deployment
 from coe.project.gateway import deployment as routes_deployment
-from coe.project.rollout import missing_machines
+from coe.project.opening import kind_of
 from coe.project.running import STATE, RunningService
+from coe.project.servers.deployment import missing_machines
 from coe.project.starter import write_starter
 from coe.storage import files
 from coe.storage.files import to_yaml, write_text
+from coe.utils.release import release_id
 from tests.fleet_case import aws_plan
 from tests.project.test_gateway_project import project
 
@@ -57,13 +60,13 @@ def taken() -> Iterator[int]:
 def test_a_port_that_another_program_has_is_refused(tmp_path: Path, taken: int) -> None:
     told = rf"service.port: port {taken} is taken \(by this or another program\); set `service: \{{port: \d+\}}` in coe.yaml"
     with pytest.raises(InvalidInput, match=told):
-        deployment.up(project(tmp_path / "routes", "http://127.0.0.1:9", taken), local=True)
+        kind_of(project(tmp_path / "routes", "http://127.0.0.1:9", taken)).up(local=True)
     (tmp_path / "classifier").mkdir()
     write_starter(tmp_path / "classifier")
     with (tmp_path / "classifier/coe.yaml").open("a") as file:
         file.write(f"\nservice: {{port: {taken}}}\n")
     with pytest.raises(InvalidInput, match=told):
-        deployment.up(coe.open(tmp_path / "classifier"), local=True)
+        kind_of(coe.open(tmp_path / "classifier")).up(local=True)
 
 
 def test_the_projects_own_service_keeps_its_port(tmp_path: Path, taken: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,7 +95,7 @@ def test_all_mistakes_in_models_and_routes_are_named_at_once(tmp_path: Path) -> 
     with pytest.raises(
         InvalidInput, match=r"models.nano: has no price(.|\n)*routes: gpt-4o.ask: .*'minni'; known models"
     ):
-        deployment.up(found, local=True)
+        kind_of(found).up(local=True)
 
 
 def test_missing_keys_tokens_and_judges_are_named_at_once(tmp_path: Path) -> None:
@@ -103,7 +106,7 @@ def test_missing_keys_tokens_and_judges_are_named_at_once(tmp_path: Path) -> Non
         ("service: {", "service: {access: {tokens: none.yaml}, "),
     )
     with pytest.raises(InvalidInput) as raised:
-        deployment.up(changed(tmp_path, *changes), local=True)
+        kind_of(changed(tmp_path, *changes)).up(local=True)
     told = str(raised.value)
     assert all(name in told for name in ("models.mini.key: NO_SUCH_KEY holds no key", "no_such_module", "none.yaml"))
 
@@ -120,7 +123,7 @@ def test_the_settings_of_a_classifier_are_checked_too(
     with (tmp_path / "coe.yaml").open("a") as file:
         file.write(f"\nservice: {{port: {local_cluster.free_port()}, {service}}}\n")
     with pytest.raises(InvalidInput, match=why):
-        deployment.up(coe.open(tmp_path), local=True)
+        kind_of(coe.open(tmp_path)).up(local=True)
 
 
 def test_a_service_is_open_where_a_router_may_be_beside_the_head_and_only_with_tokens(
@@ -150,7 +153,7 @@ def test_a_service_is_open_where_a_router_may_be_beside_the_head_and_only_with_t
 
     def addresses() -> tuple[str, str]:
         """The one on which the service listens, and the one for clients."""
-        state = deployment.up(coe.open(tmp_path), address="10.0.0.1:6379")
+        state = kind_of(coe.open(tmp_path)).up(address="10.0.0.1:6379")
         return yaml.safe_load((tmp_path / ".coe/serve.yaml").read_text())["http_options"]["host"], state.url
 
     assert addresses() == ("127.0.0.1", "http://127.0.0.1:8000")
@@ -161,7 +164,7 @@ def test_a_service_is_open_where_a_router_may_be_beside_the_head_and_only_with_t
         file.write("\nservice: {access: {tokens: tokens.yaml}}\n")
     assert addresses() == ("0.0.0.0", "http://10.0.0.1:8000")
     with pytest.raises(InvalidInput, match="service.host: must reach routers on other machines.*got 127.0.0.1"):
-        deployment.up(changed(tmp_path, ("service: {", "service: {host: 127.0.0.1, ")), address="10.0.0.1:6379")
+        kind_of(changed(tmp_path, ("service: {", "service: {host: 127.0.0.1, "))).up(address="10.0.0.1:6379")
 
 
 def test_missing_machines_are_named_beside_those_that_the_cluster_has(
@@ -187,7 +190,7 @@ def test_missing_machines_are_named_beside_those_that_the_cluster_has(
     with pytest.raises(
         Unavailable, match=r"2 x g5.xlarge \(1 A10G\).*1 V100 and 8 CPUs, like nothing under `machines`"
     ):
-        deployment.up(coe.open(tmp_path), address="10.0.0.1:6379")
+        kind_of(coe.open(tmp_path)).up(address="10.0.0.1:6379")
     told = missing_machines(plan, {n.node_type: n.count for n in plan.nodes}, service.unlabelled_nodes())
     assert f"10.0.0.1 (no accelerator): --labels coe.dev/node-type={plan.router.node_type}" in told
     assert f"10.0.0.2 ({card}): --labels coe.dev/node-type={types[card]}" in told
@@ -205,8 +208,8 @@ def test_a_gateway_runs_on_the_head_with_the_functions_of_its_routes(
     monkeypatch.setattr(routes_deployment, "connected", lambda _: nullcontext())
     monkeypatch.setattr(routes_deployment, "change_to", changed_at_once)
     with pytest.raises(Unavailable, match=r"head is 10.0.0.1; copy this folder to 10.0.0.1 and run `coe up` there"):
-        deployment.up(found, address="10.0.0.1:6379")
-    deployment.up(found, address="127.0.0.1:6379")
+        kind_of(found).up(address="10.0.0.1:6379")
+    kind_of(found).up(address="127.0.0.1:6379")
     assert (tmp_path / ".coe/.gitignore").read_text() == "*\n", "the folder may hold the token of a cluster"
     (application,) = yaml.safe_load((tmp_path / ".coe/serve.yaml").read_text())["applications"]
     ServeApplicationSchema.model_validate(application)
@@ -219,13 +222,21 @@ def test_a_gateway_runs_on_the_head_with_the_functions_of_its_routes(
 @pytest.mark.parametrize(
     ("ran_before", "port_before", "release", "expected"),
     [
-        (False, None, coe.__version__, "down up deploy down"),
-        (True, None, coe.__version__, "deploy"),
-        (True, 1, coe.__version__, "down up deploy down"),
+        (False, None, release_id(), "down up deploy down"),
+        (True, None, release_id(), "deploy"),
+        (True, 1, release_id(), "down up deploy down"),
         (True, None, "0.1.9", "down up deploy down"),
+        (True, None, f"{coe.__version__}+000000000000", "down up deploy down"),
         (True, None, None, "down up deploy down"),
     ],
-    ids=["first", "again", "another port", "another release", "0.2.0, which did not name itself"],
+    ids=[
+        "first",
+        "again",
+        "another port",
+        "another release",
+        "other code of the same version",
+        "0.2.0, which did not name itself",
+    ],
 )
 def test_only_a_cluster_that_was_started_for_a_failed_deployment_ends(
     tmp_path: Path,
@@ -259,7 +270,7 @@ def test_only_a_cluster_that_was_started_for_a_failed_deployment_ends(
     monkeypatch.setattr(routes_deployment, "connected", refused)
     monkeypatch.setattr(rollout, "running", lambda _: before)
     with pytest.raises(Unavailable):
-        deployment.up(found, local=True)
+        kind_of(found).up(local=True)
     assert " ".join(steps) == expected
 
 
@@ -286,7 +297,7 @@ def test_a_deployment_that_fails_leaves_the_bill_to_the_plan_that_is_served(
     monkeypatch.setattr(deployment, "faults", lambda *_: {})
     monkeypatch.setattr(deployment, "change_to", changed_at_once)
     monkeypatch.setattr(coe.Project, "plan", lambda _: plan)
-    deployment.up(coe.open(tmp_path), address="127.0.0.1:6379")
+    kind_of(coe.open(tmp_path)).up(address="127.0.0.1:6379")
     kept = {name: (tmp_path / ".coe" / name).read_text() for name in ("serve.yaml", "served-plan.yaml", "service.json")}
 
     def refused(*_: object) -> None:
@@ -297,5 +308,5 @@ def test_a_deployment_that_fails_leaves_the_bill_to_the_plan_that_is_served(
     for status, is_kept in ((200, True), (0, False)):
         monkeypatch.setattr(service, "ask", lambda *_, status=status, **__: (status, ""))
         with pytest.raises(Unavailable):
-            deployment.up(coe.open(tmp_path), address="127.0.0.1:6379")
+            kind_of(coe.open(tmp_path)).up(address="127.0.0.1:6379")
         assert (kept == {name: (tmp_path / ".coe" / name).read_text() for name in kept}) == is_kept

@@ -17,7 +17,9 @@ from coe.errors import InvalidInput, Unavailable
 from coe.gateway.routes.route import route_from
 from coe.gateway.routes.state import RouteState
 from coe.ledger import write_ledger
-from coe.project.gateway.routes import STATE, check_log, gateway_config, in_words, report
+from coe.project.gateway.bills import in_words, report
+from coe.project.gateway.config import STATE, gateway_config
+from coe.project.gateway.log_check import check_log
 from coe.types.records import NodeSpan
 from tests.gateway.provider_case import Provider, running
 

@@ -13,13 +13,13 @@ from coe.deploy import applications, service
 from coe.deploy.applications import FOLDER_ENV, RELEASE_ENV
 from coe.errors import InvalidInput, Unavailable
 from coe.gateway.config import serve_entry
-from coe.project import deployment
 from coe.project.gateway import deployment as routes_deployment
-from coe.project.gateway.routes import gateway_config
+from coe.project.gateway.config import gateway_config
 from coe.project.on_cluster import SERVED
+from coe.project.opening import kind_of
 from coe.project.other_applications import find_place
 from coe.project.running import STATE, RunningService, running
-from coe.project.service import down
+from coe.project.shutdown import down
 from coe.project.starter import write_starter
 from coe.storage import files
 from coe.types import Plan
@@ -181,9 +181,9 @@ def test_up_ends_only_what_has_its_place_and_only_with_replace(tmp_path: Path, m
     monkeypatch.setattr(applications, "end", steps.append)
     monkeypatch.setattr(routes_deployment, "change_to", lambda *_: steps.append("deploy"))
     with pytest.raises(Unavailable, match="the application hello, and it has the route /"):
-        deployment.up(found, address=CLUSTER)
+        kind_of(found).up(address=CLUSTER)
     assert not steps
-    deployment.up(found, address=CLUSTER, replace=True)
+    kind_of(found).up(address=CLUSTER, replace=True)
     assert steps == ["hello", "deploy"]
 
 
@@ -199,11 +199,11 @@ def test_serve_starts_anew_for_another_address_unless_others_use_it(
     with pytest.raises(
         Unavailable, match=r"listens on 0.0.0.0:8123, not on 127.0.0.1:8123.* with the application by_hand"
     ):
-        deployment.up(found, address="a:1")
+        kind_of(found).up(address="a:1")
     serving(monkeypatch, host="0.0.0.0")
-    deployment.up(found, address="a:1")
+    kind_of(found).up(address="a:1")
     serving(monkeypatch, by_hand=stranger())
-    deployment.up(found, address="a:1")
+    kind_of(found).up(address="a:1")
     assert steps == ["end Serve", "deploy", "deploy"]
 
 

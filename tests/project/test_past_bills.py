@@ -12,11 +12,11 @@ import pytest
 import coe
 from coe.errors import InvalidInput
 from coe.ledger import Ledger, write_ledger
-from coe.project import service
 from coe.project.cache import ProjectCache
+from coe.project.classifiers import bench, bills
+from coe.project.classifiers.bills import past_bills
 from coe.project.file import ServiceSettings
 from coe.project.on_cluster import LEDGER, remember
-from coe.project.service import past_bills
 from coe.report.text import render_history
 from coe.types import Plan
 from coe.types.records import Answer, NodeSpan
@@ -87,13 +87,13 @@ def test_a_bench_of_the_plan_before_is_not_credited_to_this_one(
         stored_predictions=case.table,
         file=SimpleNamespace(service=ServiceSettings(), prevalence={}),
     )
-    monkeypatch.setattr(service, "drive", lambda *_, **__: case.bench())
+    monkeypatch.setattr(bench, "drive", lambda *_, **__: case.bench())
     answered(project, case.plan(), "monday")
-    service.bench(project, url="http://127.0.0.1:9")
-    assert service.report(project, benched=True).served.answered == 10
+    bench.bench(project, url="http://127.0.0.1:9")
+    assert bills.report(project, benched=True).served.answered == 10
     answered(project, case.plan().model_copy(update={"name": "later"}), "tuesday")
     with pytest.raises(InvalidInput, match="was of another plan than is served now; run: coe bench"):
-        service.report(project, benched=True)
+        bills.report(project, benched=True)
 
 
 def test_the_sum_says_which_records_it_lacks(tmp_path: Path) -> None:

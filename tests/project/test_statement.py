@@ -28,6 +28,7 @@ from coe.cli.main import run
 from coe.cost.sources.exports import read_export
 from coe.errors import InvalidInput
 from coe.ledger import Ledger
+from coe.project.opening import kind_of
 from coe.project.statement import statement
 from coe.report.focus import focus_csv
 from coe.report.text import render_statement, render_text
@@ -115,7 +116,7 @@ def aws_export(folder: Path, form: str) -> Path:
 
 def test_the_months_add_up_to_the_report_with_the_clouds_other_charges(tmp_path: Path) -> None:
     own = project(tmp_path, billing="usd_per_month: {load_balancer: 73}")
-    report, months = own.report(), [statement(own, month=month) for month in ("2026-11", "2026-12")]
+    report, months = own.report(), [statement(kind_of(own), month=month) for month in ("2026-11", "2026-12")]
     wanted = {
         "disks": 12 * 12 / 730,
         "addresses": 0.06,
@@ -128,13 +129,13 @@ def test_the_months_add_up_to_the_report_with_the_clouds_other_charges(tmp_path:
     assert [usd(month, kind="machines") for month in months] == pytest.approx([2 * 4.68] * 2)
     assert sum(map(usd, months)) == pytest.approx(report.cost("allocation").usd + sum(filter(None, wanted.values())))
     with pytest.raises(InvalidInput, match="has no charges in 2027-01"):
-        statement(own, month="2027-01")
+        statement(kind_of(own), month="2027-01")
 
 
 @pytest.mark.parametrize("form", ["csv.gz", "zip", "saved.csv", "v2.csv.gz", "v2.parquet"])
 def test_aws_commitments_and_spot_count_as_paid_and_later_hours_as_planned(tmp_path: Path, form: str) -> None:
     own = project(tmp_path)
-    found = statement(own, exports=[aws_export(tmp_path / "cur", form)])
+    found = statement(kind_of(own), exports=[aws_export(tmp_path / "cur", form)])
     assert (usd(found, pricing="spot"), usd(found, pricing="committed")) == pytest.approx((0.75, 6.6))
     for kind, hourly in {"disks": 0.05, "addresses": 0.015, "load_balancer": 0.0225, "zone_traffic": 0.3}.items():
         assert usd(found, kind=kind, source="export") == pytest.approx(3 * hourly)
@@ -143,7 +144,7 @@ def test_aws_commitments_and_spot_count_as_paid_and_later_hours_as_planned(tmp_p
     assert usd(found, kind="control_plane", source="estimate") == pytest.approx(0.4)
     assert "$4.68 are at the plan's prices" in " ".join(render_statement(found).split())
     large = {"model": "large", "kind": "machines", "end_s": START_S + 7200}
-    assert usd(found, **large) == pytest.approx(usd(statement(own), **large) * 2.0 / 3.6)
+    assert usd(found, **large) == pytest.approx(usd(statement(kind_of(own)), **large) * 2.0 / 3.6)
 
 
 def google_rows() -> Rows:
@@ -200,19 +201,21 @@ def test_a_focus_export_needs_its_tag_and_its_exchange_rate(tmp_path: Path) -> N
     text = "name: tiny\nmodels: {a: a.onnx}\nservice: {billing: {export_tags: {team: search}, %s}}"
     (tmp_path / "coe.yaml").write_text(text % "")
     with pytest.raises(InvalidInput, match="needs an exchange rate"):
-        statement(coe.open(tmp_path), exports=[path])
+        statement(kind_of(coe.open(tmp_path)), exports=[path])
     (tmp_path / "coe.yaml").write_text(text % "usd_per_currency: {CHF: 1.2}")
-    assert usd(statement(coe.open(tmp_path), month="2026-12", exports=[path]), kind="machines") == pytest.approx(6.0)
+    assert usd(
+        statement(kind_of(coe.open(tmp_path)), month="2026-12", exports=[path]), kind="machines"
+    ) == pytest.approx(6.0)
 
 
 def test_an_export_that_lacks_an_hour_gets_a_note_and_one_that_lacks_a_cost_is_refused(tmp_path: Path) -> None:
     own, path, rows = project(tmp_path), tmp_path / "cur.csv", aws_rows()
     path.write_text(as_csv(rows[1:]))
-    (note,) = (note for note in statement(own, exports=[path]).notes if "every machine have the tag" in note)
+    (note,) = (note for note in statement(kind_of(own), exports=[path]).notes if "every machine have the tag" in note)
     assert note.startswith("g4dn.xlarge costs $2.16 before discounts, and $2.88 by the ledger.")
     path.write_text(as_csv([{**rows[0], "lineItem/UnblendedCost": ""}]))
     with pytest.raises(InvalidInput, match="cur.csv:2: lineItem/UnblendedCost"):
-        statement(own, exports=[path])
+        statement(kind_of(own), exports=[path])
 
 
 def test_two_versions_of_a_month_are_refused(tmp_path: Path) -> None:
@@ -273,7 +276,7 @@ def test_a_services_day_is_shared_among_the_tokens_that_asked(tmp_path: Path) ->
         written.count_queries(team, int(bool(team)))
         written.flush()
     written.close()
-    found = statement(coe.open(tmp_path))
+    found = statement(kind_of(coe.open(tmp_path)))
     assert [usd(found, team=team) for team in ("ads", "search", "")] == pytest.approx([4.68, 2 * 4.68, 4.68])
 
 
@@ -319,7 +322,7 @@ def test_an_export_replaces_the_rent_of_a_gateways_servers_for_its_hours(tmp_pat
     models = "{a: {openai: gpt-4o-mini}, dear: {openai: gpt-4o}}"
     (tmp_path / "coe.yaml").write_text(f"name: tiny\nmodels: {models}\nroutes: {{dear: {{ask: [a], else: dear}}}}\n")
     write(tmp_path / ".coe/gateway/ledger", [NodeSpan("llama", 1, 5.0, START_S, START_S + 4 * 3600)])
-    found = statement(coe.open(tmp_path), exports=[aws_export(tmp_path / "cur", "zip")])
+    found = statement(kind_of(coe.open(tmp_path)), exports=[aws_export(tmp_path / "cur", "zip")])
     assert usd(found, kind="machines") == pytest.approx(3 * 2.45 + 5.0)
 
 

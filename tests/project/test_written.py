@@ -14,8 +14,8 @@ import coe
 from coe.cascade.evaluate import route
 from coe.cli.main import run
 from coe.errors import CannotCertify, Infeasible, InvalidInput
+from coe.project.classifiers.deployment import up
 from coe.project.classifiers.placement_key import as_keys
-from coe.project.deployment import up
 
 pytestmark = pytest.mark.slow
 

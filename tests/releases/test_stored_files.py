@@ -15,8 +15,8 @@ import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
 from coe.ledger import LedgerReader, read_ledger
-from coe.project import service
-from coe.project.gateway import routes as gateway
+from coe.project.classifiers import bills
+from coe.project.gateway import bills as gateway_bills
 from coe.report.summarise import summarise
 from coe.storage import files
 from coe.storage.files import KINDS
@@ -72,12 +72,12 @@ def test_plans_are_known_by_the_fingerprints_that_ledgers_name() -> None:
 
 def test_the_bill_of_a_project_has_the_same_dollars(points: coe.Project) -> None:
     was = json.loads((points.folder / "report.json").read_text())
-    for found in (service.report(points), *service.past_bills(points)):
+    for found in (bills.report(points), *bills.past_bills(points)):
         now = found.model_dump(mode="json")
         assert now["served"]["answered"] == was["served"]["answered"] == 100
         for before, after in zip(was["costs"], now["costs"], strict=True):
             assert {key: after[key] for key in MONEY} == {key: before[key] for key in MONEY}
-    benched = service.report(points, benched=True)
+    benched = bills.report(points, benched=True)
     assert benched.served.answered == 100
 
 
@@ -103,7 +103,10 @@ def test_an_upgrade_that_confirms_the_timings_asks_no_labels_again(
 
 def test_the_evidence_and_the_bill_of_routes_are_kept(tmp_path: Path) -> None:
     routes = opened("routes", tmp_path)
-    was, now = json.loads((routes.folder / "report.json").read_text()), gateway.report(routes).model_dump(mode="json")
+    was, now = (
+        json.loads((routes.folder / "report.json").read_text()),
+        gateway_bills.report(routes).model_dump(mode="json"),
+    )
     total = now["months"][0]["total"]
     assert total | was["months"][0]["total"] == total, "keys may be added, and none changes"
     assert now["tasks"]["gpt-4o"][0]["requests"] == was["tasks"]["gpt-4o"][0]["requests"] > 0

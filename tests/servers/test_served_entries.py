@@ -12,7 +12,8 @@ import yaml
 from coe.errors import InvalidInput
 from coe.project.consent import agree, new_actions
 from coe.project.folder import ProjectFolder
-from coe.project.gateway.routes import gateway_config, standalone_config
+from coe.project.gateway.config import gateway_config, standalone_config
+from coe.project.opening import kind_of
 from coe.servers.command import Command, command_problems
 
 VLLM = "vllm serve Qwen/Qwen3-4B --port {port}"
@@ -88,7 +89,7 @@ def test_proofs_and_consent_hold_for_a_command_with_its_files(tmp_path: Path, mo
 
     def identity_and_question(**more: Any) -> tuple[str, str]:
         found = project(tmp_path, serve="sh run.sh {port} \x1b[2K", **more)
-        agree(new := new_actions(tmp_path, found.file))
+        agree(new := new_actions(tmp_path, kind_of(found).actions))
         return gateway_config(found).read_routes()["r"].models["qwen"], str(new)
 
     (tmp_path / "run.sh").write_text("one")

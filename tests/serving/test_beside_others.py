@@ -15,7 +15,8 @@ import coe
 from coe.deploy.applications import applications, end
 from coe.deploy.package import publish
 from coe.errors import Unavailable
-from coe.project import deployment, service
+from coe.project import shutdown
+from coe.project.opening import kind_of
 from coe.serving.following import running_replicas
 from tests.gateway.gateway_case import wait_until
 from tests.gateway.provider_case import Provider, running
@@ -70,21 +71,21 @@ def test_each_project_changes_without_the_others(ray_session: str, ports: ServeP
         found = coe.open(tickets, go_on=lambda _: True)
         second = project(chats, there, port)
         try:
-            deployment.up(found, address=ray_session)
+            kind_of(found).up(address=ray_session)
             deploy_theirs(tmp_path, "hello")
             with pytest.raises(Unavailable, match=r"it has the route /, .*`service: \{route_prefix: /chats\}`"):
-                deployment.up(second, address=ray_session)
+                kind_of(second).up(address=ray_session)
             named = (chats / "coe.yaml").read_text().replace("service: {", "service: {route_prefix: /chats, ")
             (chats / "coe.yaml").write_text(named)
             second = coe.open(chats)
-            assert deployment.up(second, address=ray_session).url == f"{url}/chats"
+            assert kind_of(second).up(address=ray_session).url == f"{url}/chats"
             assert applications().keys() == {found.name, "chats", "hello"}
             wait_until(all_answer, 60)
 
             before = running_replicas(found.name)
             (tickets / "coe.yaml").write_text(text.replace("gpt-4o-mini, at", "gpt-4o-mini, temperature: 0.5, at"))
             told = list[str]()
-            deployment.up(coe.open(tickets, go_on=lambda _: True), address=ray_session, tell=told.append)
+            kind_of(coe.open(tickets, go_on=lambda _: True)).up(address=ray_session, tell=told.append)
             after = running_replicas(found.name)
             changed = {name for name in before if set(before[name]) != set(after[name])}
             assert {name.partition("@")[0] for name in changed} == {"mini"}, "the router and the other model go on"
@@ -92,12 +93,12 @@ def test_each_project_changes_without_the_others(ray_session: str, ports: ServeP
 
             deploy_theirs(tmp_path, "hello", "more")  # their next file does not have ours
             assert all_answer()
-            assert service.down(second)
+            assert shutdown.down(second)
             assert applications().keys() == {found.name, "hello", "more"}
 
             # replicas that follow the load: Serve takes their policy from its file alone, in which others have theirs
             (tickets / "coe.yaml").write_text(text.replace(f"{{port: {port}}}", f"{{port: {port}, scaling: {{}}}}"))
-            deployment.up(coe.open(tickets, go_on=lambda _: True), address=ray_session)
+            kind_of(coe.open(tickets, go_on=lambda _: True)).up(address=ray_session)
             assert applications().keys() == {found.name, "hello", "more"}
             assert [asked("/hello"), asked("/more"), asked("/v1/models")] == [200] * 3
         finally:

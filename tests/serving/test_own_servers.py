@@ -7,16 +7,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 import yaml
 from openai import OpenAI
 
 import coe
-from coe.deploy.server_status import ServerWatch
-from coe.project.gateway import routes as gateway
+from coe.project.gateway import bills as gateway_bills
 from coe.project.gateway.bench import bench_routes
-from coe.servers.replica import NOTICED_S
 from tests.gateway.gateway_case import wait_until
 from tests.servers.server_case import PYTHON, SCRIPT, is_gone
 from tests.serving.conftest import ServePorts
@@ -61,10 +60,10 @@ def test_no_request_fails_and_no_process_is_left(ports: ServePorts, tmp_path: Pa
         with ThreadPoolExecutor() as threads:
             try:
                 changing = threads.submit(project("two").up, address=ports.address)
-                wait_until(lambda: "draining" in str(ServerWatch(state.application).statuses()), 120)
-                time.sleep(2 * NOTICED_S)  # until the gateway has read that, too, the old server rightly answers
+                wait_until(lambda: "(draining" in httpx.get(f"{state.url}/live.json", timeout=30).text, 120)
                 waiting = threads.submit(answer, "chat")
-                time.sleep(2)
+                with pytest.raises(TimeoutError):  # the old server takes no more, and the new one has no GPU yet
+                    waiting.result(1)
             finally:
                 hold.unlink()
             assert [chunk.choices[0].delta.content for chunk in stream if chunk.choices] == ["one", "one"]
@@ -83,6 +82,6 @@ def test_no_request_fails_and_no_process_is_left(ports: ServePorts, tmp_path: Pa
     finally:
         first.down()
     assert is_gone(large)
-    report = gateway.report(first)
+    report = gateway_bills.report(first)
     rent_usd = sum(server.usd for server in report.servers)
     assert ending_s - ready_s < rent_usd / 0.5 * 3600 < time.time() - began_s

@@ -16,14 +16,15 @@ from coe.cli.main import run
 from coe.cluster.labels import SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import free_port
-from coe.project.service import ESTIMATED
+from coe.project.classifiers.bills import ESTIMATED
 
 ROOT = Path(__file__).parent.parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 
 
-def test_the_readme_names_the_commands_of_ci_and_make_knows_them() -> None:
-    named = set(re.findall(r"`(make [a-z-]+)`", README))
+def test_readme_and_contributing_name_the_commands_of_ci_and_make_knows_them() -> None:
+    text = README + (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    named = set(re.findall(r"`(make [a-z-]+)`", text))
     ci = {line for line in (ROOT / ".ci" / "run").read_text().splitlines() if line.startswith("make ")}
     assert ci <= named
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), flags=re.MULTILINE))
@@ -52,6 +53,7 @@ for program, *words in json.load(sys.stdin):
 """Types commands, one after the other, and prints a zero after each. `cd`, `curl` and `replace` (in a file) are its own."""
 
 
+@pytest.mark.smoke
 @pytest.mark.serving
 def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
     """Every line of the README's blocks; before the last one, `coe down`, an edit and `coe up` again. They are typed in a process

@@ -25,9 +25,10 @@ from coe.cascade.evaluate import route
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.data.dataset import DataSet
 from coe.deploy.build import live_config, serve_config
+from coe.deploy.service import wait_until_running
 from coe.ledger import read_ledger
 from coe.planner.optimize import place
-from coe.project.classifiers.bench import drive
+from coe.project.classifiers.load_test import drive
 from coe.report.live_view import LiveView
 from coe.report.summarise import summarise
 from coe.storage.files import to_yaml, write_predictions
@@ -312,6 +313,7 @@ def test_the_plan_changes_live(live: Live, ray_session: str) -> None:
         for plan_now, config in ((eager, live_config(eager, deployed)), (live.plan, deployed)):
             _get_global_client().deploy_apps(ServeDeploySchema.model_validate(config))
             wait_for_plan(live, plan_now)
+            wait_until_running(ray_session, 90)
             routing = route(plan_now.cascade, live.table)
             for start in range(0, 480, 40):
                 items = [{"id": f"{plan_now.name}-{row}", "input": [row]} for row in range(start, start + 40)]
@@ -346,4 +348,3 @@ def wait_for_plan(live: Live, wanted: Plan, timeout_s: float = 30.0) -> None:
             break
         assert time.monotonic() < deadline, "the plan has not changed"
         time.sleep(0.2)
-    time.sleep(1.0)  # the proxy has the route again

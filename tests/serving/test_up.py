@@ -19,8 +19,9 @@ from coe.deploy.connection import connected
 from coe.deploy.local_cluster import ClusterState
 from coe.deploy.service import offers_of_cluster
 from coe.errors import InvalidInput, Unavailable
-from coe.project import deployment, service
-from coe.project.gateway import routes as gateway
+from coe.project import shutdown
+from coe.project.gateway import bills as gateway_bills
+from coe.project.opening import kind_of
 from coe.project.starter import write_starter
 from coe.serving.following import running_replicas
 from tests.fleet_case import aws_plan
@@ -69,7 +70,7 @@ def test_machines_that_the_cluster_lacks_are_named(
     write_starter(tmp_path)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
     with pytest.raises(Unavailable, match=r"lacks machines of the plan: .*g5.xlarge.*coe plan --write cluster"):
-        deployment.up(coe.open(tmp_path), address=fleet_cluster.address)
+        kind_of(coe.open(tmp_path)).up(address=fleet_cluster.address)
 
 
 def test_a_gateway_gives_applications_one_address_and_changes_its_routes_live(
@@ -79,7 +80,7 @@ def test_a_gateway_gives_applications_one_address_and_changes_its_routes_live(
     with running(provider) as url:
         found = project(tmp_path, url, ports.http)
         try:
-            state = deployment.up(found, address=ray_session)
+            state = kind_of(found).up(address=ray_session)
             client = openai.OpenAI(base_url=f"{state.url}/v1", api_key="none")
 
             def answered(route: str) -> bool:
@@ -94,7 +95,7 @@ def test_a_gateway_gives_applications_one_address_and_changes_its_routes_live(
                 text.replace("\nservice:", "\n  new: {ask: [mini], else: dear}\nservice:")
             )
             found = coe.open(tmp_path)
-            deployment.up(found, address=ray_session)
+            kind_of(found).up(address=ray_session)
             wait_until(lambda: [model.id for model in client.models.list()] == ["gpt-4o", "new"])
             assert answered("new")
             broken = yaml.safe_load((tmp_path / ".coe/serve.yaml").read_text())
@@ -104,10 +105,10 @@ def test_a_gateway_gives_applications_one_address_and_changes_its_routes_live(
             assert answered("new"), "a config that cannot be served changes nothing"
             assert running_replicas(found.name) == before, "without a restart"
         finally:
-            assert service.down(found)
-    billed = {month.total.name: month.total.requests for month in gateway.report(found).months}
+            assert shutdown.down(found)
+    billed = {month.total.name: month.total.requests for month in gateway_bills.report(found).months}
     assert billed == {"gpt-4o": 1, "new": 2}, "also when the gateway is gone"
-    assert service.running(found) is None
+    assert shutdown.running(found) is None
 
 
 def typed(folder: Path, *command: str) -> str:

@@ -13,9 +13,9 @@ import pytest
 
 from coe.cascade.evaluate import evaluate
 from coe.cli.main import run
-from coe.cli.request_traces import read_trace
 from coe.errors import Infeasible, InvalidInput, Unavailable
 from coe.planner.candidates import Utilisations
+from coe.project.traces import read_trace
 from coe.report.summarise import summarise
 from coe.simulator import planning, verify
 from coe.simulator.arrivals import gamma, poisson, replay, stream, summary, varying

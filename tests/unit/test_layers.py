@@ -33,11 +33,11 @@ IMPORTS = {
     "methods": "errors utils types storage cost cascade",
     "members": "errors utils types storage llm data cost",
     "profiling": "errors utils types storage cost planner members",
-    "cluster": "errors types cost",
+    "cluster": "errors utils types cost",
     "servers": "errors utils types storage cluster",
     "serving": "errors utils types storage data web ledger cost router report members cluster",
     "gateway": "errors utils types storage llm web ledger cost report gateway.routes cluster servers",
-    "deploy": "errors types storage web cost planner router methods members profiling cluster servers serving",
+    "deploy": "errors utils types storage web cost planner router methods members profiling cluster servers serving",
     "project": "errors utils types storage llm data web ledger cost cascade planner router report gateway.routes simulator "
     "servers.planning members profiling cluster servers serving gateway deploy",
     "classifier": "errors types storage data cascade members profiling project",
@@ -90,8 +90,8 @@ HEAVY = {
     "fastapi": ("coe/serving/",),
     "opentelemetry": ("coe/serving/",),
     "httpx": (
-        "coe/project/gateway/routes.py",
-        "coe/project/classifiers/bench.py",
+        "coe/project/gateway/log_check.py",
+        "coe/project/classifiers/load_test.py",
         "coe/servers/",
         "coe/servers/planning/timing.py",
         "coe/members/runners/openai_runner.py",
@@ -160,6 +160,14 @@ def test_packages_import_only_what_the_table_allows_them() -> None:
 
 def test_only_public_modules_lie_at_the_top() -> None:
     assert {path.stem for path in PACKAGE.glob("*.py")} == {"__init__", "classifier", "errors", "serve"}
+
+
+def test_a_kind_of_project_knows_only_the_kind_that_it_extends() -> None:
+    allowed = {"classifiers": {"classifiers"}, "gateway": {"gateway"}, "servers": {"gateway", "servers"}}
+    allowed |= {"opening.py": set(allowed), "project.py": {"classifiers"}}
+    for path in (PACKAGE / "project").rglob("*.py"):
+        used = {name.split(".")[2] for name in imports(path) if name.startswith("coe.project.")}
+        assert used & allowed["opening.py"] <= allowed.get(path.relative_to(PACKAGE / "project").parts[0], set()), path
 
 
 def test_the_table_has_no_circles() -> None:

@@ -25,12 +25,12 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from coe import __version__
 from coe.errors import CoeError
 from coe.members.hub.source import in_a_line
 from coe.members.local_hardware import cpu_name
 from coe.members.remote import cache_folder, locked
 from coe.storage import files
+from coe.utils.release import release_id
 
 log = logging.getLogger("coe.member")
 
@@ -152,7 +152,7 @@ def chosen(network: Any, wanted: str, fingerprint: str, trials: Sequence[Inputs]
 def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence[Inputs]) -> Engine:
     """The fastest of these engines, as it was measured on this machine before, or is now."""
     versions = [_version(name) for name in ("torch", "transformers", "timm", "peft", "onnx", *names)]
-    key = json.dumps([fingerprint, __version__, cpu_name(), names, versions])
+    key = json.dumps([fingerprint, release_id(), cpu_name(), names, versions])
     folder = cache_folder("engines") / hashlib.sha256(key.encode()).hexdigest()[:20]
     graph, note = folder / "model.onnx", folder / "choice.json"
 

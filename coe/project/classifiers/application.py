@@ -10,10 +10,11 @@ from coe.deploy import applications, service
 from coe.deploy.node_groups import LOOPBACKS, check_guarded
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.project.classifiers.check import in_a_line
-from coe.project.deployment import named_files, on_this_machine, other_offers, serve_file_of
+from coe.project.classifiers.deployment import named_files, on_this_machine, other_offers, serve_file_of
 from coe.project.file import FILE
+from coe.project.folder import Tell
 from coe.project.on_cluster import remember
-from coe.project.rollout import Tell, packages
+from coe.project.rollout import packages
 from coe.serving.app import CascadeArgs, application_on
 
 if TYPE_CHECKING:
@@ -54,8 +55,6 @@ def application(project: ProjectResults, *, is_local: bool, needs_nodes: bool, t
 def _refuse_unsupported(project: ProjectResults) -> None:
     """Raise `InvalidInput` for what an application builder cannot do."""
     where, scaling = project.folder / FILE, project.file.service.scaling
-    if project.file.routes:
-        raise InvalidInput(Problem(str(where), "has routes of language models", remedy="serve them with: coe up"))
     if scaling is not None and scaling.policy != "ongoing":
         rule = "needs an application-level policy, which Ray Serve takes from no builder"
         remedy = "write `policy: ongoing`, or deploy with coe up, or with the serve.yaml of coe plan --write"

@@ -115,7 +115,7 @@ class ProjectCascades(ProjectTimings):
                 # what costs more than the reference cannot save anything
                 Space(rules=self._rules, tiers=self.file.most_tiers, most_cost=float(alone)),
                 max_class_loss=workload.max_class_loss,
-                progress=lambda done, total: self._progress("search cascades", done, total),
+                progress=lambda done, total: self.progress("search cascades", done, total),
             )
             return found if self._rules is None else found.model_copy(update={"path": ()})  # it pools probabilities
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date
 from functools import cached_property, partial
@@ -37,35 +37,16 @@ from coe.types import (
 
 COLUMNS = "columns.json"
 
-Progress = Callable[[str, int, int], None]
-"""A function called during long steps: with their name, the work done, and the work in all.
-
-A name that ends with a full stop is a finding on the way, for the user to read."""
-
-
-GoOn = Callable[[str], bool]
-"""A function that is shown the cost of a step, and returns True to go on."""
-
 
 class ProjectInputs(ProjectFolder):
     """The content of a `coe.yaml`, read and checked."""
-
-    def __init__(self, folder: str | Path = ".", progress: Progress | None = None, go_on: GoOn | None = None) -> None:
-        """go_on: asked before hosted models get requests that cost money; without it no such requests are sent."""
-        super().__init__(folder)
-        self._go_on = go_on
-        self.name = self.file.name or "-".join(self.folder.resolve().name.split())
-        self._progress = progress or _no_progress
-
-    def __repr__(self) -> str:
-        return f"<coe project '{self.name}' in {self.folder.resolve()}: {', '.join(self.file.models)}>"
 
     @cached_property
     def data(self) -> DataSet:
         """The labelled rows, without copies and without rows that a model was trained on, split for search and certificate."""
         wanted = self._data
         step = f"read {wanted.file}"
-        self._progress(step, 0, 1)
+        self.progress(step, 0, 1)
         found = read_data(
             self.folder / wanted.file,
             label=wanted.label,
@@ -75,7 +56,7 @@ class ProjectInputs(ProjectFolder):
             as_files=self._take_files(),
             group=wanted.group,
         )
-        self._progress(step, 1, 1)
+        self.progress(step, 1, 1)
         return found
 
     def _take_files(self) -> bool:
@@ -141,33 +122,14 @@ class ProjectInputs(ProjectFolder):
 
     @property
     def _machines(self) -> Prices:
-        self._refuse_routes()
         return offers_of(self.file, self._where)
-
-    @property
-    def data_files(self) -> list[Path]:
-        """The files of `data`, which models do not need in service."""
-        return (
-            []
-            if self.file.data is None
-            else [self.folder / n for n in (self.file.data.file, *self.file.data.trained_on)]
-        )
 
     @property
     def _where(self) -> str:
         return str(self.folder / FILE)
 
-    def _refuse_routes(self) -> None:
-        """Raise `InvalidInput` for a project without classifiers, which has no plan."""
-        if self.file.routes:
-            remedy = "see what is in it: coe check; or what it saves: coe check requests.jsonl"
-            raise InvalidInput(
-                Problem(self._where, "describes routes of language models, not classifiers", remedy=remedy)
-            )
-
     @property
     def _data(self) -> Data:
-        self._refuse_routes()
         if self.file.data is None:
             remedy = "name a file of rows with their right answers, which no model was trained on: `data: rows.csv`"
             raise InvalidInput(Problem(f"{self._where}: data", "is missing", remedy=remedy))
@@ -214,7 +176,7 @@ class ProjectInputs(ProjectFolder):
         if (usd := sum(quote.usd for quote in quoted)) == 0:
             return
         quotation = "\n".join(map(str, quoted))
-        if self._go_on is None or not self._go_on(quotation):
+        if self.go_on is None or not self.go_on(quotation):
             remedy = "agree to it (coe check --yes), or record the answers once and import them"
             raise InvalidInput(Problem("", f"real requests would be sent, which cost about ${usd:.2f}", remedy=remedy))
 
@@ -223,10 +185,6 @@ class ProjectInputs(ProjectFolder):
         del plan
         found = self.data.found
         return (each.warning(self._data.file) for each in (() if found is None else found.repeated_ids))
-
-
-def _no_progress(step: str, done: int, total: int) -> None:
-    """The default for `progress`: do nothing."""
 
 
 def _contents(path: Path) -> list[Path]:

@@ -18,7 +18,6 @@ from functools import partial
 
 import numpy as np
 
-from coe import __version__
 from coe.data.images import has_16_bits
 from coe.data.records import as_dicts
 from coe.errors import CoeError, InvalidInput, gathered
@@ -36,6 +35,7 @@ from coe.storage import files
 from coe.types import Member, Plan, Pool
 from coe.types.strata import Strata
 from coe.types.tables import PredictionTable
+from coe.utils.release import release_id
 
 KEEP_EVERY_S = 5.0
 """Seconds of asking models after which their answers are kept."""
@@ -116,7 +116,7 @@ class ProjectPredictions(ProjectInputs):
                     if member.runner != "callable" or member.weights
                     else " Name the files that it reads in `weights`."
                 )
-                self._progress(f"{member.name} no longer gives its stored answers, so it is asked again.{hint}", 1, 1)
+                self.progress(f"{member.name} no longer gives its stored answers, so it is asked again.{hint}", 1, 1)
             elif verdict == "random":
                 self._random += (member.name,)
             elif _is_self_contained(member):
@@ -149,6 +149,12 @@ class ProjectPredictions(ProjectInputs):
         """The name and the inputs of a file that records a test of a model."""
         inputs = {"model": fingerprint(member, self.folder), "data": self._data_fingerprint, "packages": _packages()}
         return f"{kind}/{digest(member.name)[:16]}.txt", inputs
+
+    def _survives_upgrade(self, member: Member, stored: PredictionTable) -> bool:
+        """True for answers that were paid for, and for random ones: a new draw would use up a look at the certification rows."""
+        return (
+            member.runner == HOSTED_RUNNER or asked_again(member, self.pool, self.folder, self.data, stored) == "random"
+        )
 
     def _mark_verified(self, member: Member) -> None:
         with suppress(OSError, CoeError):  # the folder may be read-only
@@ -202,14 +208,14 @@ class ProjectPredictions(ProjectInputs):
 
     def _ask(self, pool: Pool, keep: Callable[[PredictionTable], None]) -> PredictionTable:
         """The answers of these models; where one is from the hub, after a first look at a sample."""
-        progress = partial(self._progress, "ask the models")
-        look = hub_models.look_first(pool, self.folder, self.data, self.cache, self._progress)
+        progress = partial(self.progress, "ask the models")
+        look = hub_models.look_first(pool, self.folder, self.data, self.cache, self.progress)
         if look is None:
             return predict(pool, self.folder, self.data, progress, keep)
         promise = self.file.promise if len(look.table.members) == len(self.pool.members) else None
         workload = None if promise is None else promise.workload(promise.accuracy.of, None)
         for sentence in hub_models.findings(look, len(self.data), workload):
-            self._progress(sentence, 1, 1)
+            self.progress(sentence, 1, 1)
         return predict(pool, self.folder, self.data, look.by_time(pool, progress), keep, known=look.table)
 
     def _as_in_service(self, table: PredictionTable) -> PredictionTable:
@@ -259,8 +265,8 @@ class ProjectPredictions(ProjectInputs):
         if table.classes != self.pool.classes:
             return None
         same = [name for name in table.members if table.sources.get(name) == sources.get(name)]
-        if before.get("coe") != __version__:
-            same = [name for name in same if self.pool.member(name).runner == HOSTED_RUNNER]
+        if before.get("coe") != release_id():
+            same = [name for name in same if self._survives_upgrade(self.pool.member(name), table)]
         return table.only(same) if same else None
 
 

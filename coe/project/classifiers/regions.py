@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from contextlib import suppress
+from pathlib import Path
 
 from coe.errors import Infeasible, InvalidInput, Problem
 from coe.project.classifiers.results import ProjectResults
-from coe.report.money import monthly
+from coe.project.kind import Output, json_text
+from coe.report.money import dollars, monthly
 from coe.types import Cascade, Front, Plan, Profiles
 
 STEPS = 10
@@ -91,3 +93,30 @@ def _cheapest(project: ProjectResults, regions: list[str]) -> tuple[RegionalProj
     if STEPS not in best:
         raise Infeasible(conflicts, [f"{max(best) / STEPS:.0%} of the load"] if max(best) else [])
     return best[STEPS][1]
+
+
+def plan_regions(project: ProjectResults, regions: str, write: Path | None, *, as_json: bool) -> Output:
+    """The plan of each region and their sum. write: gets a folder of cluster files for each region."""
+    parts = over_regions(project, regions)
+    if as_json:
+        return Output(
+            verbatim=json_text({p.region: p.plan().model_dump(mode="json", exclude_none=True) for p in parts})
+        )
+    months = {part.region: monthly(part.plan()) for part in parts}
+    shares = ", ".join(f"{dollars(months[p.region].usd)} for {p.share:.0%} of the load in {p.region}" for p in parts)
+    total = f"{dollars(sum(month.usd for month in months.values()))} a month: {shares}."
+    if write is None:
+        plans = (f"{p.region}: {months[p.region].sentence}\n\n{p.plan().explain(p.profiles()).rstrip()}" for p in parts)
+        return Output("\n\n".join([total, *plans]))
+    from coe.project.classifiers.deployment import write_cluster_files  # imports Ray
+
+    write.mkdir(exist_ok=True)
+    notes = []
+    for part in parts:
+        notes += [f"{part.region}: {note}" for note in write_cluster_files(part, write / part.region)]
+        notes.append(f"wrote {write / part.region}: each file says how to use it")
+    if sum((write / part.region / "gcp.yaml").exists() for part in parts) > 1:
+        notes.append(
+            "gcp.yaml: start each region in its own Google Cloud project, since their networks have the same addresses"
+        )
+    return Output(total, notes=notes)

@@ -139,7 +139,7 @@ class ProjectResults(ProjectCascades):
             uncertified=cascades[0].certificate is None,
             reasons=not only_price,
             simulated=not only_price,
-            progress=lambda done, total: self._progress("place the models", done, total),
+            progress=lambda done, total: self.progress("place the models", done, total),
         )
 
     # --- Written placements -------------------------------------------------------------------------------------------

@@ -79,7 +79,7 @@ class ProjectTimings(ProjectPredictions):
             address,
             sample=self._timing_rows,
             today=date.today().isoformat(),
-            progress=lambda done, total: self._progress("time the models", done, total),
+            progress=lambda done, total: self.progress("time the models", done, total),
         ).profiles
         measured = [*self._measured(versions, times), *(self._with_rows(p, times[p.member]) for p in timed)]
         profiles = Profiles(profiles=(*self._on_nodes(times, measured), *self._of_hosted(measured)))
@@ -144,9 +144,9 @@ class ProjectTimings(ProjectPredictions):
 
         def make(_why: str) -> CoreTimes:
             number, total = self.pool.members.index(member), len(self.pool.members)
-            self._progress("time the models", number, total)
+            self.progress("time the models", number, total)
             times = core_times(member, self.pool, self.folder, self._timing_rows, 0.0 if stated else TIMING_S)
-            self._progress("time the models", number + 1, total)
+            self.progress("time the models", number + 1, total)
             before = self.cache.inputs(name)
             if before and all(before.get(key, inputs.get(key)) == inputs.get(key) for key in ("model", "rows")):
                 with suppress(CoeError):  # written by a later release

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from coe.project.folder import ProjectFolder
-from coe.project.gateway.routes import gateway_config
+from coe.project.gateway.config import gateway_config
 from coe.project.servers.plan import served_models
 from coe.servers.command import Command
 from coe.types.billing import DISK_GB

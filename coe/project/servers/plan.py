@@ -15,7 +15,7 @@ from coe.planner.what_if import changed
 from coe.project.cache import digest
 from coe.project.file import FILE, Promise
 from coe.project.folder import ProjectFolder
-from coe.project.gateway.routes import STATE, gateway_config
+from coe.project.gateway.config import STATE, gateway_config
 from coe.project.offers import offers_of
 from coe.project.quantities import in_numbers
 from coe.project.served_entries import served_model

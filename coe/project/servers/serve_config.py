@@ -1,20 +1,20 @@
-"""The `serve.yaml` of a project with routes: its gateway, and the servers of its plan."""
+"""The `serve.yaml` of a gateway with the servers of its plan."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from coe import __version__
-from coe.deploy.applications import GATEWAY, RELEASE_ENV
+from coe.deploy.applications import GATEWAY
 from coe.deploy.node_groups import ALL_ADDRESSES, LOOPBACK, LOOPBACKS
 from coe.deploy.ray_llm import llm_application
-from coe.deploy.service import ON_HEAD
 from coe.errors import InvalidInput, Problem
-from coe.gateway.config import GatewayConfig, Rental, serve_entry
+from coe.gateway.config import GatewayConfig, Rental
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
-from coe.project.gateway.routes import gateway_config
+from coe.project.gateway.config import gateway_config
+from coe.project.gateway.deployment import gateway_file
+from coe.project.rollout import environment
 from coe.project.served_entries import named_files, rent_usd_per_hour
 from coe.project.servers.plan import served_models
 from coe.servers.replica import ServerDeployment
@@ -23,7 +23,6 @@ from coe.servers.status import Endpoint, ServerStatus
 from coe.types.access import address
 from coe.types.servers import ServerPlan
 
-LONGEST_REPLY_S = 1800.0
 WITH_SERVERS = "coe.gateway.app:build_with_servers"
 
 
@@ -37,40 +36,33 @@ def serve_file(
     config = gateway_config(project)
     access = config.access if tokens is None else config.access.model_copy(update={"tokens": tokens})
     config = config.model_copy(update={"folder": folder, "access": access})
-    environment = {"working_dir": code, "env_vars": {RELEASE_ENV: __version__}}
-    return routes_file(project, config, plan, plan.name, environment)
+    return routes_file(project, config, plan, plan.name, {"working_dir": code, **environment()})
 
 
 def routes_file(
     project: ProjectFolder,
     config: GatewayConfig,
-    plan: ServerPlan | None,
+    plan: ServerPlan,
     name: str,
-    environment: Mapping[str, Any],
+    runtime_env: Mapping[str, Any],
     code: Mapping[str, str] | None = None,
     *,
     is_here: bool = False,
 ) -> dict[str, Any]:
-    """The content, with the gateway's application first. plan: None where `coe` runs no server.
+    """The content, with the gateway's application first.
 
-    code: deployment -> the URI of its files; None where `environment` has them all.   is_here: all runs on this machine.
+    code: deployment -> the URI of its files; None where `runtime_env` has them all.   is_here: all runs on this machine.
     """
-    settings, companions = project.file.service, list[dict[str, Any]]()
-    if plan is not None:
-        config = _with_rents(config, plan)
-        of_ray = list(_of_ray_llm(project, config, plan, name))
-        companions, fixed = [entry for entry, _ in of_ray], tuple(each for _, some in of_ray for each in some)
-        config = config.model_copy(update={"rental": Rental(plan=plan, fixed=fixed)})
-    application = serve_entry(config, name, settings.route_prefix)
-    application["runtime_env"] = dict(environment)
-    own_code = {"runtime_env": {"working_dir": code[GATEWAY]}} if code and GATEWAY in code else {}
-    application["deployments"][0]["ray_actor_options"] = ON_HEAD | own_code
-    if plan is not None:
-        servers = _deployments(project, config, plan, code, is_here=is_here)
-        application["import_path"] = WITH_SERVERS
-        application["args"]["servers"] = [each.model_dump(mode="json", exclude_defaults=True) for each in servers]
-    http = {"host": settings.host, "port": settings.port, "request_timeout_s": LONGEST_REPLY_S}
-    return {"proxy_location": "HeadOnly", "http_options": http, "applications": [application, *companions]}
+    config = _with_rents(config, plan)
+    of_ray = list(_of_ray_llm(project, config, plan, name))
+    fixed = tuple(status for _, statuses in of_ray for status in statuses)
+    config = config.model_copy(update={"rental": Rental(plan=plan, fixed=fixed)})
+    content = gateway_file(project, config, name, runtime_env, (code or {}).get(GATEWAY))
+    application, servers = content["applications"][0], _deployments(project, config, plan, code, is_here=is_here)
+    application["import_path"] = WITH_SERVERS
+    application["args"]["servers"] = [each.model_dump(mode="json", exclude_defaults=True) for each in servers]
+    content["applications"] += [entry for entry, _ in of_ray]
+    return content
 
 
 def files_of_servers(project: ProjectFolder, plan: ServerPlan) -> dict[str, list[str]]:

@@ -1,25 +1,15 @@
-"""Operations on a service on a cluster: put load on it, read its bill, stop it.
-
-They import Ray, which takes seconds, only where they must talk to a cluster.
-"""
+"""The bills of a service of classifiers, from its ledgers."""
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-import numpy as np
-
-from coe.deploy import local_cluster
-from coe.errors import InvalidInput, Problem, Unavailable
+from coe.errors import InvalidInput, Problem
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
-from coe.project.classifiers.bench import drive
 from coe.project.ledgers import fetch_from_store
-from coe.project.on_cluster import LEDGER, PAST, SERVED, collect, last_served
-from coe.project.quantities import per_second
-from coe.project.running import STATE, RunningService, running
+from coe.project.on_cluster import LEDGER, PAST, SERVED, collect
 from coe.report.cloud_lines import cloud_lines
 from coe.report.ledger_totals import LedgerTotals
 from coe.report.notes import cluster_notes
@@ -28,92 +18,16 @@ from coe.report.types import Report
 from coe.storage import files
 from coe.types import Plan
 from coe.types.records import Bench
-from coe.types.strata import Strata
 from coe.types.sums import LedgerSums, seconds_in
 
 if TYPE_CHECKING:
     from coe.project.classifiers.results import ProjectResults
     from coe.types.tables import PredictionTable
 
-log = logging.getLogger("coe")
-
 MODELS_HERE = "this-machine"
 """The node type where every model runs on this machine."""
 BENCH = "bench.json"
 ESTIMATED = "Every model ran on one machine: the dollars are those of the planned machines, as an estimate."
-
-
-def down(project: ProjectResults) -> bool:
-    """Stop the service that `up` started, and the cluster if `up` started that, too. False where nothing was running."""
-    state = running(project)
-    if state is not None:
-        collect(project)
-    ended = state is not None and _stopped(project, state)
-    if state is None or state.owns_cluster:
-        ended = local_cluster.down(project.cache.folder) > 0
-    project.cache.path(STATE).unlink(missing_ok=True)
-    return ended
-
-
-def _stopped(project: ProjectResults, state: RunningService) -> bool:
-    """Let the service finish what it is doing and close its ledger; False where it was not running."""
-    from coe.deploy import applications  # imports Ray
-    from coe.deploy.connection import connected
-
-    try:
-        with connected(state.address):
-            return applications.end(name) if (name := served_as(project, state)) else False
-    except Exception as error:
-        if not state.owns_cluster:
-            raise
-        log.warning("the service did not end in order, so its last second may be missing in the bill: %s", error)
-        return False
-
-
-def served_as(project: ProjectResults, state: RunningService) -> str:
-    """The name of the application that serves this project on the connected cluster; empty where none does."""
-    from coe.project import other_applications
-
-    return other_applications.own_application(project, last_served(project.cache), state)
-
-
-def bench(
-    project: ProjectResults,
-    *,
-    load: str | float | None = None,
-    seconds: float | None = None,
-    url: str | None = None,
-    token: str | None = None,
-) -> str:
-    """Send the test rows to the service, or those of the certificate where there are none; returns the result in a few lines.
-
-    The answers are kept for `report`.
-    """
-    state = running(project)
-    if not (url := url or (collect(project).url if state is None else state.url)):
-        raise Unavailable("no service is known here; run `coe up`, or give --url")
-    plan = project.plan()
-    rate = plan.workload.rate_per_s if load is None else per_second(load)
-    split = "test" if (project.data.splits == "test").any() else "certification"
-    data, source = project.data.split(split), f"{project.name}:{split}"
-    if project.file.prevalence:
-        data = data.rows(Strata.of(data.y, project.pool.classes, project.prevalence).as_in_service(once=True))
-    run = drive(url, data, rate_per_s=rate, seconds=seconds, source=source, token=token)
-    if (served := project.cache.path(SERVED)).exists():
-        run = run.model_copy(update={"plan_fingerprint": files.read(served, Plan).fingerprint()})
-    files.write(project.cache.path(BENCH), run)
-    answered = [a for a in run.answers if a.http_status == 200]
-    p50, p99 = np.quantile([a.latency_s for a in answered], [0.5, 0.99], method="higher")
-    right = sum(a.answer == a.label for a in answered) / len(answered)
-    late = (
-        ""
-        if run.has_kept_up
-        else f"\nThis client was too slow: its queries left up to {run.late_p99_s:.3f} s late, which adds to the latencies."
-    )
-    return (
-        f"{len(answered):,} of {len(run.answers):,} queries answered at {rate:g}/s, {right:.1%} right; "
-        f"half within {1000 * p50:.0f} ms, 99% within {1000 * p99:.0f} ms{late}"
-    )
 
 
 def report(project: ProjectResults, *, benched: bool = False) -> Report:

@@ -6,7 +6,6 @@ model runs on this machine; the dollars are then those of the plan, as an estima
 
 from __future__ import annotations
 
-import dataclasses
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -14,24 +13,24 @@ from typing import TYPE_CHECKING, Any
 
 from coe.cost import machines
 from coe.deploy import service
-from coe.deploy.build import header, serve_config, setup_here, write_folder
+from coe.deploy.build import header, serve_config
 from coe.deploy.connection import connected
 from coe.deploy.first_rows import faults
-from coe.deploy.image import PROJECT_URI
-from coe.deploy.node_groups import TOKENS_THERE, gate_files, listens_on
-from coe.deploy.package import IN_IMAGE, left_out, publish, stage
+from coe.deploy.node_groups import gate_files, listens_on
+from coe.deploy.package import IN_IMAGE, left_out
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.remote import is_uri
+from coe.project.classifiers.bills import MODELS_HERE
 from coe.project.classifiers.check import in_a_line
+from coe.project.cluster_files import refuse_own_folder, write_files
 from coe.project.file import FILE
-from coe.project.gateway.deployment import up_routes
+from coe.project.folder import Tell
 from coe.project.on_cluster import LEDGER, SERVED, last_served, remember, remote_ledger
 from coe.project.other_applications import find_place
 from coe.project.rollout import (
     CONFIG,
     RENTS_NOTHING,
-    Tell,
     change_to,
     cluster_here,
     environment,
@@ -44,18 +43,12 @@ from coe.project.rollout import (
     refuse_taken_ports,
     restart_serve,
     service_of,
-    travelling,
 )
 from coe.project.running import STATE, RunningService, Where, running
-from coe.project.servers.cluster_notes import STATE_THERE, cluster_notes
-from coe.project.servers.plan import server_plan
-from coe.project.servers.serve_config import files_of_servers, serve_file
-from coe.project.service import MODELS_HERE
 from coe.router.audits import with_alarm
 from coe.serving.scaling_policy import ROUTER
 from coe.storage import files
-from coe.types import BearerTokens, Fleet, Offer, Plan, PlannedNodes
-from coe.types.servers import ServerPlan
+from coe.types import Fleet, Offer, Plan, PlannedNodes
 from coe.web.access import TokenList
 
 if TYPE_CHECKING:
@@ -78,8 +71,6 @@ def up(
     replace: end the applications of others that have this one's name or route. Raises `Unavailable` where there is no cluster,
     or one that lacks machines of the plan.
     """
-    if project.file.routes:
-        return up_routes(project, local=local, address=address, replace=replace, tell=tell)
     simulated = project.file.machines == (machines.LAPTOP,)
     if local or simulated or machines.is_here(project.file.machines):
         return _up_here(project, "simulated" if simulated else "local", replace=replace, tell=tell)
@@ -115,7 +106,7 @@ def _deployed(
         code = packages(project, where, named_files(plan, project.file.service.access.tokens), tell)
         served = _served(project, address)
         config = serve_file_of(project, plan, where, code, name=name, is_apart=service.routers_may_be_apart(matching))
-        config["applications"][0]["runtime_env"] = environment(project)
+        config["applications"][0]["runtime_env"] = environment()
         restart_serve(config, name, address, replace=replace, tell=tell)
         tell(in_a_line(plan, served))
         comment = "".join(f"# {line}\n" for line in [*header(plan).splitlines(), *_where_it_runs(code)])
@@ -245,35 +236,15 @@ def _where_it_runs(code: Mapping[str, str]) -> Iterator[str]:
 
 
 def write_cluster_files(project: ProjectResults, folder: Path) -> tuple[str, ...]:
-    """Files that start the plan's machines on AWS, Google Cloud and Kubernetes; notes for the reader.
+    """Write the files that start the plan's machines, and return notes for the reader."""
+    refuse_own_folder(project, folder)
+    plan = project.plan()
+    is_apart = any(n.count > 1 for n in plan.nodes if n.node_type == plan.router.node_type)
 
-    Raises `InvalidInput` for the project's own folder, and for one with files of others that would be overwritten.
-    """
-    if folder.resolve() == project.folder.resolve():
-        remedy = "name another one: coe plan --write cluster"
-        raise InvalidInput(Problem(str(folder), "is the project's own folder", remedy=remedy))
-    plan, settings = server_plan(project) if project.has_servers else project.plan(), project.file.service
-    named = (
-        [files_of_servers(project, plan), project.file.routes]
-        if isinstance(plan, ServerPlan)
-        else named_files(plan).values()
-    )
-    tokens = settings.access.tokens
-    beside = None if tokens is None or Path(tokens).expanduser().is_absolute() else project.folder / tokens
-    found = travelling(project, [*named], folder.resolve(), tokens or "")
-    staged = stage(project.folder, project.cache.path("package"), found, most_bytes=None)
-    code = PROJECT_URI if settings.code is None else publish(staged, settings.code)
-    there, notes = TOKENS_THERE if beside else None, list[str]()
-    if isinstance(plan, ServerPlan):
-        config = serve_file(project, plan, code=code, folder=STATE_THERE, tokens=there)
-        notes += cluster_notes(project, plan)
-    else:
-        is_apart = any(n.count > 1 for n in plan.nodes if n.node_type == plan.router.node_type)
-        config = serve_file_of(project, plan, "cluster", code, is_apart=is_apart, tokens=there)
-    setup = setup_here(is_traced=settings.tracing is not None, redis=settings.redis)
-    setup = dataclasses.replace(setup, tags=settings.billing.tags)
-    clients = None if beside is None else files.read(beside, BearerTokens)
-    return (*found.notes(), *write_folder(plan, config, folder, setup, staged, clients), *notes)
+    def config(code: str, tokens: str | None) -> dict[str, Any]:
+        return serve_file_of(project, plan, "cluster", code, is_apart=is_apart, tokens=tokens)
+
+    return write_files(project, plan, [*named_files(plan).values()], config, folder)
 
 
 def on_this_machine(plan: Plan) -> Plan:

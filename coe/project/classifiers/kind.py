@@ -1,0 +1,203 @@
+"""The commands for a project of classifiers."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from coe.errors import CannotCertify, GateExceeded, InvalidInput, Problem
+from coe.project import consent
+from coe.project.kind import (
+    BenchOptions,
+    Output,
+    PlanOptions,
+    ProjectKind,
+    ReportOptions,
+    SimulateOptions,
+    json_text,
+    price_age,
+    written_files,
+)
+from coe.storage import files
+from coe.types import Plan, Scenario
+
+if TYPE_CHECKING:
+    from ray.serve import Application
+
+    from coe.project.classifiers.results import ProjectResults
+    from coe.project.folder import Tell
+    from coe.project.running import RunningService
+    from coe.simulator.trial import Trial
+    from coe.types.billing import Charge, Statement
+    from coe.types.sums import Period
+
+SOON_S = 60.0
+"""The longest that a simulation takes without saying so beforehand."""
+
+
+class Classifiers(ProjectKind):
+    """Models and labelled data, served as a certified cascade."""
+
+    @cached_property
+    def results(self) -> ProjectResults:
+        """The project with its predictions, cascades and plan."""
+        from coe.project.classifiers.results import ProjectResults
+
+        project = self.project
+        if isinstance(project, ProjectResults):
+            return project
+        return ProjectResults(project.folder, project.progress, project.go_on)
+
+    def actions(self) -> consent.Actions:
+        return consent.of_members(self.project.folder, self.project.file)
+
+    def check(self, *, svg: Path | None = None, as_json: bool = False) -> Output:
+        check, notes, failure = self.results.check(), [], None
+        if svg is not None:
+            from coe.report.front_plot import front_plot
+
+            files.write_text(svg, front_plot(self.results.front()))
+            notes.append(f"wrote {svg}: accuracy over cost")
+        if check.refusal:
+            failure = CannotCertify("the cascade in coe.yaml is not certified, so coe up and serve run refuse it")
+        if as_json:
+            return Output(verbatim=json_text(check.as_dict()), notes=notes, failure=failure)
+        if failure is None:
+            choose = "choose in coe.yaml, as described above. Until then, coe up serves the more expensive plan"
+            deploy = "coe up --local   (every model on this machine), or coe plan"
+            notes += [*price_age(check.plan.offers), f"\nnext: {choose if check.is_choice_open else deploy}"]
+        return Output(str(check), notes=notes, failure=failure)
+
+    def plan(self, options: PlanOptions, tell: Tell) -> Output:
+        del tell
+        if options.regions is not None:
+            from coe.project.classifiers.regions import plan_regions
+
+            return plan_regions(self.results, options.regions, options.write, as_json=options.as_json)
+        if options.measure is not None:
+            self.results.measure(options.measure)
+        current = self.results.plan()
+        plan = self.results.plan(what_if=options.what_if) if options.what_if else current
+        if options.svg is None:
+            return self._shown(plan, current, options)
+        from coe.report.plan_plot import plan_plot
+
+        files.write_text(options.svg, plan_plot(plan))
+        output = self._shown(plan, current, options)
+        return replace(output, notes=[f"wrote {options.svg}: the plan as a picture", *output.notes])
+
+    def _shown(self, plan: Plan, current: Plan, options: PlanOptions) -> Output:
+        """A plan in the form that the options ask for. current: the plan without `what_if`."""
+        from coe.project.classifiers.placement_key import as_keys
+        from coe.report.money import monthly
+
+        if options.as_json:
+            return Output(verbatim=plan.model_dump_json(indent=1, exclude_none=True))
+        if options.as_yaml:
+            return Output(verbatim=as_keys(plan))
+        if options.what_if:
+            return _difference(current, plan, ("now", ", ".join(map("=".join, options.what_if.items()))), None)
+        if options.against is not None:
+            before = files.read(options.against, Plan)
+            return _difference(before, plan, (str(options.against), "now"), options.max_increase)
+        if options.write is not None:
+            from coe.project.classifiers.deployment import write_cluster_files
+
+            return Output(notes=[*write_cluster_files(self.results, options.write), written_files(options.write)])
+        placement = f"\n{self.results.check().placement()}" if self.project.file.placement else ""
+        return Output(f"{monthly(plan).sentence}{placement}\n\n{plan.explain(self.results.profiles())}")
+
+    def simulate(self, options: SimulateOptions) -> Output:
+        from coe.project.traces import read_trace
+        from coe.simulator.arrivals import poisson, replay, stream
+        from coe.simulator.trial import DURATION_S, Simulation
+
+        trial, progress = self._trial(options.scenario), self.project.progress
+        if options.trace is not None:
+            arrival_s = replay(read_trace(options.trace)[0])
+            arrival_s = arrival_s if options.seconds is None else arrival_s[arrival_s < options.seconds]
+        else:
+            rate_per_s = options.load_per_s or trial.plan.workload.rate_per_s
+            arrival_s = poisson(stream(0, "arrivals"), rate_per_s, options.seconds or DURATION_S)
+        step, lasts_s = "simulate", trial.lasts_s(len(arrival_s))
+        if lasts_s > SOON_S:
+            step += (
+                f" {len(arrival_s):,} queries, which takes some {lasts_s / 60:.0f} min; less with --seconds or --load"
+            )
+        progress(step, 0, 1)
+        result = Simulation(trial.plan, (trial.run(arrival_s, progress=partial(progress, step)),))
+        runs = [{**asdict(run.figures), "engine": run.engine} for run in result.runs]
+        failure = None if result.verdict.kept else GateExceeded([str(result.verdict)])
+        return Output(verbatim=json_text(runs) if options.as_json else str(result), failure=failure)
+
+    def dashboard(self, load_per_s: float | None) -> Callable[[Tell], None]:
+        from coe.project.classifiers.simulated_page import SimulatedService, serve_page
+
+        trial, progress = self._trial(None), partial(self.project.progress, "simulate the last minutes")
+        return partial(serve_page, SimulatedService(trial, load_per_s or trial.plan.workload.rate_per_s, progress))
+
+    def _trial(self, scenario: Path | None) -> Trial:
+        from coe.simulator.trial import Trial
+
+        plan, table = self.results.plan(), self.results.predictions()
+        rows = table.split("test" if (table.splits == "test").any() else "certification")
+        return Trial(plan, self.results.profiles(), rows, None if scenario is None else files.read(scenario, Scenario))
+
+    def up(
+        self, *, local: bool = False, address: str | None = None, replace: bool = False, tell: Tell = lambda _: None
+    ) -> RunningService:
+        from coe.project.classifiers.deployment import up
+
+        return up(self.results, local=local, address=address, replace=replace, tell=tell)
+
+    def application(self, *, is_local: bool, needs_nodes: bool, tell: Tell) -> Application:
+        from coe.project.classifiers.application import application
+
+        return application(self.results, is_local=is_local, needs_nodes=needs_nodes, tell=tell)
+
+    def bench(self, options: BenchOptions) -> Output:
+        from coe.project.classifiers.bench import bench
+
+        if options.requests is not None:
+            rule = "is for routes between language models"
+            raise InvalidInput(Problem("--requests", rule, str(options.requests), "leave it out"))
+        result = bench(
+            self.results, load=options.load_per_s, seconds=options.seconds, url=options.url, token=options.token
+        )
+        return Output(verbatim=result)
+
+    def report(self, options: ReportOptions) -> Output:
+        from coe.project.classifiers.bills import past_bills, report
+        from coe.report.text import render_history, render_text
+
+        if options.every:
+            bills = past_bills(self.results)
+            values = [bill.model_dump(mode="json") for bill in bills]
+            return Output(verbatim=json.dumps(values) if options.as_json else render_history(bills))
+        self.project.progress("read the ledger", 0, 1)
+        bill = report(self.results, benched=options.benched)
+        if options.html is not None:
+            from coe.report.html import render_html
+
+            files.write_text(options.html, render_html(bill))
+            return Output(notes=[f"wrote {options.html}: open it in a browser"])
+        return Output(verbatim=bill.model_dump_json(indent=1)) if options.as_json else Output(render_text(bill))
+
+    def charges(self, paid: Sequence[Charge], within: Period) -> Statement:
+        from coe.project.classifiers.charges import charges_of
+
+        return charges_of(self.results, paid, within)
+
+
+def _difference(before: Plan, after: Plan, names: tuple[str, str], max_increase: float | None) -> Output:
+    """The differences between two plans; a failure where the second costs more than allowed."""
+    from coe.planner.diff import as_text, diff
+
+    changes, failure = diff(before, after, names), None
+    if max_increase is not None and changes.cost_increase > max_increase + 1e-9:
+        failure = GateExceeded([f"a query costs {changes.cost_increase:.1%} more, allowed are {100 * max_increase:g}%"])
+    return Output(verbatim=as_text(changes), failure=failure)

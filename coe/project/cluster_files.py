@@ -1,0 +1,53 @@
+"""`coe plan --write`: a project's code, weights and `serve.yaml`, with the files that start its machines."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from coe.deploy.build import setup_here, write_folder
+from coe.deploy.image import PROJECT_URI
+from coe.deploy.node_groups import TOKENS_THERE
+from coe.deploy.package import publish, stage
+from coe.errors import InvalidInput, Problem
+from coe.project.folder import ProjectFolder
+from coe.project.rollout import travelling
+from coe.storage import files
+from coe.types import BearerTokens, Plan
+from coe.types.servers import ServerPlan
+
+
+def refuse_own_folder(project: ProjectFolder, folder: Path) -> None:
+    """Raise `InvalidInput` where cluster files would be written into the project's own folder."""
+    if folder.resolve() == project.folder.resolve():
+        remedy = "name another one: coe plan --write cluster"
+        raise InvalidInput(Problem(str(folder), "is the project's own folder", remedy=remedy))
+
+
+def write_files(
+    project: ProjectFolder,
+    plan: Plan | ServerPlan,
+    named: list[Any],
+    config: Callable[[str, str | None], dict[str, Any]],
+    folder: Path,
+) -> tuple[str, ...]:
+    """Write the files for AWS, Google Cloud and Kubernetes, and return notes for the reader.
+
+    named: the parts of the plan that name files of the project.
+    config: makes the content of `serve.yaml` from the URI of the code and the path of the tokens on the cluster.
+
+    Raises `InvalidInput` for a folder with files of others that would be overwritten.
+    """
+    settings = project.file.service
+    tokens = settings.access.tokens
+    beside = None if tokens is None or Path(tokens).expanduser().is_absolute() else project.folder / tokens
+    contents = travelling(project, named, folder.resolve(), tokens or "")
+    staged = stage(project.folder, project.cache.path("package"), contents, most_bytes=None)
+    code = PROJECT_URI if settings.code is None else publish(staged, settings.code)
+    content = config(code, TOKENS_THERE if beside else None)
+    setup = setup_here(is_traced=settings.tracing is not None, redis=settings.redis)
+    setup = dataclasses.replace(setup, tags=settings.billing.tags)
+    clients = None if beside is None else files.read(beside, BearerTokens)
+    return (*contents.notes(), *write_folder(plan, content, folder, setup, staged, clients))

@@ -1,0 +1,133 @@
+"""The commands for a project with routes between language models."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from coe.errors import InvalidInput, Problem
+from coe.project import consent
+from coe.project.file import FILE
+from coe.project.kind import (
+    BenchOptions,
+    Output,
+    PlanOptions,
+    ProjectKind,
+    ReportOptions,
+    SimulateOptions,
+    json_text,
+    price_age,
+)
+from coe.storage import files
+
+if TYPE_CHECKING:
+    from ray.serve import Application
+
+    from coe.project.folder import Tell
+    from coe.project.running import RunningService
+    from coe.types.billing import Charge, Statement
+    from coe.types.sums import Period
+
+
+class Gateway(ProjectKind):
+    """Hosted language models behind one base URL. It rents no machines, so it has no plan."""
+
+    def actions(self) -> consent.Actions:
+        return consent.of_routes(self.project.folder, self.project.file)
+
+    def check(self, *, svg: Path | None = None, as_json: bool = False) -> Output:
+        from coe.cost.hosted import listed_price
+        from coe.project.gateway.access_notes import access_notes
+        from coe.project.gateway.config import complete_config, found_routes
+        from coe.project.gateway.prompts import who_gets_prompts
+
+        refuse_options(svg=svg)
+        verdict, fields = self._verdict()
+        config = complete_config(self.project)
+        if as_json:
+            routes = config.model_dump(mode="json", include={"models", "routes"}, exclude_none=True)
+            return Output(verbatim=json_text(fields | routes), notes=verdict.notes)
+        listed = (listed_price(model.openai, model.at) for model in config.models.values())
+        notes = [
+            *verdict.notes,
+            *(f"\n{note}" for note in access_notes(config)),
+            *price_age(filter(None, listed)),
+            "\nnext: coe up --local, or coe check requests.jsonl   (what the first route would have saved on a log)",
+        ]
+        return Output(verdict.prose, f"{found_routes(config)}\n\n{who_gets_prompts(config)}", notes)
+
+    def _verdict(self) -> tuple[Output, dict[str, object]]:
+        """What `check` says before the routes: as text, and as fields of its JSON."""
+        return Output(), {}
+
+    def plan(self, options: PlanOptions, tell: Tell) -> Output:
+        del options, tell
+        raise self._no_plan()
+
+    def simulate(self, options: SimulateOptions) -> Output:
+        del options
+        raise self._no_plan()
+
+    def dashboard(self, load_per_s: float | None) -> Callable[[Tell], None]:
+        del load_per_s
+        raise InvalidInput(_not_an_option("page"))
+
+    def _no_plan(self) -> InvalidInput:
+        rule = "describes routes of language models, not classifiers"
+        remedy = "see what is in it: coe check; or what it saves: coe check requests.jsonl"
+        return InvalidInput(Problem(str(self.project.folder / FILE), rule, remedy=remedy))
+
+    def up(
+        self, *, local: bool = False, address: str | None = None, replace: bool = False, tell: Tell = lambda _: None
+    ) -> RunningService:
+        from coe.project.gateway.deployment import GatewayRollout
+
+        return GatewayRollout(self.project, local=local, tell=tell).run(address, replace=replace)
+
+    def application(self, *, is_local: bool, needs_nodes: bool, tell: Tell) -> Application:
+        del is_local, needs_nodes, tell
+        where = str(self.project.folder / FILE)
+        raise InvalidInput(Problem(where, "has routes of language models", remedy="serve them with: coe up"))
+
+    def bench(self, options: BenchOptions) -> Output:
+        from coe.project.gateway.bench import bench_routes
+
+        result = bench_routes(
+            self.project,
+            load=options.load_per_s,
+            seconds=options.seconds,
+            url=options.url,
+            token=options.token,
+            log=options.requests,
+        )
+        return Output(verbatim=result)
+
+    def report(self, options: ReportOptions) -> Output:
+        from coe.project.gateway.bills import in_words, report
+
+        refuse_options(bench=options.benched, all=options.every)
+        bill = report(self.project)
+        if options.html is not None:
+            from coe.gateway.routes.page import as_page
+
+            files.write_text(options.html, as_page(bill))
+            return Output(notes=[f"wrote {options.html}: open it in a browser"])
+        return Output(verbatim=bill.model_dump_json(indent=1)) if options.as_json else Output(in_words(bill))
+
+    def charges(self, paid: Sequence[Charge], within: Period) -> Statement:
+        from coe.project.gateway.bills import charges_of
+
+        return charges_of(self.project, paid, within)
+
+
+def refuse_options(**given: object) -> None:
+    """Raise `InvalidInput` where one of these options, which only classifiers have, is given."""
+    if problems := [_not_an_option(name) for name, value in given.items() if value]:
+        raise InvalidInput(problems)
+
+
+def _not_an_option(name: str) -> Problem:
+    return Problem(
+        f"--{name}", "is for classifiers, and these are routes between language models", remedy="leave it out"
+    )

@@ -1,0 +1,161 @@
+"""The commands for a gateway with self-hosted servers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from coe.errors import GateExceeded, Infeasible, InvalidInput, Problem
+from coe.project.file import FILE
+from coe.project.gateway.kind import Gateway, refuse_options
+from coe.project.kind import Output, PlanOptions, SimulateOptions, json_text, written_files
+from coe.storage import files
+
+if TYPE_CHECKING:
+    from coe.project.folder import Tell
+    from coe.project.running import RunningService
+    from coe.servers.planning.forecast import Forecast
+
+SIMULATED_REQUESTS, SIMULATED_S = 10_000, 600.0
+"""A simulation has at least so many requests and seconds, unless told otherwise."""
+_PROMISE = "`promise: {load: 20/s, p99: 10 s}`"
+
+
+class SelfHosted(Gateway):
+    """A gateway with models whose servers `coe` plans and runs."""
+
+    def _verdict(self) -> tuple[Output, dict[str, object]]:
+        """Whether the servers pay."""
+        from coe.project.servers.plan import served_models
+        from coe.servers.planning.report import verdict_text
+
+        if self.project.file.promise is None or not self.project.file.machines:
+            served_models(self.project)  # refuses mistakes in their entries
+            note = f"\nTo learn whether the servers pay, give `machines: [aws/g6e.xlarge]` and {_PROMISE}."
+            return Output(notes=[note]), {}
+        forecast = self._forecast()
+        return Output(verdict_text(forecast)), {"forecast": forecast.model_dump(mode="json")}
+
+    def plan(self, options: PlanOptions, tell: Tell) -> Output:
+        from coe.servers.planning.report import difference_text, plan_text
+
+        refuse_options(svg=options.svg, regions=options.regions, yaml=options.as_yaml)
+        self._need_promise()
+        if options.measure is not None:
+            from coe.project.servers.measuring import measure_servers
+
+            measure_servers(self.project, options.measure, tell)
+        if options.write is not None:
+            return Output(notes=[*self.write_cluster_files(options.write), written_files(options.write)])
+        forecast = self._forecast(options.what_if)
+        if options.as_json:
+            return Output(verbatim=forecast.model_dump_json(indent=1))
+        if options.what_if:
+            names = "now", ", ".join(map("=".join, options.what_if.items()))
+            try:
+                return Output(difference_text(self._forecast(), forecast, names))
+            except Infeasible:  # the change is what makes a plan possible
+                return Output(plan_text(forecast))
+        if options.against is not None:
+            return _difference(options.against, forecast, options.max_increase)
+        is_timed = all(each.origin in ("measured", "imported") for each in forecast.now.plan.placements)
+        return Output(plan_text(forecast), notes=[f"\nnext: {'coe up' if is_timed else self._measure_command()}"])
+
+    def write_cluster_files(self, folder: Path) -> tuple[str, ...]:
+        """Write the files that start the plan's machines, and return notes for the reader."""
+        from coe.project.cluster_files import refuse_own_folder, write_files
+        from coe.project.servers.cluster_notes import STATE_THERE, cluster_notes
+        from coe.project.servers.plan import server_plan
+        from coe.project.servers.serve_config import files_of_servers, serve_file
+
+        project = self.project
+        refuse_own_folder(project, folder)
+        plan = server_plan(project)
+
+        def config(code: str, tokens: str | None) -> dict[str, Any]:
+            return serve_file(project, plan, code=code, folder=STATE_THERE, tokens=tokens)
+
+        named = [files_of_servers(project, plan), project.file.routes]
+        return (*write_files(project, plan, named, config, folder), *cluster_notes(project, plan))
+
+    def simulate(self, options: SimulateOptions) -> Output:
+        from coe.project.servers.plan import served_routes
+        from coe.project.servers.traffic import read_lengths
+        from coe.project.traces import read_trace
+        from coe.servers.planning.forecast import basis_of
+        from coe.servers.planning.queueing import Lengths
+        from coe.servers.planning.simulation import check_requests, run_servers, runs_text, verdict_of
+        from coe.simulator.arrivals import poisson, replay, stream
+
+        refuse_options(scenario=options.scenario)
+        self._need_promise()
+        routes, lengths = served_routes(self.project), None
+        if routes.untimed:
+            rule, remedy = "cannot be simulated while its speed is unknown", self._measure_command()
+            raise InvalidInput(Problem(f"{FILE}: models.{name}", rule, remedy=remedy) for name in routes.untimed)
+        if options.trace is None:
+            rate_per_s = options.load_per_s or routes.workload.rate_per_s
+            seconds = options.seconds or max(SIMULATED_S, SIMULATED_REQUESTS / rate_per_s)
+            check_requests(rate_per_s * seconds)
+            arrival_s = poisson(stream(0, "arrivals"), rate_per_s, seconds)
+        else:
+            arrival_s = replay(read_trace(options.trace)[0])
+            seconds = max(1.0, min(float(arrival_s[-1]), options.seconds or float("inf")))
+            arrival_s = arrival_s[arrival_s <= seconds]
+            if lengths := read_lengths(options.trace):
+                lengths = Lengths(lengths.prompt[: len(arrival_s)], lengths.completion[: len(arrival_s)])
+        check_requests(len(arrival_s))
+        self.project.progress("simulate", 0, 1)
+        placed = routes.place_all()
+        runs = [run_servers(routes, phase, each, arrival_s, seconds, lengths) for phase, each in placed.items()]
+        is_kept, verdict = verdict_of(runs, routes.workload)
+        failure = None if is_kept else GateExceeded([verdict])
+        if options.as_json:
+            return Output(verbatim=json_text([asdict(run) for run in runs]), failure=failure)
+        own = (
+            [f"The requests have the lengths in {options.trace}; the plan was made for those below."] if lengths else []
+        )
+        return Output(runs_text(runs, routes.workload, [*own, *basis_of(routes, placed.values())]), failure=failure)
+
+    def up(
+        self, *, local: bool = False, address: str | None = None, replace: bool = False, tell: Tell = lambda _: None
+    ) -> RunningService:
+        from coe.project.servers.deployment import ServersRollout
+
+        return ServersRollout(self.project, local=local, tell=tell).run(address, replace=replace)
+
+    def status(self, service: RunningService) -> str:
+        from coe.deploy.server_status import servers_in_words
+
+        return servers_in_words(service.address, service.application)
+
+    def _forecast(self, what_if: Mapping[str, str] | None = None) -> Forecast:
+        from coe.project.servers.plan import served_routes
+        from coe.servers.planning.forecast import forecast
+
+        self.project.progress("place the servers", 0, 1)
+        return forecast(served_routes(self.project, what_if))
+
+    def _need_promise(self) -> None:
+        if self.project.file.promise is None:
+            raise InvalidInput(Problem(f"{FILE}: promise", "is needed for a plan", remedy=f"write {_PROMISE}"))
+
+    def _measure_command(self) -> str:
+        from coe.cost.machines import is_here
+
+        return f"coe plan --measure {'here' if is_here(self.project.file.machines) else 'ADDRESS'}"
+
+
+def _difference(older: Path, forecast: Forecast, max_increase: float | None) -> Output:
+    """The differences from the forecast in a file; a failure where a request costs more than allowed."""
+    from coe.servers.planning.forecast import Forecast
+    from coe.servers.planning.report import difference_text
+
+    before, failure = files.read(older, Forecast), None
+    old, new = (each.saving.usd / each.load_per_s for each in (before, forecast))
+    if max_increase is not None and new > old * (1 + max_increase + 1e-9):
+        more = f"{new / old - 1:.1%} more" if old else "money now"
+        failure = GateExceeded([f"a request costs {more}, allowed are {100 * max_increase:g}%"])
+    return Output(difference_text(before, forecast, (str(older), "now")), failure=failure)
