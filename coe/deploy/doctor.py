@@ -18,7 +18,6 @@ from typing import Any, Literal
 
 import ray
 
-from coe import __version__
 from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
 from coe.deploy.applications import applications
 from coe.deploy.connection import connected
@@ -30,6 +29,7 @@ from coe.storage import files
 from coe.types import FrozenModel, Plan
 from coe.types.base import significant
 from coe.types.load_limits import LoadLimit, load_limits
+from coe.utils.release import release_id
 from coe.web.open_files import PROXY_DEFAULT, PROXY_ENV
 
 REQUIRED = ("ray", "numpy", "scipy", "pydantic")
@@ -175,7 +175,10 @@ def _planned_limit(path: Path | None) -> str:
 
 def _versions() -> dict[str, str]:
     """The version of `coe` on this machine, and those of the packages that it needs or can use."""
-    found = {"python": platform.python_version(), "coe": __version__}  # nodes may have `coe` as a folder, not installed
+    found = {
+        "python": platform.python_version(),
+        "coe": release_id(),
+    }  # nodes may have `coe` as a folder, not installed
     for package in (*REQUIRED, *EXTRAS):
         try:
             found[package] = metadata.version(package)
@@ -213,8 +216,8 @@ def _left_token(ray_version: str) -> Iterator[Finding]:
 
 def _other_release(release: str) -> Iterator[Finding]:
     """A finding where another release of `coe` runs than is installed here."""
-    if release != __version__:
-        text = f"the service still runs coe {release or '0.2.0 or earlier'}, and {__version__} is installed here"
+    if release != release_id():
+        text = f"the service still runs coe {release or '0.2.0 or earlier'}, and {release_id()} is installed here"
         yield Finding(level="hint", text=text, remedy="to bring it into service: coe up")
 
 

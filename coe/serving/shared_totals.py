@@ -12,9 +12,9 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from coe import __version__
 from coe.report.running_totals import RunningTotals, Sums
 from coe.types.records import Audit, Auditing, NodeSpan, Record
+from coe.utils.release import release_id
 
 KEPT = 300
 """Updates that a router keeps for others, which may be cut off for minutes."""
@@ -55,7 +55,7 @@ class SharedTotals:
     def __init__(self, own: RunningTotals, router: str, terms: str = "") -> None:
         """own: the totals of this router alone.   terms: settings besides the plan that have to be equal."""
         self._own, self._router = own, router
-        self._terms = f"{__version__} {own.plan.fingerprint()} {terms}"
+        self._terms = f"{release_id()} {own.plan.fingerprint()} {terms}"
         self.totals = RunningTotals(own.plan, own.started_s, routers=1)
         self._numbers: dict[str, int] = {}
         """Router -> the last of its updates that the totals have."""

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-import coe
 from coe.cli.main import run
 from coe.cluster.labels import SERVE_ENV
 from coe.deploy import applications, doctor
@@ -18,6 +17,7 @@ from coe.deploy.service import Rollout
 from coe.project.running import RunningService
 from coe.project.starter import write_starter
 from coe.storage import files
+from coe.utils.release import release_id
 from tests import plan_case
 
 HERE = {"python": "3.12.1", "ray": "2.60.0", "coe": "1.0"}
@@ -124,7 +124,7 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     printed = capsys.readouterr().out
     for line in (
         "service   http://127.0.0.1:8000, 1 of 2 models are ready, large not yet; deployed by coe 0.2.0 or earlier",
-        f"hint      the service still runs coe 0.2.0 or earlier, and {coe.__version__} is installed here; to bring it",
+        f"hint      the service still runs coe 0.2.0 or earlier, and {release_id()} is installed here; to bring it",
         "problem   large lacks replicas; see Ray's logs, mend the cause, then: coe up",
         "problem   http://127.0.0.1:8000 is not ready: tier 1 needs 1 of 1 members; down: large; see",
         "problem   Likely cause: calls failed; see",

@@ -1,0 +1,33 @@
+"""The identity of the installed release: its version and a digest of its code.
+
+Installations from git have the same version for many commits, so the version alone does not say whether two processes, or a
+process and a stored result, have the same code.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from functools import cache
+from pathlib import Path
+
+from coe import __version__
+
+SHIPPED = (".py", ".yaml", ".json", ".txt", ".html", ".css", ".js")
+"""Suffixes of the files that a distribution ships; others are left by Python, numba and editors."""
+
+
+@cache
+def release_id() -> str:
+    """The version and the digest of the code, such as ``0.4.0+3f9c2a71d0be``. The files are read once in a process."""
+    return f"{__version__}+{code_digest(Path(__file__).parent.parent)}"
+
+
+def code_digest(package: Path) -> str:
+    """A digest of the names and contents of a package's files, the same for every location and either kind of line ending."""
+    paths = {path.relative_to(package).as_posix(): path for path in package.rglob("*") if path.suffix in SHIPPED}
+    digest = hashlib.sha256()
+    for name in sorted(paths):
+        if not any(part.startswith(".") for part in name.split("/")):
+            content = paths[name].read_bytes().replace(b"\r\n", b"\n")
+            digest.update(f"{name}\0{len(content)}\0".encode() + content)
+    return digest.hexdigest()[:12]
