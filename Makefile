@@ -1,8 +1,9 @@
 # Everything a newcomer needs; each target sets up `.venv` by itself.
 #   make demo    from nothing to a dollar report, in minutes
 #   make serve   the same, but leaves the service up
-#   make test    all tests          make lint    ruff and strict mypy
-#   make test-newest   the service with the newest packages
+#   make test    the fast tests     make test-slow   the others     make test-all   both
+#   make test-newest   what depends on Ray's version, with the newest packages
+#   make lint    ruff and strict mypy
 #   make bench   every figure that README and docs quote
 #   make docs    the reference written anew, and the guide as a site in build/site
 #   make prices  today's prices in the list that ships          make release    the packages, unless these are too old
@@ -11,13 +12,14 @@
 PYTHON ?= python3
 # CPU wheels of torch; other platforms and GPUs: make TORCH_INDEX=https://download.pytorch.org/whl/cu130 demo
 TORCH_INDEX ?= https://download.pytorch.org/whl/cpu
+TIMM := timm==1.0.31 torchvision==0.28.0
 BIN := .venv/bin
 PIP := $(BIN)/pip --disable-pip-version-check
 INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-url 2> /dev/null),https://pypi.org/simple)
 # Some container images forbid compiled files; then every process compiles all that it imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo serve stop test test-fast test-newest newest lint format docs bench constraints prices release clean
+.PHONY: setup demo serve stop test test-slow test-all test-timm test-newest newest lint format docs bench constraints prices release clean
 
 setup: .venv/dev
 
@@ -45,12 +47,29 @@ serve: .venv/demo
 stop: .venv/demo
 	@$(BIN)/coe down deployments/digits
 
+# The two tiers of tests; see CONTRIBUTING.md.
 test: setup
+	$(BIN)/pytest -n 2 -m 'not slow'
+
+test-slow: setup test-timm
+	$(BIN)/pytest -n 2 -m slow
+
+test-all: setup test-timm
 	$(BIN)/pytest -n 2
 
-# the service with the newest versions that pyproject.toml allows, as a newcomer gets them; `make newest` renews their list
+# timm needs torchvision, whose build on PyPI does not load beside a CPU build of torch and would break transformers in all of .venv.
+test-timm: .venv/timm
+	PYTHONPATH=.venv/timm $(BIN)/pytest tests/members/timm_models.py
+
+.venv/timm: Makefile | setup
+	@$(BIN)/uv pip install -q --python $(BIN)/python --system-certs --default-index $(INDEX) --no-deps --target $@ $(TIMM)
+	@touch $@
+
+# The files that use Ray, with the newest versions that pyproject.toml allows; `make newest` renews their list. That environment has no torch.
+RAY_TESTS = $(filter-out %/test_digits_example.py,$(shell grep -rlE '^ *(from|import) ray\b|mark\.serving|fleet_cluster|ray_session' tests --include='test_*.py'))
+
 test-newest: .venv-newest/test
-	.venv-newest/bin/pytest -n 2 tests/serving --deselect tests/serving/test_readme.py
+	.venv-newest/bin/pytest -n 2 -m 'not network and not smoke' $(sort $(RAY_TESTS))
 
 .venv-newest/test: pyproject.toml newest.txt | setup
 	@test -x .venv-newest/bin/python || $(PYTHON) -m venv .venv-newest
@@ -61,10 +80,6 @@ newest: setup
 	@{ echo '# The newest versions that pyproject.toml allows, for `make test-newest`; `make newest` renews them.'; \
 	$(BIN)/uv pip compile pyproject.toml --extra test --universal --python-version 3.11.5 --upgrade --no-annotate --no-header --quiet; } > newest.new
 	@mv newest.new newest.txt
-
-# deciding, pricing, placing, simulating and accounting: what needs no Ray, torch or server
-test-fast: setup
-	$(BIN)/pytest -n 2 -m 'not slow' $(addprefix tests/,cascade cost gateway/routes planner report router simulator types)
 
 lint: setup
 	$(BIN)/ruff check .

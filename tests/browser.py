@@ -24,6 +24,8 @@ from typing import Any
 import aiohttp
 import pytest
 
+from tests.tiers import require_marker
+
 NAMES = ("chromium", "chromium-browser", "google-chrome", "chrome")
 FLAGS = (
     "--headless",
@@ -95,6 +97,7 @@ Look = Callable[..., Seen]
 @contextmanager
 def browser() -> Iterator[Look]:
     """`look(url, width=1280, dark=False, until="true", picture=False)`: until is JavaScript that is true once it is ready."""
+    require_marker("system")
     found = next((path for name in NAMES if (path := shutil.which(name))), None)
     if found is None:
         pytest.skip(f"no browser is installed: looked for {', '.join(NAMES)}")

@@ -1,4 +1,4 @@
-"""Common fixtures: golden files, renewed with `pytest --golden-renew`, longer timeouts on a slow machine, and the order of tests.
+"""Common fixtures: golden files, renewed with `pytest --golden-renew`, and the starter project.
 
 `coe/planner/` is tested in `tests/planner/`, and so on.
 """
@@ -6,13 +6,16 @@
 from __future__ import annotations
 
 import difflib
+import gc
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from pathlib import Path
 
 import hypothesis
 import pytest
+
+pytest_plugins = ["tests.tiers", "tests.skips"]
 
 GOLDEN = Path(__file__).parent / "golden"
 
@@ -35,6 +38,17 @@ hypothesis.settings.load_profile("few")  # `pytest --hypothesis-profile many` lo
 def pytest_addoption(parser: pytest.Parser) -> None:
     """`--golden-renew` writes what the tests produce; read the difference before keeping it."""
     parser.addoption("--golden-renew", action="store_true", help="write the golden files anew instead of comparing")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from searching the imported libraries again and again, which takes up to a second each time."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture
@@ -83,27 +97,3 @@ def starter(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (folder / "coe.yaml").write_text("".join(line for line in lines if not any(key in line for key in stated)))
     coe.open(folder).check()
     return folder
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks and groups by what a test asks for: the cluster (`serving`), or the starter with all that was made (`slow`).
-
-    Services come first, in one process, and of these the ones that start a cluster of their own, so that the shared one is not
-    up meanwhile. The other processes of `pytest -n 2` take the rest, a file at a time: so no fixture is made twice.
-    """
-    for item in items:
-        asked, group = set(getattr(item, "fixturenames", ())), str(item.path)
-        if "starter" in asked:
-            item.add_marker(pytest.mark.slow)
-            group = "starter"
-        if {"fleet_cluster", "ray_session"} & asked:
-            item.add_marker(pytest.mark.serving)
-        item.add_marker(pytest.mark.xdist_group("cluster" if item.get_closest_marker("serving") else group))
-    items.sort(key=lambda item: (item.get_closest_marker("serving") is None, "fleet_cluster" in item.fixturenames))
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Services that keep promises of latency go before whatever else runs on the machine."""
-    if "PYTEST_XDIST_WORKER" in os.environ and not item.get_closest_marker("serving") and os.nice(0) == 0:
-        os.nice(5)

@@ -1,7 +1,7 @@
 """The script behind `coe/deploy/manifests/pod-template.schema.yaml`, Kubernetes' PodTemplateSpec.
 
 `kubernetes-validate` carries the schemas of every release of Kubernetes and is large; so what we need of one is recorded,
-and a test makes it again where the package is installed.
+and a test makes it again.
 """
 
 from __future__ import annotations

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 
+import httpx
 import psutil
-import yaml
 from packaging.version import Version
 
 from coe.deploy.local_cluster import OBJECT_STORE_BYTES, free_port
@@ -44,13 +44,24 @@ class StockCluster:
         return done.stdout
 
     def settled(self, name: str) -> dict:
-        """The entry of an application in `serve status`, once it runs or has failed."""
+        """The entry of an application, from which `serve status` prints, once it runs or has failed."""
         deadline_s = time.monotonic() + TIMEOUT_S
         while True:
-            found = yaml.safe_load(self.output("serve", "status"))["applications"].get(name, {})
+            found = self._serve_api("GET").json()["applications"].get(name, {})
             if found.get("status") in ("RUNNING", "DEPLOY_FAILED") or time.monotonic() > deadline_s:
                 return found
-            time.sleep(5)  # the command takes seconds of CPU time, which starting replicas need
+            time.sleep(0.5)
+
+    def shut_down_serve(self) -> None:
+        """What `serve shutdown` does."""
+        self._serve_api("DELETE")
+
+    def _serve_api(self, method: str) -> httpx.Response:
+        """The request behind a `serve` command, which itself takes seconds of CPU time to start."""
+        token = Path(self.environment["HOME"], ".ray/auth_token")
+        headers = {"authorization": f"Bearer {token.read_text().strip()}"} if token.exists() else {}
+        url = f"{self.environment['RAY_DASHBOARD_ADDRESS']}/api/serve/applications/"
+        return httpx.request(method, url, headers=headers, timeout=TIMEOUT_S).raise_for_status()
 
 
 @contextmanager

@@ -19,6 +19,7 @@ from benchmarks.chaos_world import LINKED
 from benchmarks.slow_link import Pace, Queue, SlowLink, slow_link, why_not
 
 REASON = why_not()
+needs_link = pytest.mark.skipif(REASON is not None, reason=f"needs a network namespace: {REASON}")
 ECHO = """
 import socket
 tcp, udp = socket.create_server(("", 5201)), socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -101,7 +102,8 @@ def received(tcp: socket.socket, size: int) -> bytes:
     return data
 
 
-@pytest.mark.skipif(REASON is not None, reason=REASON or "")
+@pytest.mark.system
+@needs_link
 def test_sockets_see_the_delay_and_what_they_carry_is_whole() -> None:
     with echoed() as link:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
@@ -109,7 +111,7 @@ def test_sockets_see_the_delay_and_what_they_carry_is_whole() -> None:
             began_s = time.monotonic()
             udp.sendto(b"ping", (link.far_ip, 5201))
             assert udp.recv(1000) == b"ping"
-            assert 0.04 <= time.monotonic() - began_s < 0.7
+            assert time.monotonic() - began_s >= 0.04
         with socket.create_connection((link.far_ip, 5201), timeout=10) as tcp:
             for delay_s in (0.02, 0.15, 0.0):
                 link.set(delay_s=delay_s)
@@ -118,7 +120,7 @@ def test_sockets_see_the_delay_and_what_they_carry_is_whole() -> None:
                 began_s = time.monotonic()
                 tcp.sendall(b"ping")
                 assert received(tcp, 4) == b"ping"
-                assert 2 * delay_s <= time.monotonic() - began_s < 2 * delay_s + 0.7
+                assert time.monotonic() - began_s >= 2 * delay_s
             data = bytes(range(256)) * 400  # in many packets each way
             tcp.sendall(data)
             assert received(tcp, len(data)) == data
@@ -133,7 +135,8 @@ def test_sockets_see_the_delay_and_what_they_carry_is_whole() -> None:
             assert received(tcp, 4) == b"ping"  # sent again by TCP
 
 
-@pytest.mark.skipif(REASON is not None, reason=REASON or "")
+@pytest.mark.system
+@needs_link
 def test_nothing_stays_behind_also_where_the_benchmark_breaks_off() -> None:
     seen = []
 

@@ -6,7 +6,6 @@ import contextlib
 import csv
 import gzip
 import json
-import os
 import re
 from datetime import date
 from pathlib import Path
@@ -27,16 +26,14 @@ from coe.errors import InvalidInput
 from coe.storage import files
 from coe.types import ApiPrice, Offer, Prices
 from coe.types.hardware import provenance
+from tests.published_data import DATA, needs_data
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = ROOT / "tests/samples"
-DATA = Path(os.environ.get("COE_DATA", ROOT.parent / "shared/data"))
 SNAPSHOT = ROOT / "coe/cost/prices.json"
 CLOUDS = "benchmarks.cloud_prices:read"
 NO_PROVIDER = (CLOUDS, "fullstack", "litellm")
 """Kinds whose files say whose prices they hold."""
-
-needs_data = pytest.mark.skipif(not (DATA / "prices_cloud").exists(), reason="needs the price tables in COE_DATA")
 
 
 def read(kind: str, name: str, **asked) -> tuple[dict[str, Offer], Prices, str]:
@@ -496,7 +493,7 @@ def test_models_that_cache_prompts_have_a_price_for_that_in_the_snapshot() -> No
     assert lacking == []
 
 
-@needs_data
+@needs_data("prices_cloud")
 def test_no_published_price_of_cached_tokens_is_missing_in_the_snapshot() -> None:
     with (DATA / "prices_llm_api/llm_api_prices.csv").open() as file:
         rows = [row for row in csv.DictReader(file) if row["usd_cache_read_per_mtok"]]
@@ -520,7 +517,7 @@ def test_spot_is_never_dearer_than_on_demand_in_the_snapshot() -> None:
         assert spot.usd_per_hour < full[spot.provider, spot.region, spot.instance_type or ""]
 
 
-@needs_data
+@needs_data("prices_cloud")
 def test_every_cloud_figure_of_the_snapshot_is_published() -> None:
     """Each price stands in the row of that provider and instance type, read here without our readers."""
     published: set[tuple[str, str, float]] = set()
@@ -537,7 +534,7 @@ def test_every_cloud_figure_of_the_snapshot_is_published() -> None:
         )
 
 
-@needs_data
+@needs_data("prices_cloud")
 @pytest.mark.parametrize(
     ("kind", "name", "least"),
     [
@@ -564,7 +561,7 @@ def test_the_published_tables_are_sane(kind: str, name: str, least: int) -> None
         )
 
 
-@needs_data
+@needs_data("prices_cloud")
 def test_two_independent_tables_agree_on_list_prices() -> None:
     """Google's on-demand price of an A100 machine and AWS' of a T4 machine stand in both tables."""
     full, _ = import_prices(

@@ -72,12 +72,13 @@ def test_on_aws_only_you_reach_the_head_and_it_changes_only_its_own_machines() -
         assert data == {"SecurityGroupIds": [{"Fn::GetAtt": ["Inside", "GroupId"]}]}
 
 
+@pytest.mark.slow
 def test_rays_launcher_starts_machines_with_these_rights_and_makes_none_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ray's own code, against a simulated AWS."""
-    moto = pytest.importorskip("moto", reason="needs moto[cloudformation,ec2,iam], which simulates AWS")
     import boto3
+    import moto
 
     for name, value in {"HOME": str(tmp_path), "AWS_ACCESS_KEY_ID": "x", "AWS_SECRET_ACCESS_KEY": "x"}.items():
         monkeypatch.setenv(name, value)

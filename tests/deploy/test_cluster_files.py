@@ -8,6 +8,7 @@ import shlex
 import subprocess
 from collections import Counter
 from importlib import metadata
+from importlib.util import find_spec
 from typing import Any
 
 import pytest
@@ -436,6 +437,7 @@ def test_what_was_not_given_is_said() -> None:
     assert "repo/coe:1" in told.texts["rayservice.yaml"]
 
 
+@pytest.mark.skipif(find_spec("torch") is None, reason="needs torch's version")
 def test_members_code_travels_to_the_nodes() -> None:
     plan = aws_plan(python_path="/home/me/project", pool=torch_pool())
     data = launcher(plan, SETUP).data()

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
-import threading
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-import uvicorn
-
 from coe.llm.streams import as_stream
+from tests.threaded_server import listening
 
 App = Callable[[Any, Any, Any], Awaitable[None]]
 Message = Mapping[str, Any]
@@ -194,16 +190,5 @@ async def respond(send: Any, status: int, body: Message | str, headers: Mapping[
 @contextmanager
 def running(app: App, port: int = 0) -> Iterator[str]:
     """An ASGI application behind uvicorn, in a thread: its URL. port: 0 for a free one."""
-    listener = socket.create_server(("127.0.0.1", port))
-    server = uvicorn.Server(uvicorn.Config(app, log_level="critical", access_log=False, timeout_graceful_shutdown=1))
-    thread = threading.Thread(target=lambda: asyncio.run(server.serve(sockets=[listener])), daemon=True)
-    thread.start()
-    deadline_s = time.monotonic() + 20
-    while not server.started and time.monotonic() < deadline_s:
-        time.sleep(0.005)
-    try:
-        yield f"http://127.0.0.1:{listener.getsockname()[1]}"
-    finally:
-        server.should_exit = True
-        thread.join(10)
-        listener.close()
+    with listening(app, port) as address:
+        yield f"http://{address}"

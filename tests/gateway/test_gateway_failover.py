@@ -15,6 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import openai
+import pytest
 from openai import OpenAI
 
 from coe.deploy.local_cluster import free_port
@@ -88,6 +89,7 @@ def requests_in(folder: Path) -> int:
     )
 
 
+@pytest.mark.system
 def test_one_of_two_gateways_on_two_machines_is_killed(tmp_path: Path) -> None:
     provider, names = Provider(), ("one", "two")
     with ExitStack() as stack:

@@ -13,6 +13,8 @@ from tests.browser import Look, Seen, browser
 from tests.gateway.gateway_case import DEAR_USD, Case, served, wait_until
 from tests.gateway.tenants_case import tenants
 
+pytestmark = pytest.mark.system
+
 POEM = {"messages": [{"role": "user", "content": "Write a <b>poem</b>: 7"}]}
 SHOWS = "view !== null && view.total.requests > 0"
 ON_SCREEN = f"""{SHOWS} && [...document.querySelectorAll('h1, #todo .main')].length === 2

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -41,20 +40,29 @@ def case(running: tuple[Case, Path]) -> Case:
     found, folder = running
     found.settle()
     found.provider.__init__()  # type: ignore[misc]
-    found.calls = Calls(folder)
+    found.calls = Calls(found, folder)
     return found
 
 
 class Calls:
     """The ledger's records of calls since this test began."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder, self._before = folder, 0
+    def __init__(self, case: Case, folder: Path) -> None:
+        self._service, self._folder, self._before = case.gateway.service, folder, 0
         self._before = len(self())
 
     def __call__(self) -> list[dict[str, Any]]:
         """In the order of their ends."""
-        time.sleep(0.3)
+        if not hasattr(self._service, "loop"):  # it starts with the first request
+            return []
+        bills = self._service._bills.values()
+
+        async def write() -> None:
+            for bill in bills:
+                bill._ledger.flush()
+
+        wait_until(lambda: not any(bill.is_busy for bill in bills))
+        asyncio.run_coroutine_threadsafe(write(), self._service.loop).result(10)
         found = [BatchRun(*line[1:])._asdict() for line in ledger(self._folder) if line[0] == "B"]
         return found[self._before :]
 

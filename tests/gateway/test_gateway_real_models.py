@@ -13,9 +13,13 @@ from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
 from tests.gateway.gateway_case import CHEAP, DEAR, Case, ledger
 from tests.gateway.provider_case import Provider, running
+from tests.members.hub_case import REVISIONS
 from tests.serving.llm_case import language_model
 
-MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+pytestmark = pytest.mark.network
+
+NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
+MODEL = f"{NAME}@{REVISIONS[NAME]}"
 
 
 @pytest.mark.serving
@@ -24,7 +28,7 @@ def test_a_real_server_is_asked_by_an_ensemble_and_by_the_model_that_it_replaces
 ) -> None:
     """All three are the same small model, so they agree."""
     monkeypatch.setattr("coe.gateway.asking.PATIENCE", 30.0)  # the server answers two at once in twice the time
-    with language_model(MODEL) as server:
+    with language_model(NAME) as server:
         at = {"openai": MODEL, "at": f"{server}/v1"}
         models = {"small": at | {"price": CHEAP}, "other": at | {"price": CHEAP}, "dear": at | {"price": DEAR}}
         routes = {"gpt-4o": {"ask": ["small", "other"], "else": "dear", "answers": "number"}}

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -256,19 +257,20 @@ def test_writing_aside_leaves_the_caller_alone_and_loses_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A disk that hangs: records wait, and come in their order once it goes on."""
-    ledger, whole = opened(tmp_path), os.write
+    ledger, whole, goes_on = opened(tmp_path), os.write, threading.Event()
+    caller = threading.current_thread()
 
-    def slow(file: int, data: bytes) -> int:
-        time.sleep(0.2)
+    def hanging(file: int, data: bytes) -> int:
+        assert threading.current_thread() is not caller or goes_on.is_set()
+        goes_on.wait(60)
         return whole(file, data)
 
-    monkeypatch.setattr(os, "write", slow)
-    began_s = time.monotonic()
+    monkeypatch.setattr(os, "write", hanging)
     for i in range(200):
         ledger.append(answer(i))
         ledger.flush_aside()
-    assert time.monotonic() - began_s < 0.2
     assert ledger.state.waiting > 100
+    goes_on.set()
     ledger.close()
     assert read_ledger(tmp_path).records == tuple(answer(i) for i in range(200))
 

@@ -4,18 +4,30 @@ from __future__ import annotations
 
 import pytest
 
+from tests.tiers import require_marker
+
 FILES = ("*.json", "*.txt", "*.safetensors")
+REVISIONS = {
+    "HuggingFaceTB/SmolLM2-135M-Instruct": "12fd25f77366fa6b3b4b768ec3050bf629380bac",
+    "distilbert/distilbert-base-uncased-finetuned-sst-2-english": "714eb0fa89d2f80546fda750413ed43d93601a13",
+    "sentence-transformers/all-MiniLM-L12-v2": "a50ef00143b4d5391434df20ae11632588ac25be",
+    "sentence-transformers/all-MiniLM-L6-v2": "1110a243fdf4706b3f48f1d95db1a4f5529b4d41",
+    "timm/resnet18.a1_in1k": "491b427b45c94c7fb0e78b5474cc919aff584bbf",
+}
+"""Every model that tests download -> its commit."""
 
 
-def present_commit(model: str) -> str:
-    """The newest commit of a model on the hub, after downloading it. Skips the test where that fails."""
+def downloaded(model: str) -> str:
+    """The pinned commit of a model, after downloading it. Skips the test where the hub cannot be reached."""
     from huggingface_hub import HfApi, snapshot_download
-    from huggingface_hub.errors import RepositoryNotFoundError
+    from huggingface_hub.errors import RepositoryNotFoundError, RevisionNotFoundError
 
+    require_marker("network")
+    commit = REVISIONS[model]
     try:
-        commit = str(HfApi().model_info(model, timeout=10).sha)
+        HfApi().model_info(model, revision=commit, timeout=10)
         snapshot_download(model, revision=commit, allow_patterns=FILES)
-    except (RepositoryNotFoundError, TypeError, ValueError):
+    except (RepositoryNotFoundError, RevisionNotFoundError, TypeError, ValueError):
         raise  # the model is gone, or the test is wrong
     except Exception as error:  # of the library's HTTP client, too
         pytest.skip(f"the Hugging Face hub cannot be reached: {str(error).splitlines()[0]}")

@@ -15,10 +15,10 @@ from coe.errors import InvalidInput
 from coe.members.base import Checked, make_runner
 from coe.members.remote import fetched
 from coe.types import Member, Pool
-from tests.members.hub_case import present_commit
+from tests.members.hub_case import downloaded
 
 pytest.importorskip("transformers", reason="needs pip install '.[transformers]'")
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.network
 
 MODEL = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
 TEXTS = np.array([["a moving and funny film"], ["a dull, clumsy film"]])
@@ -26,7 +26,14 @@ TEXTS = np.array([["a moving and funny film"], ["a dull, clumsy film"]])
 
 @pytest.fixture(scope="module")
 def commit() -> str:
-    return present_commit(MODEL)
+    return downloaded(MODEL)
+
+
+def newest() -> str:
+    """The commit that messages recommend."""
+    from huggingface_hub import HfApi
+
+    return str(HfApi().model_info(MODEL).sha)
 
 
 def runner(folder: Path, **options: str) -> Checked:
@@ -35,8 +42,9 @@ def runner(folder: Path, **options: str) -> Checked:
     return make_runner(member, pool, folder)
 
 
-def test_the_refusal_of_an_unpinned_model_names_the_commit_to_write(tmp_path: Path, commit: str) -> None:
-    with pytest.raises(InvalidInput, match=f"must be pinned to a commit.*write `revision: {commit}`"):
+@pytest.mark.usefixtures("commit")
+def test_the_refusal_of_an_unpinned_model_names_the_commit_to_write(tmp_path: Path) -> None:
+    with pytest.raises(InvalidInput, match=f"must be pinned to a commit.*write `revision: {newest()}`"):
         runner(tmp_path)
 
 
@@ -74,26 +82,10 @@ def test_the_base_of_an_adapter_must_be_pinned_too(tmp_path: Path, commit: str) 
     peft.get_peft_model(base, peft.LoraConfig(task_type="SEQ_CLS", target_modules=["q_lin"])).save_pretrained(
         tmp_path / "m", save_embedding_layers=False
     )
-    with pytest.raises(InvalidInput, match=f"write `base_revision: {commit}`"):
+    with pytest.raises(InvalidInput, match=f"write `base_revision: {newest()}`"):
         answers(tmp_path, "m")
     form = {"transformers": "m", "base_revision": commit, "engine": "torch"}
     assert answers(tmp_path, form, TEXTS[:, 0].tolist(), ("positive", "negative")).argmax(axis=1).tolist() == [0, 1]
-
-
-def test_a_model_of_timm_answers_as_in_a_pipeline(tmp_path: Path) -> None:
-    pytest.importorskip("timm", reason="needs pip install timm")
-    import transformers
-    from PIL import Image
-
-    name, classes = "timm/resnet18.a1_in1k", tuple(str(number) for number in range(1000))
-    options = {"revision": present_commit(name), "classes": list(classes)}
-    member = Member(name="m", runner="transformers", model=name, options=options)
-    model = make_runner(member, Pool(classes=classes, input_shape=(240, 320, 3), members=(member,)), tmp_path)
-    model.load()
-    waves = 127 + 127 * np.sin(np.arange(240 * 320 * 3).reshape(1, 240, 320, 3) / 977)
-    picture = Image.fromarray(waves[0].round().astype(np.uint8))
-    (best,) = transformers.pipeline("image-classification", model=name, device="cpu", top_k=1)(picture)
-    assert model.predict(waves.round()).max() == pytest.approx(best["score"], abs=1e-5)
 
 
 def test_weights_may_lie_on_the_hub(commit: str) -> None:

@@ -1,10 +1,9 @@
-"""Folders as transformers, PEFT, timm and sentence-transformers save them: each answers as the tiny model that was saved."""
+"""Folders as transformers, PEFT and sentence-transformers save them: each answers as the tiny model that was saved."""
 
 from __future__ import annotations
 
 import itertools
 import shutil
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -207,8 +206,6 @@ def test_an_export_with_token_inputs_answers_as_its_original(tmp_path: Path, for
 
 @pytest.mark.parametrize("engine", ["onnxruntime", "openvino"])
 def test_an_engine_gives_the_same_answers_and_is_prepared_once(tmp_path: Path, engine: str) -> None:
-    if find_spec(engine) is None:
-        pytest.skip(f"needs pip install {engine}")
     expected, form = close(alone(*saved(tmp_path / "m"))), {"transformers": "m", "engine": engine}
     assert answers(tmp_path, form) == expected
     (graph,) = (tmp_path / ".cache").rglob("model.onnx")
@@ -249,15 +246,3 @@ def test_photos_of_any_size_and_colour_are_read_as_the_pipeline_reads_their_file
     said = [[one["score"] for one in sorted(pipeline(str(path)), key=lambda one: one["label"])] for path in paths]
     items = images.read_files(tmp_path, paths)[:, 0].tolist()
     assert answers(tmp_path, {"transformers": "m", "engine": engine}, items) == close(np.array(said))
-
-
-def test_a_folder_of_timm_answers_as_with_timms_own_transform(tmp_path: Path) -> None:
-    timm = pytest.importorskip("timm", reason="needs pip install '.[timm]'")
-    torch.manual_seed(0)
-    model = timm.create_model("test_resnet", num_classes=3).eval()
-    torch.nn.init.normal_(model.fc.weight, std=3)
-    timm.models.save_for_hf(model, tmp_path / "m", {"label_names": list(NAMES)}, safe_serialization=True)
-    transform = timm.data.create_transform(**timm.data.resolve_model_data_config(model))
-    items = [images.made_up(number) for number in range(4)]
-    expected = model(torch.stack([transform(images.decoded(item)) for item in items])).softmax(1).detach().numpy()
-    assert answers(tmp_path, {"timm": "m"}, items) == close(expected)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import os
 import tracemalloc
 from pathlib import Path
 
@@ -21,9 +20,7 @@ from coe.members.recorded.common import drawn_splits
 from coe.report.front_plot import front_plot
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.tables import PredictionTable
-
-PUBLISHED = Path(os.environ.get("COE_DATA", Path(__file__).parents[3] / "shared" / "data"))
-
+from tests.published_data import DATA, skip_without
 
 TEXTS, TOPK, APIS = (f"benchmarks.recorded.{kind}:read" for kind in ("texts", "topk", "apis"))
 
@@ -315,9 +312,8 @@ def test_from_the_command_line_to_a_certified_cascade(tmp_path: Path, monkeypatc
     ],
 )
 def test_published_folders_are_read_whole(kind: str, folder: str, asked: PredictionOptions) -> None:
-    if not (PUBLISHED / folder).is_dir():
-        pytest.skip(f"no recorded predictions at {PUBLISHED / folder}; set COE_DATA")
-    found = import_predictions(kind, PUBLISHED / folder, asked)
+    skip_without(folder)
+    found = import_predictions(kind, DATA / folder, asked)
     assert len(found.table) > 400
     right = (found.table.answers == found.table.labels[:, None]).mean(axis=0)
     assert right.max() > 0.5

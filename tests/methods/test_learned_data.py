@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +9,7 @@ import pytest
 
 from coe.cascade.evaluate import evaluate
 from coe.methods.stages import cascade_of, cheapest_within, deployed, stages_of
+from tests.published_data import DATA, needs_data
 
 pytest.importorskip("torch")
 
@@ -17,14 +17,13 @@ from benchmarks.learned import Chain, cascade, recorded  # needs torch
 from coe.methods.gate_training import TrainingSettings
 from coe.methods.idk_cascades import neural_gates
 
-DATA = Path(os.environ.get("COE_DATA", Path(__file__).parents[2].parent / "shared" / "data")) / "vision_imagenet"
 CHAIN = Chain(("keras/mobilenetV2", "pytorch/resnet152"), (0, 0))
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not DATA.is_dir(), reason=f"no recorded ImageNet outputs in {DATA}")
+@needs_data("vision_imagenet")
 def test_a_gate_on_half_known_probabilities_saves_cost_and_keeps_its_accuracy(tmp_path: Path) -> None:
-    table, costs = recorded(DATA, CHAIN.members, 4500)
+    table, costs = recorded(DATA / "vision_imagenet", CHAIN.members, 4500)
     shape = cascade(CHAIN)
     train, select = (stages_of(shape, table.split(s), costs) for s in ("train", "calibration"))
     gate = neural_gates.train(train, 0.0, objective="cross_entropy", settings=TrainingSettings(steps=100))

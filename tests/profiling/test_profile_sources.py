@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import re
 from pathlib import Path
 
@@ -21,12 +20,9 @@ from coe.profiling.importers.options import ProfileOptions
 from coe.storage import files
 from coe.types import BatchTiming, Profile, Profiles
 from tests import factories
+from tests.published_data import DATA, needs_data
 
 SAMPLES = Path(__file__).parents[1] / "samples"
-DATA = Path(os.environ.get("COE_DATA", Path(__file__).parents[3] / "shared/data"))
-needs_data = pytest.mark.skipif(
-    not (DATA / "throughput_timm").exists(), reason="needs the throughput tables in COE_DATA"
-)
 
 TIMM = {"day": "2024-08-21", "accelerator": "RTX-3090", "precision": "fp16", "p99_factor": 1.2}
 TABLE = {"day": "2024-01-01", "rename": {"some_gpu": "T4"}, "p99_factor": 1.2, "memory_gib": 1.0}
@@ -291,7 +287,7 @@ def test_estimates_need_work_and_two_devices(tmp_path: Path) -> None:
 # --- The published data itself ----------------------------------------------------------------------------------------
 
 
-@needs_data
+@needs_data("throughput_timm")
 def test_the_timm_collection() -> None:
     asked = ProfileOptions(
         day="2026-08-08",
@@ -316,7 +312,7 @@ def test_the_timm_collection() -> None:
     assert alone.profiles[-1].timings == on_l4.timings  # fitted on the whole table, whoever is asked for
 
 
-@needs_data
+@needs_data("throughput_timm")
 def test_the_batch_latency_table_reports_every_fall() -> None:
     rename = {"onnxruntime_gpu_pascal": "GTX-1080-Ti", "onnxruntime_gpu_ampere": "V100-16GB"}
     asked = ProfileOptions(

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -15,8 +13,8 @@ from coe.cost.accelerators import accelerator
 from coe.cost.capacity import service_s
 from coe.errors import InvalidInput
 from coe.profiling.roofline import IN_TURN, MeasuredBatch, Peak, WorkPerItem, estimate, fit, left_out_errors, peak_of
+from tests.published_data import DATA, needs_data
 
-DATA = Path(os.environ.get("COE_DATA", Path(__file__).parents[3] / "shared/data"))
 PEAKS = (Peak("slow", 50e12, 300e9), Peak("fast", 300e12, 1500e9), Peak("lean", 100e12, 1500e9))
 
 
@@ -148,7 +146,7 @@ def test_one_device_is_too_few() -> None:
         fit(world(0.5, 0.3)).seconds(WorkPerItem(1, 1, 1), PEAKS[0], 0)
 
 
-@pytest.mark.skipif(not (DATA / "throughput_timm").exists(), reason="needs the throughput tables in COE_DATA")
+@needs_data("throughput_timm")
 def test_published_devices_are_predicted_from_each_other() -> None:
     """On one in twenty of the timm models: anchored estimates from one GPU are much closer than those from the work alone."""
     from benchmarks.roofline import mlperf, timm

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import socket
-import threading
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 import numpy as np
-import uvicorn
 
 from coe.report.audits import Audited
 from coe.router.queries import Unanswered
@@ -21,6 +16,7 @@ from coe.serving.live_totals import LiveTotals
 from coe.types import MISSING_VOTE, Access, Plan
 from coe.types.records import Answer, BatchRun, NodeSpan
 from tests import report_case as case
+from tests.threaded_server import listening
 
 NOW_S = case.EPOCH_S
 UP_S = 600.0
@@ -75,17 +71,5 @@ def served(seen: LiveTotals, access: Access | None = None) -> Iterator[tuple[str
         asked.paths.append(request.url.path)
         return await call_next(request)
 
-    listener = socket.create_server(("127.0.0.1", 0))
-    host, port = listener.getsockname()
-    server = uvicorn.Server(uvicorn.Config(api, log_level="critical", lifespan="off", access_log=False))
-    thread = threading.Thread(target=lambda: asyncio.run(server.serve(sockets=[listener])), daemon=True)
-    thread.start()
-    deadline_s = time.monotonic() + 10
-    while not server.started and time.monotonic() < deadline_s:
-        time.sleep(0.01)
-    try:
-        yield f"http://{host}:{port}", asked
-    finally:
-        server.should_exit = True
-        thread.join(10)
-        listener.close()
+    with listening(api, lifespan="off") as address:
+        yield f"http://{address}", asked

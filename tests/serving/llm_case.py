@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 
 from coe.deploy.local_cluster import free_port
-from tests.members.hub_case import present_commit
+from tests.members.hub_case import downloaded
 
 START_S = 120.0
 
@@ -22,10 +22,10 @@ START_S = 120.0
 @contextmanager
 def language_model(name: str) -> Iterator[str]:
     """A server of this model of the hub: its URL. Skips the test where the hub cannot be reached."""
-    present_commit(name)
+    pinned = f"{name}@{downloaded(name)}"
     port = free_port()
     program = Path(sys.executable).parent / "transformers"
-    command = [program, "serve", name, "--host", "127.0.0.1", "--port", str(port), "--device", "cpu"]
+    command = [program, "serve", pinned, "--host", "127.0.0.1", "--port", str(port), "--device", "cpu"]
     one_thread = {**os.environ, "OMP_NUM_THREADS": "1"}
     server = subprocess.Popen(command, start_new_session=True, env=one_thread, stdout=subprocess.DEVNULL)
     url = f"http://127.0.0.1:{port}"

@@ -128,6 +128,7 @@ def look() -> Iterator[Look]:
         yield found
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_a_browser_shows_who_answers_and_what_is_saved(look: Look) -> None:
     models = (("small", 0.88, 0.1), ("large", 0.95, 2.0))
@@ -158,6 +159,7 @@ def test_a_browser_shows_who_answers_and_what_is_saved(look: Look) -> None:
     assert set(asked.paths) <= {"/", "/live.json", "/favicon.ico"}
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("width", [1200, 390])
 def test_one_load_whole_labels_and_a_reason_against_cheaper_points(look: Look, width: int) -> None:
@@ -190,6 +192,7 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
         yield {url: every_table, new: READY, f"{url}/report?format=html": "true", f"file://{path}": "true"}
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize(("width", "dark"), [(1440, False), (768, True), (390, False)])
 def test_nothing_is_cut_off_or_faint(look: Look, pages: dict[str, str], width: int, dark: bool) -> None:
@@ -198,6 +201,7 @@ def test_nothing_is_cut_off_or_faint(look: Look, pages: dict[str, str], width: i
         assert (shown.cut_off, shown.faint, shown.complaints) == ((), (), ()), url
 
 
+@pytest.mark.system
 def test_a_browser_shows_what_is_wrong(look: Look) -> None:
     with served(watch(failing=True, audits=DRIFTING)) as (url, _):
         shown = look(url, until=READY)
@@ -211,6 +215,7 @@ def test_a_browser_shows_what_is_wrong(look: Look) -> None:
     )
 
 
+@pytest.mark.system
 def test_a_browser_asks_for_the_token(look: Look, tmp_path: Path) -> None:
     files.write(tmp_path / "tokens.yaml", BearerTokens(tokens=(hashed("anna", "secret"),)))
     with served(watch(up_s=9), Access(tokens=str(tmp_path / "tokens.yaml"))) as (url, _):

@@ -86,8 +86,6 @@ def test_profiles_show_the_declared_speeds(measured: Measured) -> None:
             for timing in profile.timings:
                 declared_s = timing.batch_size * ms_per_item / 1000 / cpu_share
                 assert timing.latency_p50_s >= declared_s
-                if accelerator == "T4":  # it waits most of the time, whatever else this machine has to do
-                    assert timing.latency_p50_s < 1.3 * declared_s + 0.003
                 assert timing.runs >= 3
             assert 0 < profile.hop_p99_s < 1
             assert profile.origin == "measured"

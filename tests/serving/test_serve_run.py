@@ -40,7 +40,7 @@ def cluster() -> Iterator[StockCluster]:
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The digits example on instance types of the price list, with a written placement."""
-    pytest.importorskip("torch", reason="the example's networks need it")
+    pytest.importorskip("torch", reason="needs torch for the example's networks")
     runpy.run_path(str(EXAMPLE / "models.py"))["write_all"]()
     folder = tmp_path_factory.mktemp("checkout") / "deployments" / "digits"
     shutil.copytree(EXAMPLE, folder, ignore=shutil.ignore_patterns(".coe"))
@@ -113,7 +113,7 @@ def test_a_missing_folder_or_node_is_one_line_in_serve_status(
     for name, words in expected.items():
         _, line = cluster.settled(name)["message"].splitlines()
         assert words in line
-    cluster.output("serve", "shutdown", "--yes")
+    cluster.shut_down_serve()
 
 
 def test_the_written_file_runs_as_its_header_says(cluster: StockCluster, folder: Path, tmp_path: Path) -> None:
@@ -124,7 +124,7 @@ def test_the_written_file_runs_as_its_header_says(cluster: StockCluster, folder:
     status = cluster.settled("digits")
     assert status["status"] == "RUNNING", status
     assert_answers_as_offline(folder, rows=64)
-    cluster.output("serve", "shutdown", "--yes")
+    cluster.shut_down_serve()
 
 
 def test_coe_up_and_measuring_need_no_label_either(cluster: StockCluster, folder: Path, tmp_path: Path) -> None:
@@ -147,7 +147,7 @@ def test_coe_up_and_measuring_need_no_label_either(cluster: StockCluster, folder
     }
     assert "estimated" not in plan["profile_origins"]["dense@g4dn.xlarge"]
     assert f":{PORT} answers" in cluster.output("coe", "up", "--address", cluster.address, cwd=project)
-    cluster.output("serve", "shutdown", "--yes")
+    cluster.shut_down_serve()
 
 
 def test_without_a_cluster_the_builder_starts_ray_and_leaves_the_home_alone(starter: Path, tmp_path: Path) -> None:

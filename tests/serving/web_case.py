@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-import socket
-import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
 from typing import Any
 
 import numpy as np
-import uvicorn
 
 from coe.planner.optimize import place
 from coe.router.context import RouterContext
@@ -29,6 +26,7 @@ from coe.types.records import Answer
 from coe.types.tables import PredictionTable
 from tests import factories
 from tests.core_case import recorded
+from tests.threaded_server import listening
 
 NAME = "vision/cascade"
 """With a slash, as names may have one."""
@@ -160,27 +158,14 @@ def served(
     class Protocol(DirectProtocol):
         routes = api.direct_routes
 
-    listener = socket.create_server(("127.0.0.1", 0))
-    host, port = listener.getsockname()
-    server = uvicorn.Server(uvicorn.Config(api, http=Protocol, log_level="critical", lifespan="off", access_log=False))
-
-    async def run() -> None:
+    async def run(serving: Awaitable[None]) -> None:
         assert api.direct_routes is not None
         api.direct_routes.loop = asyncio.get_running_loop()
-        await server.serve(sockets=[listener])
+        await serving
         await router.stop()
 
-    thread = threading.Thread(target=lambda: run_loop(run()), daemon=True)
-    thread.start()
-    deadline_s = time.monotonic() + 10
-    while not server.started and time.monotonic() < deadline_s:
-        time.sleep(0.01)
-    try:
-        yield Served(f"{host}:{port}", router)
-    finally:
-        server.should_exit = True
-        thread.join(10)
-        listener.close()
+    with listening(api, run=lambda serving: run_loop(run(serving)), http=Protocol, lifespan="off") as address:
+        yield Served(address, router)
 
 
 def row_numbers(batch: np.ndarray) -> np.ndarray:

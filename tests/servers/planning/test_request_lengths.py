@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import numpy as np
@@ -16,8 +15,7 @@ from coe.servers.planning.lengths import length_classes
 from coe.storage import files
 from coe.types import Workload
 from tests import factories
-
-DATA = Path(os.environ.get("COE_DATA", Path(__file__).parents[4] / "shared" / "data"))
+from tests.published_data import DATA, needs_data
 
 
 @given(st.lists(st.tuples(st.integers(0, 262144), st.integers(0, 16384)), min_size=1, max_size=60))
@@ -57,8 +55,7 @@ def test_a_workload_gets_the_lengths_of_a_trace(tmp_path: Path, capsys: pytest.C
     assert run(["import", "lengths", str(trace), "--prompt-column", "context_token"]) == 2
 
 
+@needs_data("trace_azure_llm")
 def test_the_azure_trace_has_the_published_medians() -> None:
     path = DATA / "trace_azure_llm" / "azure_llm_2023_conv_first60pct.csv.gz"
-    if not path.exists():
-        pytest.skip(f"{path} is not there")
     assert run(["import", "lengths", str(path)]) == 0

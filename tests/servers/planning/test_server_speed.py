@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -15,9 +13,9 @@ from coe.servers.planning.model_size import from_config
 from coe.servers.planning.queueing import Lengths, finished_s, most_per_s
 from coe.servers.planning.speed import ServerSpeed, fitted, misfit
 from coe.types.servers import SpeedRun
+from tests.published_data import DATA, needs_data
 from tests.server_plan_case import LLAMA_8B, QWEN_4B
 
-DATA = Path(os.environ.get("COE_DATA", Path(__file__).parents[4] / "shared/data"))
 MIXTRAL = LLAMA_8B | {"vocab_size": 32000, "num_local_experts": 8, "num_experts_per_tok": 2}
 GPT2 = {"n_embd": 768, "n_layer": 12, "n_head": 12, "vocab_size": 50257}
 SPEED = ServerSpeed(prompt_token_s=1e-4, step_s=0.02, request_s=5e-4, cached_token_s=2e-7, slots=32)
@@ -97,7 +95,7 @@ def test_a_fit_finds_the_slots_and_predicts_other_lengths(slots: int) -> None:
     assert misfit(found, [timed(true, 3, 800, 150), timed(true, 12, 300, 20)]) < 0.05
 
 
-@pytest.mark.skipif(not (DATA / "llm_speed").exists(), reason="the published measurements are not here")
+@needs_data("llm_speed")
 def test_the_range_holds_most_published_runs_and_a_fit_is_much_closer() -> None:
     steady = list(llm_speed.steady_rows(DATA))
     rows = [*steady, *llm_speed.static_rows(DATA)]

@@ -1,0 +1,51 @@
+"""Tests of timm's models. `make test-timm` runs them in a process of their own, with timm and torchvision on the path."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+
+if "+cpu" in torch.__version__:
+    # PyPI's torchvision cannot load its compiled operators here, yet wants two of them declared. Classifiers call neither.
+    for operator in ("nms", "qnms"):
+        torch.library.define(f"torchvision::{operator}", "(Tensor dets, Tensor scores, float iou_threshold) -> Tensor")
+
+import timm
+import transformers
+from PIL import Image
+
+from coe.data import images
+from coe.members.base import make_runner
+from coe.types import Member, Pool
+from tests.members.hub_case import downloaded
+from tests.members.test_hub_models import close, own_cache  # noqa: F401
+from tests.members.tiny_models import NAMES, answers
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*torch.jit")]
+
+
+def test_a_folder_of_timm_answers_as_with_timms_own_transform(tmp_path: Path) -> None:
+    torch.manual_seed(0)
+    model = timm.create_model("test_resnet", num_classes=3).eval()
+    torch.nn.init.normal_(model.fc.weight, std=3)
+    timm.models.save_for_hf(model, tmp_path / "m", {"label_names": list(NAMES)}, safe_serialization=True)
+    transform = timm.data.create_transform(**timm.data.resolve_model_data_config(model))
+    items = [images.made_up(number) for number in range(4)]
+    expected = model(torch.stack([transform(images.decoded(item)) for item in items])).softmax(1).detach().numpy()
+    assert answers(tmp_path, {"timm": "m"}, items) == close(expected)
+
+
+@pytest.mark.network
+def test_a_model_of_timm_answers_as_in_a_pipeline(tmp_path: Path) -> None:
+    name, classes = "timm/resnet18.a1_in1k", tuple(str(number) for number in range(1000))
+    commit = downloaded(name)
+    member = Member(name="m", runner="transformers", model=name, options={"revision": commit, "classes": list(classes)})
+    model = make_runner(member, Pool(classes=classes, input_shape=(240, 320, 3), members=(member,)), tmp_path)
+    model.load()
+    waves = 127 + 127 * np.sin(np.arange(240 * 320 * 3).reshape(1, 240, 320, 3) / 977)
+    picture = Image.fromarray(waves[0].round().astype(np.uint8))
+    (best,) = transformers.pipeline("image-classification", model=name, revision=commit, device="cpu", top_k=1)(picture)
+    assert model.predict(waves.round()).max() == pytest.approx(best["score"], abs=1e-5)

@@ -1,0 +1,41 @@
+"""A pytest plugin that, in CI, turns every skip into a failure unless its reason is listed here."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Generator
+from typing import TypeVar
+
+import pytest
+
+ALLOWED = {
+    "needs published data": "the data sets are large, and not part of the repository",
+    "needs a network namespace": "it takes root, /dev/net/tun and iproute2, which a container may lack",
+    "only root may give files away": "CI may run as an ordinary user",
+    "FOCUS_ENV names no environment": "focus-validator needs an environment of its own",
+    "needs torch": "the environment of `make test-newest` has no torch",
+}
+"""Words of a skip's reason -> why CI accepts it."""
+
+Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
+
+
+def _checked(report: Report) -> Report:
+    """The report, failed if it is of a skip that CI does not accept."""
+    if os.environ.get("CI") and report.skipped and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2]
+        if not any(words in reason for words in ALLOWED):
+            report.outcome, report.longrepr = "failed", f"{reason}\nCI accepts only the skips listed in tests/skips.py"
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Check a skipped test."""
+    return _checked((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Check a skipped file."""
+    return _checked((yield))

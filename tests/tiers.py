@@ -1,0 +1,75 @@
+"""A pytest plugin that puts each test into a tier, and distributes the tests among processes.
+
+`make test` runs the tests that are not `slow`. The markers `serving`, `network` and `system` imply `slow`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+SLOW_NEEDS = ("serving", "network", "system")
+SLOW_FILE = re.compile(rf"^pytestmark = .*\bmark\.({'|'.join(('slow', *SLOW_NEEDS))})\b", re.MULTILINE)
+OWN_CERTIFICATES = {name: os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR")}
+NO_CERTIFICATES = {"SSL_CERT_FILE": "", "SSL_CERT_DIR": str(Path(__file__).parent / "golden")}
+
+_current_markers: set[str] = set()
+
+
+def require_marker(name: str) -> None:
+    """Fail unless the running test has this marker. Helpers call it to keep what they need out of the fast tier."""
+    assert name in _current_markers, f"this test needs `@pytest.mark.{name}`"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """The fast tier does not import files that are slow as a whole: their libraries take seconds to load."""
+    if config.option.markexpr == "not slow" and collection_path.match("test_*.py"):
+        return True if SLOW_FILE.search(collection_path.read_text(encoding="utf-8")) else None
+    return None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Add the implied markers, and give each test exactly one xdist group (xdist would join the names of several).
+
+    Tests on Ray come first, in one process, and of these the ones with a cluster of their own, so that the shared one is not
+    up meanwhile. The other processes take the rest, a file or a named group at a time, so that no fixture is made twice.
+    """
+    for item in items:
+        fixtures = set(getattr(item, "fixturenames", ()))
+        if "fleet_cluster" in fixtures:
+            item.add_marker(pytest.mark.serving)
+        markers = {marker.name for marker in item.iter_markers()}
+        if "starter" in fixtures or (markers.intersection(SLOW_NEEDS) and "smoke" not in markers):
+            item.add_marker(pytest.mark.slow)
+        if "xdist_group" not in markers:
+            group = "cluster" if "serving" in markers else "starter" if "starter" in fixtures else str(item.path)
+            item.add_marker(pytest.mark.xdist_group(group))
+    items.sort(key=lambda item: (item.get_closest_marker("serving") is None, "fleet_cluster" in item.fixturenames))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Let only `network` tests download, and give tests on Ray, which have latency objectives, priority on the CPUs."""
+    _current_markers.clear()
+    _current_markers.update(marker.name for marker in item.iter_markers())
+    _trust(OWN_CERTIFICATES if "network" in _current_markers else NO_CERTIFICATES)
+    if "PYTEST_XDIST_WORKER" in os.environ and "serving" not in _current_markers and os.nice(0) == 0:
+        os.nice(5)
+
+
+def _trust(certificates: dict[str, str | None]) -> None:
+    """Set the certificate authorities. Without any, HTTPS downloads fail, and a new HTTP client saves 30 ms of reading them."""
+    if all(os.environ.get(name) == value for name, value in certificates.items()):
+        return
+    for name, value in certificates.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+    if hub := sys.modules.get("huggingface_hub"):
+        hub.close_session()  # its client keeps the authorities that it was made with
