@@ -14,7 +14,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import torch
 import typer
 import yaml
 
@@ -69,6 +68,8 @@ def test_the_reference_is_that_of_the_code() -> None:
 
 @pytest.mark.slow
 def test_the_examples_of_the_papers_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    import torch
+
     write_starter(tmp_path)
     models = (tmp_path / "models.py").read_text()
     (tmp_path / "models.py").write_text(models.replace("size=(20_000, 8)", "size=(20, 8)"))  # the same answers, sooner

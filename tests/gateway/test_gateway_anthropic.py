@@ -12,6 +12,8 @@ from anthropic import Anthropic
 from coe.gateway.anthropic import as_chat
 from tests.gateway.gateway_case import Case, served
 
+pytestmark = pytest.mark.slow
+
 QUESTION = "17+25? The answer is a number."
 ASK: dict[str, Any] = {"model": "gpt-4o", "max_tokens": 100, "messages": [{"role": "user", "content": QUESTION}]}
 TOOL = {

@@ -21,13 +21,14 @@ from coe.methods.freeze_inference.freezing import _observed
 from coe.types import Member, Pool
 from tests.freeze_case import BLOCKS, CHANNELS, frozen, items, model, residual_conv
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def one_core() -> None:
     torch.set_num_threads(1)
 
 
-@pytest.mark.slow
 def test_most_digits_leave_early_with_the_answer_of_the_network() -> None:
     found = measure(frozen(), items()["test"], items()["labels"][1300:].numpy())
     assert found.agreement > 0.94

@@ -10,6 +10,8 @@ from coe.errors import InvalidInput
 from coe.methods.freeze_inference.blocks import check_same_function, run, split
 from tests.freeze_case import residual_conv
 
+pytestmark = pytest.mark.slow
+
 
 class TorchvisionLike(nn.Module):
     """The names and the forward of torchvision's residual networks, in small."""

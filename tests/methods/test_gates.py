@@ -22,6 +22,8 @@ torch.set_num_threads(1)  # such small steps only lose by sharing
 from coe.methods.gate_training import TrainingSettings, expected, reach, stopping  # noqa: E402
 from coe.methods.idk_cascades import neural_gates  # noqa: E402  # needs torch
 
+pytestmark = pytest.mark.slow
+
 QUICK = TrainingSettings(hidden=8, steps=120)
 COSTS = {"small": 1.0, "middle": 2.0, "other": 2.0, "large": 10.0}
 
@@ -71,7 +73,6 @@ def test_hard_gates_make_the_objective_accuracy_and_cost() -> None:
     assert (reach(log_odds)[:, 0] == 1).all()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("objective", neural_gates.OBJECTIVES)
 def test_numpy_gates_decide_as_torch_trained_them(objective: neural_gates.Objective) -> None:
     stages = stages_of(THREE, factories.table(n=400), COSTS)

@@ -17,10 +17,11 @@ from benchmarks.learned import Chain, cascade, recorded  # needs torch
 from coe.methods.gate_training import TrainingSettings
 from coe.methods.idk_cascades import neural_gates
 
+pytestmark = pytest.mark.slow
+
 CHAIN = Chain(("keras/mobilenetV2", "pytorch/resnet152"), (0, 0))
 
 
-@pytest.mark.slow
 @needs_data("vision_imagenet")
 def test_a_gate_on_half_known_probabilities_saves_cost_and_keeps_its_accuracy(tmp_path: Path) -> None:
     table, costs = recorded(DATA / "vision_imagenet", CHAIN.members, 4500)

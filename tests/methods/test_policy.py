@@ -21,6 +21,8 @@ from coe.methods.gate_training import TrainingSettings, expected, log_probabilit
 from coe.methods.idk_cascades import neural_gates  # noqa: E402  # needs torch
 from coe.methods.learned_selection import policy  # noqa: E402  # needs torch
 
+pytestmark = pytest.mark.slow
+
 KINDS = 3
 
 
@@ -70,7 +72,6 @@ def stops_of(trained: object, stages: Stages) -> np.ndarray:
     return np.where(scores[0], 0, np.where(scores[1], 1, 2))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("per_item", [False, True], ids=["cost per stage", "cost per item"])
 @pytest.mark.parametrize("trainer", policy.TRAINERS)
 def test_trainers_reach_the_optimum_found_by_enumeration(trainer: policy.Trainer, per_item: bool) -> None:
@@ -121,7 +122,6 @@ def test_the_baseline_is_a_moving_average_of_the_batches_before() -> None:
     assert baseline.advantage(torch.tensor([3.0])).tolist() == pytest.approx([0])
 
 
-@pytest.mark.slow
 def test_a_rising_alpha_traces_the_frontier() -> None:
     table = factories.table(n=3000)
     train, held_out = (stages_of(THREE, table.split(s), COSTS) for s in ("train", "test"))

@@ -22,6 +22,8 @@ from coe.methods.learned_selection import policy
 from coe.methods.stages import StagedGates, cascade_of, stages_of
 from tests import factories
 
+pytestmark = pytest.mark.slow
+
 TABLE = factories.table(n=2000)
 SHAPE = factories.cascade(("small",))
 COSTS = {"small": 1.0, "large": 12.5}
@@ -40,7 +42,6 @@ def trained(folder: Path, method: str = "idk, cost-aware", split: str = "train",
     return cascade_of(gates, SHAPE, sample, folder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", TRAIN)
 def test_every_method_gives_a_cascade_that_is_evaluated_and_certified(method: str, tmp_path: Path) -> None:
     gated = trained(tmp_path, method)

@@ -295,6 +295,7 @@ def torch_member(folder: Path, **changes: Any) -> Member:
     return Member(**{**keys, **changes})
 
 
+@pytest.mark.slow
 def test_a_torch_member_gives_softmax_of_its_logits(tmp_path: Path) -> None:
     member = torch_member(tmp_path)
     runner = make_runner(member, pool(member), tmp_path)
@@ -310,6 +311,7 @@ def test_a_torch_member_gives_softmax_of_its_logits(tmp_path: Path) -> None:
     assert runner.memory_gib() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
@@ -342,6 +344,7 @@ TIED = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "_orig_mod.", "module.", "model."])
 @pytest.mark.parametrize(("is_kept", "is_in_file"), [(True, False), (False, True)])
 def test_weights_are_read_however_the_same_module_was_saved(
@@ -363,6 +366,7 @@ def test_weights_are_read_however_the_same_module_was_saved(
     np.testing.assert_allclose(runner.predict(np.eye(4)), expected, rtol=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("saved", "message"),
     [
@@ -381,6 +385,7 @@ def test_weights_with_other_names_than_the_module_are_refused(tmp_path: Path, sa
         make_runner(member, pool(member), tmp_path).load()
 
 
+@pytest.mark.slow
 def test_torch_outputs_that_are_not_logits_are_refused(tmp_path: Path) -> None:
     member = torch_member(tmp_path, model="my_models:images", weights=None, options={"classes": 3})
     runner = make_runner(member, pool(member), tmp_path)
@@ -389,6 +394,7 @@ def test_torch_outputs_that_are_not_logits_are_refused(tmp_path: Path) -> None:
         runner.predict(np.zeros((2, 4)))
 
 
+@pytest.mark.slow
 def test_a_module_that_ends_with_softmax_is_refused(tmp_path: Path) -> None:
     member = torch_member(tmp_path, model="my_models:sure", weights=None)
     runner = make_runner(member, pool(member), tmp_path)
@@ -407,6 +413,7 @@ def test_a_probability_for_each_class_by_itself_is_no_logit() -> None:
 # --- Fingerprints -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_fingerprint_changes_with_everything_that_decides_the_answers(tmp_path: Path) -> None:
     member = torch_member(tmp_path)
     seen = {"as it is": fingerprint(member, tmp_path)}
@@ -452,6 +459,7 @@ def test_a_table_members_fingerprint_follows_its_predictions(tmp_path: Path) -> 
     assert fingerprint(member, tmp_path) != before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [({"weights": "gone"}, "gone cannot be read"), ({"model": "not_there:x"}, "not_there cannot be found")],
@@ -481,13 +489,14 @@ def test_a_simulated_accelerator_takes_the_planned_time(computes_s: float, took_
             passes(computes_s)
             return super().predict(batch)
 
-    runner = Paced(Busy([[0.5, 0.5]]), lambda items: 0.05 * items, clock_s=lambda: now_s[0], sleep=passes)
-    np.testing.assert_array_equal(runner.predict(np.zeros((4, 4))), [[0.5, 0.5]])
+    busy = Checked(Busy([[0.5, 0.5, 0.0]] * 4), "m1", pool(Member(name="m1")))
+    runner = Paced(busy, lambda items: 0.05 * items, clock_s=lambda: now_s[0], sleep=passes)
+    np.testing.assert_array_equal(runner.predict(np.zeros((4, 4))), [[0.5, 0.5, 0.0]] * 4)
     assert now_s[0] - 100.0 == pytest.approx(took_s)
 
 
 def test_pacing_passes_the_rest_through() -> None:
-    assert Paced(Fixed([[1.0]]), lambda _items: 0.0).memory_gib() == 0.25
+    assert Paced(Checked(Fixed([[1.0]]), "m1", pool(Member(name="m1"))), lambda _items: 0.0).memory_gib() == 0.25
 
 
 # --- What the cluster is told -----------------------------------------------------------------------------------------

@@ -15,6 +15,8 @@ from coe.errors import InvalidInput
 from coe.members.base import fingerprint, make_runner
 from coe.types import Member, Pool
 
+pytestmark = pytest.mark.slow
+
 transformers = pytest.importorskip("transformers", reason="needs pip install '.[transformers]'")
 torch = pytest.importorskip("torch", reason="needs pip install '.[torch]'")
 
@@ -54,7 +56,6 @@ def answers(folder: Path, weights: str, batch: np.ndarray, shape: tuple[int, ...
     return found
 
 
-@pytest.mark.slow
 def test_texts_get_what_the_pipeline_of_transformers_says(folder: Path) -> None:
     found = answers(folder, "text", TEXTS, (1,))
     pipeline = transformers.pipeline("text-classification", model=str(folder / "text"), top_k=None, device="cpu")
