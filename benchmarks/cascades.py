@@ -23,6 +23,7 @@ from typing import Any
 
 import numpy as np
 
+from benchmarks.gate_search import learned_front
 from benchmarks.opponents import (
     Choice,
     Outcome,
@@ -35,17 +36,16 @@ from benchmarks.opponents import (
     scored_lists,
     single,
 )
+from benchmarks.temperatures import fitted_temperatures
 from coe.cascade.candidates import path_pays
 from coe.cascade.certify import PATH_PART, PairedCounts
 from coe.cascade.evaluate import route
 from coe.cascade.path import safe_to_cheap
 from coe.cascade.search import search
 from coe.cascade.space import Space
-from coe.cascade.temperature import fitted_temperatures
 from coe.cost.calls import CallCosts, call_costs, constant
 from coe.members.recorded import PredictionOptions, import_predictions
 from coe.methods import agreement_cascades, idk_cascades
-from coe.methods.gate_search import learned_front
 from coe.methods.gates import save
 from coe.types import Cascade, Front, IntArray, Tier
 from coe.types.tables import PredictionTable

@@ -22,9 +22,10 @@ from benchmarks.figures import publish
 from benchmarks.hardware import hardware
 from benchmarks.heterogeneous import candidates_of, inputs, searched
 from coe.cli.console import quiet_solver
+from coe.errors import InvalidInput, Problem
 from coe.planner.candidates import PlanningInputs
 from coe.planner.optimize import place
-from coe.simulator.arrivals import poisson, stream, varying
+from coe.simulator.arrivals import poisson, stream
 from coe.simulator.router_run import RouterRun, run_routers
 from coe.types import Cascade, Failures, FloatArray, NodeLoss, Plan, Prices, Scaling, Scenario
 
@@ -127,6 +128,18 @@ def steps(planned: Callable[..., Plan], rate: float) -> list[Case]:
         Case("five times the load", how, start, came, Scenario(node_start_s=NODE_START_S, scaling=scaling), FAULT_S)
         for how, scaling in scenarios.items()
     ]
+
+
+def varying(
+    rng: np.random.Generator, rate_at: Callable[[FloatArray], FloatArray], most_per_s: float, duration_s: float
+) -> FloatArray:
+    """Poisson arrivals at a rate that changes over time, by thinning; `most_per_s` bounds `rate_at`."""
+    candidates = poisson(rng, most_per_s, duration_s)
+    rates = rate_at(candidates)
+    if np.any(rates > most_per_s * (1 + 1e-9)) or np.any(rates < 0):
+        raise InvalidInput(Problem("rate", f"must lie between 0 and {most_per_s:g} per second", f"{rates.max():g}"))
+    kept: FloatArray = candidates[rng.random(len(candidates)) * most_per_s < rates]
+    return kept
 
 
 def tides(planned: Callable[..., Plan], rate: float) -> list[Case]:

@@ -9,7 +9,7 @@ that it was never asked. models.csv: `model`, prices in dollars per million toke
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -24,10 +24,8 @@ from coe.members.recorded.common import (
     drawn_splits,
     each_once,
     finished,
-    keyed,
     member_names,
     rows_of,
-    same_items,
 )
 from coe.members.recorded.extract import extraction
 from coe.types import ABSTAINED, MISSING_VOTE, Costs, TokenPrice
@@ -203,3 +201,22 @@ def _file(folder: Path, *stems: str) -> Path:
     if path is None:
         raise InvalidInput(Problem(str(folder), f"needs a file {' or '.join(f'{s}.csv[.gz]' for s in stems)}"))
     return path
+
+
+def keyed(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]], key: int) -> dict[str, Sequence[str]]:
+    """Rows by their id; `InvalidInput` names an id that occurs twice."""
+    result: dict[str, Sequence[str]] = {}
+    for number, row in enumerate(rows, start=2):
+        if row[key] in result:
+            raise InvalidInput(Problem(f"{path}:{number}: {header[key]}", "every item may occur once", f"'{row[key]}'"))
+        result[row[key]] = row
+    return result
+
+
+def same_items(path: Path, items: Sequence[str], other: Iterable[str], against: Path) -> None:
+    """Raise `InvalidInput` where two files do not have the same items."""
+    mine, theirs = set(items), set(other)
+    if mine != theirs:
+        odd = sorted(mine ^ theirs)[0]
+        lacks = path if odd in theirs else against
+        raise InvalidInput(Problem(str(path), f"must have the items of {against}", f"'{odd}' is not in {lacks}"))

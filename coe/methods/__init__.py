@@ -13,5 +13,5 @@ A module holds only what its paper adds. Votes and acceptance are decided in `co
 method is a search space, a trained gate, or a member.
 
 Several papers share learned gates: `gates` (a trained gate as a rule), `gate_features`, `gate_training` (torch), `stages`
-(recorded outputs to train and judge gates on). `logistic_gates` and `gate_search` are `coe`'s own.
+(recorded outputs to train and judge gates on).
 """

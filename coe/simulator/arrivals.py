@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
 
 import numpy as np
@@ -37,18 +36,6 @@ def gamma(rng: np.random.Generator, rate_per_s: float, duration_s: float, bursti
         arrivals = np.concatenate([arrivals, more])
         end = float(arrivals[-1])
     return arrivals[arrivals < duration_s]
-
-
-def varying(
-    rng: np.random.Generator, rate_at: Callable[[FloatArray], FloatArray], most_per_s: float, duration_s: float
-) -> FloatArray:
-    """Poisson arrivals at a rate that changes over time, by thinning; `most_per_s` bounds `rate_at`."""
-    candidates = poisson(rng, most_per_s, duration_s)
-    rates = rate_at(candidates)
-    if np.any(rates > most_per_s * (1 + 1e-9)) or np.any(rates < 0):
-        raise InvalidInput(Problem("rate", f"must lie between 0 and {most_per_s:g} per second", f"{rates.max():g}"))
-    kept: FloatArray = candidates[rng.random(len(candidates)) * most_per_s < rates]
-    return kept
 
 
 def replay(times_s: FloatArray, scale: float = 1.0) -> FloatArray:

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from benchmarks.scenarios import varying
 from coe.cascade.evaluate import evaluate
 from coe.cli.main import run
 from coe.errors import Infeasible, InvalidInput, Unavailable
@@ -18,10 +19,9 @@ from coe.planner.candidates import Utilisations
 from coe.project.traces import read_trace
 from coe.report.summarise import summarise
 from coe.simulator import planning, verify
-from coe.simulator.arrivals import gamma, poisson, replay, stream, summary, varying
+from coe.simulator.arrivals import gamma, poisson, replay, stream, summary
 from coe.simulator.compiled_run import records_of, run_compiled
 from coe.simulator.figures import interval
-from coe.simulator.observed_figures import observed
 from coe.simulator.planning import plan, verified
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.trial import simulate as simulation
@@ -30,6 +30,7 @@ from coe.storage import files
 from coe.types import Cascade, Failures, Link, NodeLoss, Plan, Profiles, Scenario, Sites, Tier, Workload
 from coe.types.records import Answer
 from tests import factories, hosted_case, plan_case
+from tests.simulator.observed_figures import observed
 
 TABLE = factories.table(n=2000)
 SAMPLE = TABLE.split("certification")

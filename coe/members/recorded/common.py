@@ -134,25 +134,6 @@ def column_of(path: Path, header: Sequence[str], *names: str) -> int:
     raise InvalidInput(Problem(str(path), f"needs a column {' or '.join(names)}", ", ".join(header)))
 
 
-def keyed(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]], key: int) -> dict[str, Sequence[str]]:
-    """Rows by their id; `InvalidInput` names an id that occurs twice."""
-    result: dict[str, Sequence[str]] = {}
-    for number, row in enumerate(rows, start=2):
-        if row[key] in result:
-            raise InvalidInput(Problem(f"{path}:{number}: {header[key]}", "every item may occur once", f"'{row[key]}'"))
-        result[row[key]] = row
-    return result
-
-
-def same_items(path: Path, items: Sequence[str], other: Iterable[str], against: Path) -> None:
-    """Raise `InvalidInput` where two files do not have the same items."""
-    mine, theirs = set(items), set(other)
-    if mine != theirs:
-        odd = sorted(mine ^ theirs)[0]
-        lacks = path if odd in theirs else against
-        raise InvalidInput(Problem(str(path), f"must have the items of {against}", f"'{odd}' is not in {lacks}"))
-
-
 def arrays_of(path: Path, *needed: str) -> dict[str, NDArray[np.generic]]:
     """The arrays of an NPZ file; `InvalidInput` where one of `needed` is missing."""
     from coe.storage.files import read_npz

@@ -1,7 +1,7 @@
 """Logistic gates: a weighted sum of a tier's features, fitted in milliseconds by Newton's method. Numpy alone.
 
-Where thousands of possible tiers need a gate each, as in a search, this is the gate to try; `gates` and `policy` train
-networks by the objectives of the papers.
+Where thousands of possible tiers need a gate each, as in a search, this is the gate to try; the gates of `coe.methods` are
+networks trained by the objectives of the papers.
 """
 
 from __future__ import annotations

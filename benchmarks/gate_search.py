@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from benchmarks.logistic_gates import logistic_gate
 from coe.cascade.counts import reference_answers
 from coe.cascade.evaluate import for_table
 from coe.cascade.seen import items_of, refuse_seen
@@ -19,7 +20,6 @@ from coe.cascade.temperature import tempered_table
 from coe.cost.calls import CallCosts
 from coe.errors import InvalidInput, Problem
 from coe.methods.gates import Gate
-from coe.methods.logistic_gates import logistic_gate
 from coe.types import Cascade, FloatArray, Tier
 from coe.types.tables import PredictionTable
 

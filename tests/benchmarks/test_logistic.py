@@ -9,6 +9,8 @@ import numpy as np
 import pytest
 from sklearn.linear_model import LogisticRegression
 
+from benchmarks.gate_search import learned_front
+from benchmarks.logistic_gates import FEATURES, RIDGE, logistic_gate
 from coe.cascade.calibrate import calibrate
 from coe.cascade.certify import certify, verify_certificate
 from coe.cascade.evaluate import evaluate
@@ -17,9 +19,7 @@ from coe.cascade.space import Space
 from coe.cost.calls import constant
 from coe.errors import InvalidInput
 from coe.methods.gate_features import matrix
-from coe.methods.gate_search import learned_front
 from coe.methods.gates import Gate, read, save, sigmoid
-from coe.methods.logistic_gates import FEATURES, RIDGE, logistic_gate
 from tests import factories
 
 COST = {"small": 0.1, "middle": 0.16, "other": 0.12, "large": 2.0}
