@@ -6,29 +6,57 @@ Counters are the sums since the gateway's first request. They survive a restart,
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
-
 from coe.gateway.routes.money import NOBODY, PART, Bill, Month, team_of
-from coe.web.prometheus import as_text
+from coe.web.prometheus import Readings, as_text, counter, families, gauge
 
 if TYPE_CHECKING:
     from coe.gateway.service import GatewayService
 
-Samples = Mapping[tuple[str, ...], float]
 OF_CLIENT = ("route", "client", "team")
 """Labels: the route, the token's name, and what the header `x-coe-team` says."""
+
+METRICS = {
+    "coe_gateway_requests_total": counter(
+        "Requests that name a route, by the kind of model whose reply the client got.", *OF_CLIENT, "answered_by"
+    ),
+    "coe_gateway_cost_usd_total": counter(
+        "Dollars charged by providers. Those without a client were spent to compare models.", *OF_CLIENT
+    ),
+    "coe_gateway_unpriced_calls_total": counter(
+        "Calls whose price is unknown; no dollars here include them.", *OF_CLIENT
+    ),
+    "coe_gateway_failed_requests_total": counter(
+        "Requests that got an error of the provider, or no response.", *OF_CLIENT
+    ),
+    "coe_gateway_saved_usd": gauge(
+        "Dollars saved so far against the expensive model alone, comparisons paid. Falls while more is spent than saved.",
+        "route",
+    ),
+    "coe_gateway_tasks": gauge(
+        "Tasks by status; alarm: cheap replies have broken the promise, and a new proof has begun.", "route", "status"
+    ),
+    "coe_gateway_pairs_to_judge": gauge(
+        "Pairs of replies that wait for a person on the live page of this gateway.", "route"
+    ),
+    "coe_gateway_alarms": gauge(
+        "Things that an operator should look into, such as models that keep failing; the live page says what."
+    ),
+    "coe_gateway_requests_in_flight": gauge("Requests in flight in this process."),
+    "coe_gateway_requests_limit": gauge("The most requests in flight in this process."),
+    "coe_gateway_refused_total": counter("Clients that got a 503 since this process was full."),
+}
 
 
 def exposition(service: GatewayService, client: str | None = None) -> bytes:
     """The text that Prometheus scrapes. client: the only one whose figures are shown; None for all."""
-    return as_text(_metrics(service, client))
+    return as_text(families(METRICS, _readings(service, client)))
 
 
-def _metrics(service: GatewayService, client: str | None) -> Iterator[Metric]:
+def _readings(service: GatewayService, client: str | None) -> Readings:
     bills = {name: route.state.bill for name, route in service.routes.items()}
     months = {
         (route, *_labels(name)): month
@@ -40,57 +68,26 @@ def _metrics(service: GatewayService, client: str | None) -> Iterator[Metric]:
     for labels, month in months.items():
         if labels[1] != NOBODY:
             requests |= {(*labels, "cheap"): month.early, (*labels, "expensive"): month.requests - month.early}
-    yield _counter(
-        "coe_gateway_requests_total",
-        "Requests that name a route, by the kind of model whose reply the client got.",
-        (*OF_CLIENT, "answered_by"),
-        requests,
-    )
-    yield _counter(
-        "coe_gateway_cost_usd_total",
-        "Dollars charged by providers. Those without a client were spent to compare models.",
-        OF_CLIENT,
-        {labels: month.usd for labels, month in months.items()},
-    )
-    yield _counter(
-        "coe_gateway_unpriced_calls_total",
-        "Calls whose price is unknown; no dollars here include them.",
-        OF_CLIENT,
-        {labels: month.unknown_calls for labels, month in months.items()},
-    )
-    yield _counter(
-        "coe_gateway_failed_requests_total",
-        "Requests that got an error of the provider, or no response.",
-        OF_CLIENT,
-        {labels: month.failed for labels, month in months.items() if labels[1] != NOBODY},
-    )
+    yield "coe_gateway_requests_total", requests
+    yield "coe_gateway_cost_usd_total", {labels: month.usd for labels, month in months.items()}
+    yield "coe_gateway_unpriced_calls_total", {labels: month.unknown_calls for labels, month in months.items()}
+    failed = {labels: month.failed for labels, month in months.items() if labels[1] != NOBODY}
+    yield "coe_gateway_failed_requests_total", failed
     if client is None:
         yield from _of_routes(service, bills)
 
 
-def _of_routes(service: GatewayService, bills: Mapping[str, Bill]) -> Iterator[Metric]:
+def _of_routes(service: GatewayService, bills: Mapping[str, Bill]) -> Readings:
     """The metrics of whole routes, for those who run the gateway."""
-    saved = {name: _saved_usd(bill) for name, bill in bills.items()}
-    text = "Dollars saved so far against the expensive model alone, comparisons paid. Falls while more is spent than saved."
-    yield _gauge(
-        "coe_gateway_saved_usd", text, ("route",), {(name,): usd for name, usd in saved.items() if usd is not None}
-    )
-    status: dict[tuple[str, ...], float] = defaultdict(float)
-    for name, route in service.routes.items():
-        for proof in route.state.proofs.values():
-            status[name, proof.status] += 1
-    text = "Tasks by status; alarm: cheap replies have broken the promise, and a new proof has begun."
-    yield _gauge("coe_gateway_tasks", text, ("route", "status"), status)
-    text = "Pairs of replies that wait for a person on the live page of this gateway."
-    pairs: Samples = {(name,): len(route.judge.waiting) for name, route in service.routes.items()}
-    yield _gauge("coe_gateway_pairs_to_judge", text, ("route",), pairs)
-    text = "Things that an operator should look into, such as models that keep failing; the live page says what."
-    yield _gauge("coe_gateway_alarms", text, (), {(): len(service.problems)})
-    capacity = service.capacity
-    yield _gauge("coe_gateway_requests_in_flight", "Requests in flight in this process.", (), {(): capacity.in_flight})
-    yield _gauge("coe_gateway_requests_limit", "The most requests in flight in this process.", (), {(): capacity.most})
-    text = "Clients that got a 503 since this process was full."
-    yield _counter("coe_gateway_refused_total", text, (), {(): capacity.refused})
+    routes = service.routes.items()
+    yield "coe_gateway_saved_usd", {name: _saved_usd(bill) for name, bill in bills.items()}
+    statuses = Counter((name, proof.status) for name, route in routes for proof in route.state.proofs.values())
+    yield "coe_gateway_tasks", statuses
+    yield "coe_gateway_pairs_to_judge", {name: len(route.judge.waiting) for name, route in routes}
+    yield "coe_gateway_alarms", len(service.problems)
+    yield "coe_gateway_requests_in_flight", service.capacity.in_flight
+    yield "coe_gateway_requests_limit", service.capacity.most
+    yield "coe_gateway_refused_total", service.capacity.refused
 
 
 def _all_time(bill: Bill) -> dict[str, Month]:
@@ -112,17 +109,3 @@ def _saved_usd(bill: Bill) -> float | None:
 def _labels(name: str) -> tuple[str, str]:
     client, _, team = name.partition(PART)
     return client, team
-
-
-def _counter(name: str, text: str, labels: tuple[str, ...], samples: Samples) -> Metric:
-    family = CounterMetricFamily(name, text, labels=labels)
-    for values, value in samples.items():
-        family.add_metric(values, value)
-    return family
-
-
-def _gauge(name: str, text: str, labels: tuple[str, ...], samples: Samples) -> Metric:
-    family = GaugeMetricFamily(name, text, labels=labels)
-    for values, value in samples.items():
-        family.add_metric(values, value)
-    return family

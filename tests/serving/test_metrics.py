@@ -22,8 +22,7 @@ from coe.report.live_view import live_view
 from coe.report.running_totals import RunningTotals
 from coe.report.summarise import summarise
 from coe.serving.http import live_page
-from coe.serving.http.all_routers import merged
-from coe.serving.http.metrics import exposition, ledger_exposition
+from coe.serving.http.metrics import exposition, ledger_exposition, merged
 from coe.types.records import Answer
 from tests import report_case as case
 from tests.report.test_live import counted, drawn, end_s

@@ -19,7 +19,7 @@ from coe.report.html import render_html
 from coe.report.live_types import LiveView
 from coe.report.types import Report
 from coe.serving.http import protocol
-from coe.serving.http.all_routers import is_for_one, merged
+from coe.serving.http.metrics import merged
 from coe.serving.http.protocol import error_body, refused
 from coe.serving.live_totals import LiveTotals
 from coe.web.prometheus import CONTENT_TYPE
@@ -28,6 +28,8 @@ from coe.web.static_page import page
 AllMetrics = Callable[[], Awaitable[Iterable[bytes]]]
 FORMATS = ("json", "html")
 """Formats of `/report`."""
+OWN_PORTS = range(30_000, 31_001)
+"""Ports of which Ray Serve gives one to each router, behind the service's address."""
 
 
 def mount(
@@ -102,3 +104,10 @@ def _prefers_html(accept: str) -> bool:
 
 def _text(description: str) -> dict[int | str, dict[str, Any]]:
     return {200: {"description": description, "content": {"text/plain": {"schema": {"type": "string"}}}}}
+
+
+def is_for_one(request: Request) -> bool:
+    """True where a router was asked at its own port, and not at the service's address: who scrapes each router adds them up."""
+    server = request.scope.get("server")
+    port = None if server is None else server[1]
+    return port in OWN_PORTS and request.headers.get("host", "").rpartition(":")[2] == str(port)

@@ -9,289 +9,214 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import HistogramMetricFamily, Metric
 
 from coe.ledger import LedgerState
-from coe.report.audits import Audited
 from coe.report.live_types import LiveView
 from coe.report.running_totals import RunningTotals
-from coe.web.prometheus import as_text
+from coe.web.prometheus import Readings, as_text, counter, families, gauge
 
-Labels = tuple[str, ...]
+PROC = Path("/proc/self")
+OF_CALLS = ("tier", "member", "node_type")
+
+METRICS = {
+    # Requests
+    "coe_requests_total": counter(
+        "Queries that have come to their end. degraded: answered with a vote missing. fallback: answered by a tier that had"
+        " passed the query on. failed: refused, or not answered.",
+        "status",
+    ),
+    "coe_request_latency_promise_seconds": gauge("What the plan promises."),
+    "coe_request_latency_promise_quantile": gauge("The share of queries that it is promised to."),
+    "coe_plan_info": gauge("The plan that is served.", "plan", "fingerprint"),
+    "coe_planned_routers": gauge("Routers that the service should have."),
+    "coe_alarms": gauge("Things that an operator should look into; /live.json says what."),
+    # Tiers
+    "coe_tier_arrivals_total": counter("Answered queries that came as far as a tier.", "tier"),
+    "coe_escalations_total": counter("Queries that a tier passed on.", "tier"),
+    "coe_agreement_ratio": gauge(
+        "Share of the queries that arrived at a tier in the last minute that it answered.", "tier"
+    ),
+    "coe_agreement_planned_ratio": gauge("The same as calibrated.", "tier"),
+    "coe_queue_length": gauge("Queries that wait before a tier.", "tier"),
+    # Members
+    "coe_votes_total": counter(
+        "Votes that members were asked for. missing: the call was late, failed or cancelled. saved: never asked for, because"
+        " early decisions had settled the query.",
+        *OF_CALLS,
+        "status",
+    ),
+    "coe_calls_total": counter("Calls of members; each carries a batch.", *OF_CALLS, "status"),
+    "coe_unpriced_requests_total": counter(
+        "Requests to hosted models that timed out or were cut off: their provider may have billed them, and no dollars here"
+        " include them.",
+        *OF_CALLS,
+    ),
+    "coe_busy_seconds_total": counter("Busy seconds of replicas.", *OF_CALLS),
+    "coe_member_cost_usd_total": counter("Usage dollars by member: busy time and fees.", *OF_CALLS),
+    # Dollars
+    "coe_cost_usd_total": counter(
+        "Dollars so far. usage: busy time and fees. allocation: what is rented, busy or not, and fees.", "cost_basis"
+    ),
+    "coe_hourly_cost_usd": gauge("Dollars per hour over the last minute.", "cost_basis"),
+    "coe_planned_hourly_cost_usd": gauge("Dollars per hour as planned, for all routers together.", "cost_basis"),
+    "coe_cost_usd_per_1k": gauge("Dollars per 1,000 queries over the last minute.", "cost_basis"),
+    "coe_cost_saved_usd": gauge(
+        "Dollars saved so far against the best single model as planned; falls while the cascade is dearer.",
+        "baseline",
+        "cost_basis",
+    ),
+    "coe_cost_saved_usd_total": gauge(
+        "The same as coe_cost_saved_usd, under the name of 0.2, which is that of a counter.", "baseline", "cost_basis"
+    ),
+    # Audits
+    "coe_audits_total": counter(
+        "Queries chosen for a shadow audit. same, differs: by the last tier's answer. failed: it did not answer."
+        " skipped: no money or no time.",
+        "outcome",
+    ),
+    "coe_audit_cost_usd_total": counter("Dollars spent on audits, part of the usage."),
+    "coe_audit_disagreement_ratio": gauge(
+        "Share of all queries on which the last tier answers differently: seen, and its anytime-valid bounds.", "bound"
+    ),
+    "coe_certificate_drift": gauge("1 where audits contradict what was calibrated."),
+    "coe_certificate_broken": gauge(
+        "1 where audits contradict the certificate itself, which they can where it claims disagreement."
+    ),
+    "coe_audit_strictness": gauge("Steps by which early tiers decide more strictly than planned, because of drift."),
+    # The ledger
+    "coe_ledger_records_total": counter(
+        "Records of the ledger. lost: they could not be written and did not fit into memory any more.", "status"
+    ),
+    "coe_ledger_bytes_total": counter("Bytes of the ledger."),
+    "coe_ledger_files_total": counter("Files of the ledger, deleted ones included."),
+    "coe_ledger_files_deleted_total": counter("Old files of the folder that were deleted as keep_days says."),
+    "coe_ledger_write_errors_total": counter("Writes that failed; most of what they carried is written later."),
+    "coe_ledger_records_waiting": gauge("Records that wait to be written."),
+    "coe_ledger_last_write_timestamp_seconds": gauge(
+        "When something was last written, in seconds since 1970; absent where nothing was."
+    ),
+    # The process
+    "coe_router_tasks": gauge("Tasks of the router's event loop, those of requests under way included."),
+    "coe_router_resident_bytes": gauge("Memory of the router's process."),
+    "coe_router_open_files": gauge("Open files and connections."),
+    "coe_router_calls_total": counter(
+        "Calls of members: straight to a replica, or through Serve, which takes longer.", "way"
+    ),
+    "coe_router_cpu_seconds_total": counter("Processor time of the router."),
+}
+"""Every metric but the histogram of latencies."""
 
 
 def exposition(running: RunningTotals, view: LiveView) -> bytes:
     """The text that Prometheus scrapes; `view` is that of `running`."""
-    return as_text(_of_plan(running, view))
+    readings = [*_requests(running, view), *_tiers(view), *_members(view), *_dollars(view), *_audits(view)]
+    return as_text([_latencies(running, view.router), *families(METRICS, readings, router=view.router)])
 
 
-def _of_plan(running: RunningTotals, view: LiveView) -> Iterator[Metric]:
-    """The metrics in the order of their names' parts: requests, tiers, members, dollars, audits."""
-    yield from _requests(running, view)
-    yield from _tiers(view)
-    yield from _members(view)
-    yield from _dollars(view)
-    yield from _audits(view)
-
-
-def _requests(running: RunningTotals, view: LiveView) -> Iterator[Metric]:
-    everything, total = view.window("all"), running.total()
-    degraded, fallback = sum(total.degraded), sum(total.fallback)
-    yield _counter(
-        "coe_requests_total",
-        "Queries that have come to their end. degraded: answered with a vote missing. fallback: answered by a tier that had"
-        " passed the query on. failed: refused, or not answered.",
-        view,
-        ("status",),
-        {
-            ("ok",): everything.answers - degraded,
-            ("degraded",): degraded - fallback,
-            ("fallback",): fallback,
-            ("failed",): everything.failed,
-        },
-    )
+def _latencies(running: RunningTotals, router: str) -> Metric:
     histogram = HistogramMetricFamily(
         "coe_request_latency_seconds", "From a query's arrival at the router to its answer.", labels=("router",)
     )
     bounds = [("+Inf" if bound == float("inf") else repr(bound), float(n)) for bound, n in running.within()]
-    histogram.add_metric((view.router,), bounds, sum_value=running.latency_sum_s)
-    yield histogram
-    yield _gauge("coe_request_latency_promise_seconds", "What the plan promises.", view, (), {(): view.promised_s})
-    yield _gauge(
-        "coe_request_latency_promise_quantile",
-        "The share of queries that it is promised to.",
-        view,
-        (),
-        {(): view.quantile},
-    )
-    yield _gauge(
-        "coe_plan_info",
-        "The plan that is served.",
-        view,
-        ("plan", "fingerprint"),
-        {(view.plan, view.plan_fingerprint): 1},
-    )
-    yield _gauge(
-        "coe_planned_routers", "Routers that the service should have.", view, (), {(): running.plan.router.replicas}
-    )
-    yield _gauge(
-        "coe_alarms",
-        "Things that an operator should look into; /live.json says what.",
-        view,
-        (),
-        {(): len(view.alarms)},
-    )
+    histogram.add_metric((router,), bounds, sum_value=running.latency_sum_s)
+    return histogram
 
 
-def _tiers(view: LiveView) -> Iterator[Metric]:
+def _requests(running: RunningTotals, view: LiveView) -> Readings:
+    everything, total = view.window("all"), running.total()
+    degraded, fallback = sum(total.degraded), sum(total.fallback)
+    by_status = {
+        "ok": everything.answers - degraded,
+        "degraded": degraded - fallback,
+        "fallback": fallback,
+        "failed": everything.failed,
+    }
+    yield "coe_requests_total", by_status
+    yield "coe_request_latency_promise_seconds", view.promised_s
+    yield "coe_request_latency_promise_quantile", view.quantile
+    yield "coe_plan_info", {(view.plan, view.plan_fingerprint): 1}
+    yield "coe_planned_routers", running.plan.router.replicas
+    yield "coe_alarms", len(view.alarms)
+
+
+def _tiers(view: LiveView) -> Readings:
     everything, minute = view.window("all").tiers, view.window("minute").tiers
-    of_tier = ("tier",)
-    yield _counter(
-        "coe_tier_arrivals_total",
-        "Answered queries that came as far as a tier.",
-        view,
-        of_tier,
-        {(_number(t.tier),): t.arrivals for t in everything},
-    )
-    yield _counter(
-        "coe_escalations_total",
-        "Queries that a tier passed on.",
-        view,
-        of_tier,
-        {(_number(t.tier),): t.escalations for t in everything},
-    )
-    yield _gauge(
-        "coe_agreement_ratio",
-        "Share of the queries that arrived at a tier in the last minute that it answered.",
-        view,
-        of_tier,
-        {(_number(t.tier),): t.agreement for t in minute if t.agreement is not None},
-    )
-    yield _gauge(
-        "coe_agreement_planned_ratio",
-        "The same as calibrated.",
-        view,
-        of_tier,
-        {(_number(t.tier),): t.agreement_planned for t in minute if t.agreement_planned is not None},
-    )
-    yield _gauge(
-        "coe_queue_length",
-        "Queries that wait before a tier.",
-        view,
-        of_tier,
-        {(_number(tier),): waiting for tier, waiting in enumerate(view.waiting)},
-    )
+    yield "coe_tier_arrivals_total", {_number(t.tier): t.arrivals for t in everything}
+    yield "coe_escalations_total", {_number(t.tier): t.escalations for t in everything}
+    yield "coe_agreement_ratio", {_number(t.tier): t.agreement for t in minute}
+    yield "coe_agreement_planned_ratio", {_number(t.tier): t.agreement_planned for t in minute}
+    yield "coe_queue_length", {_number(tier): waiting for tier, waiting in enumerate(view.waiting)}
 
 
-def _members(view: LiveView) -> Iterator[Metric]:
-    calls = view.window("all").calls
-    names = ("tier", "member", "node_type")
-    of = {(_number(c.tier), c.member, c.node_type): c for c in calls}
-    votes: dict[Labels, float] = {}
-    made: dict[Labels, float] = {}
-    for labels, row in of.items():
+def _members(view: LiveView) -> Readings:
+    rows = {(_number(c.tier), c.member, c.node_type): c for c in view.window("all").calls}
+    votes: dict[tuple[str, ...], float] = {}
+    calls: dict[tuple[str, ...], float] = {}
+    for labels, row in rows.items():
         votes |= {
             (*labels, "ok"): row.ok_items,
             (*labels, "missing"): row.items - row.ok_items,
             (*labels, "saved"): row.saved_items,
         }
         lost = row.late + row.failed + row.cancelled
-        made |= {
+        calls |= {
             (*labels, "ok"): row.calls - lost,
             (*labels, "late"): row.late,
             (*labels, "failed"): row.failed,
             (*labels, "cancelled"): row.cancelled,
         }
-    yield _counter(
-        "coe_votes_total",
-        "Votes that members were asked for. missing: the call was late, failed or cancelled. saved: never asked for, because"
-        " early decisions had settled the query.",
-        view,
-        (*names, "status"),
-        votes,
-    )
-    yield _counter("coe_calls_total", "Calls of members; each carries a batch.", view, (*names, "status"), made)
-    yield _counter(
-        "coe_unpriced_requests_total",
-        "Requests to hosted models that timed out or were cut off: their provider may have billed them, and no dollars here"
-        " include them.",
-        view,
-        names,
-        {labels: row.unpriced for labels, row in of.items()},
-    )
-    yield _counter(
-        "coe_busy_seconds_total",
-        "Busy seconds of replicas.",
-        view,
-        names,
-        {labels: row.busy_s for labels, row in of.items()},
-    )
-    yield _counter(
-        "coe_member_cost_usd_total",
-        "Usage dollars by member: busy time and fees.",
-        view,
-        names,
-        {labels: row.usd for labels, row in of.items()},
-    )
+    yield "coe_votes_total", votes
+    yield "coe_calls_total", calls
+    yield "coe_unpriced_requests_total", {labels: row.unpriced for labels, row in rows.items()}
+    yield "coe_busy_seconds_total", {labels: row.busy_s for labels, row in rows.items()}
+    yield "coe_member_cost_usd_total", {labels: row.usd for labels, row in rows.items()}
 
 
-def _dollars(view: LiveView) -> Iterator[Metric]:
-    basis = ("cost_basis",)
+def _dollars(view: LiveView) -> Readings:
     everything, minute = view.window("all").costs, view.window("minute").costs
-    yield _counter(
-        "coe_cost_usd_total",
-        "Dollars so far. usage: busy time and fees. allocation: what is rented, busy or not, and fees.",
-        view,
-        basis,
-        {(c.basis,): c.usd for c in everything},
-    )
-    yield _gauge(
-        "coe_hourly_cost_usd",
-        "Dollars per hour over the last minute.",
-        view,
-        basis,
-        {(c.basis,): c.usd_per_hour for c in minute},
-    )
-    yield _gauge(
-        "coe_planned_hourly_cost_usd",
-        "Dollars per hour as planned, for all routers together.",
-        view,
-        basis,
-        {(c.basis,): c.usd_per_hour_planned * view.routers for c in minute},
-    )
-    yield _gauge(
-        "coe_cost_usd_per_1k",
-        "Dollars per 1,000 queries over the last minute.",
-        view,
-        basis,
-        {(c.basis,): c.usd_per_1k for c in minute if c.usd_per_1k is not None},
-    )
+    yield "coe_cost_usd_total", {c.basis: c.usd for c in everything}
+    yield "coe_hourly_cost_usd", {c.basis: c.usd_per_hour for c in minute}
+    yield "coe_planned_hourly_cost_usd", {c.basis: c.usd_per_hour_planned * view.routers for c in minute}
+    yield "coe_cost_usd_per_1k", {c.basis: c.usd_per_1k for c in minute}
     if view.baseline is not None:
-        saved: dict[Labels, float] = {
-            (view.baseline, c.basis): c.saved_usd for c in everything if c.saved_usd is not None
-        }
-        text = "Dollars saved so far against the best single model as planned; falls while the cascade is dearer."
-        yield _gauge("coe_cost_saved_usd", text, view, ("baseline", "cost_basis"), saved)
-        older = "The same as coe_cost_saved_usd, under the name of 0.2, which is that of a counter."
-        yield _gauge("coe_cost_saved_usd_total", older, view, ("baseline", "cost_basis"), saved)
+        saved = {(view.baseline, c.basis): c.saved_usd for c in everything}
+        yield "coe_cost_saved_usd", saved
+        yield "coe_cost_saved_usd_total", saved
 
 
-def _audits(view: LiveView) -> Iterator[Metric]:
+def _audits(view: LiveView) -> Readings:
     """The metrics of audits, if there are any."""
-    audits: Audited | None = view.audits
+    audits = view.audits
     if audits is None:
         return
-    yield _counter(
-        "coe_audits_total",
-        "Queries chosen for a shadow audit. same, differs: by the last tier's answer. failed: it did not answer."
-        " skipped: no money or no time.",
-        view,
-        ("outcome",),
-        {
-            ("same",): audits.observed - audits.differing,
-            ("differs",): audits.differing,
-            ("failed",): audits.failed,
-            ("skipped",): audits.skipped,
-        },
-    )
-    yield _counter(
-        "coe_audit_cost_usd_total", "Dollars spent on audits, part of the usage.", view, (), {(): audits.usd}
-    )
-    yield _gauge(
-        "coe_audit_disagreement_ratio",
-        "Share of all queries on which the last tier answers differently: seen, and its anytime-valid bounds.",
-        view,
-        ("bound",),
-        {
-            **({} if audits.rate is None else {("seen",): audits.rate}),
-            ("low",): audits.low,
-            ("high",): audits.high,
-            **({} if audits.promised is None else {("promised",): audits.promised}),
-            ("alarm",): audits.alarm_above,
-        },
-    )
-    yield _gauge(
-        "coe_certificate_drift",
-        "1 where audits contradict what was calibrated.",
-        view,
-        (),
-        {(): audits.verdict == "drift"},
-    )
-    yield _gauge(
-        "coe_certificate_broken",
-        "1 where audits contradict the certificate itself, which they can where it claims disagreement.",
-        view,
-        (),
-        {(): audits.is_broken},
-    )
-    yield _gauge(
-        "coe_audit_strictness",
-        "Steps by which early tiers decide more strictly than planned, because of drift.",
-        view,
-        (),
-        {(): audits.strictness},
-    )
+    by_outcome = {
+        "same": audits.observed - audits.differing,
+        "differs": audits.differing,
+        "failed": audits.failed,
+        "skipped": audits.skipped,
+    }
+    by_bound = {
+        "seen": audits.rate,
+        "low": audits.low,
+        "high": audits.high,
+        "promised": audits.promised,
+        "alarm": audits.alarm_above,
+    }
+    yield "coe_audits_total", by_outcome
+    yield "coe_audit_cost_usd_total", audits.usd
+    yield "coe_audit_disagreement_ratio", by_bound
+    yield "coe_certificate_drift", audits.verdict == "drift"
+    yield "coe_certificate_broken", audits.is_broken
+    yield "coe_audit_strictness", audits.strictness
 
 
 def _number(tier: int) -> str:
     return str(tier + 1)
-
-
-def _counter(name: str, text: str, view: LiveView, names: Labels, values: dict[Labels, float]) -> Metric:
-    family = CounterMetricFamily(name, text, labels=("router", *names))
-    for labels, value in values.items():
-        family.add_metric((view.router, *labels), float(value))
-    return family
-
-
-def _gauge(name: str, text: str, view: LiveView, names: Labels, values: dict[Labels, float]) -> Metric:
-    family = GaugeMetricFamily(name, text, labels=("router", *names))
-    for labels, value in values.items():
-        family.add_metric((view.router, *labels), float(value))
-    return family
 
 
 def ledger_notes(state: LedgerState | None) -> tuple[str, ...]:
@@ -310,52 +235,17 @@ def ledger_notes(state: LedgerState | None) -> tuple[str, ...]:
 
 def ledger_exposition(state: LedgerState | None, router: str) -> bytes:
     """The metrics of the ledger in text format; empty where there is none."""
-    return b"" if state is None else as_text(_metrics(state, router))
+    return b"" if state is None else as_text(families(METRICS, _ledger(state), router=router))
 
 
-def _metrics(state: LedgerState, router: str) -> Iterator[Metric]:
-    """Records, bytes, files, failures, and the time of the last write."""
-    of_router = ("router",)
-    records = CounterMetricFamily(
-        "coe_ledger_records_total",
-        "Records of the ledger. lost: they could not be written and did not fit into memory any more.",
-        labels=(*of_router, "status"),
-    )
-    records.add_metric((router, "written"), state.written)
-    records.add_metric((router, "lost"), state.lost)
-    yield records
-    for name, text, value in (
-        ("coe_ledger_bytes_total", "Bytes of the ledger.", state.bytes),
-        ("coe_ledger_files_total", "Files of the ledger, deleted ones included.", state.parts),
-        (
-            "coe_ledger_files_deleted_total",
-            "Old files of the folder that were deleted as keep_days says.",
-            state.deleted,
-        ),
-        (
-            "coe_ledger_write_errors_total",
-            "Writes that failed; most of what they carried is written later.",
-            state.errors,
-        ),
-    ):
-        counter = CounterMetricFamily(name, text, labels=of_router)
-        counter.add_metric((router,), value)
-        yield counter
-    for name, text, gauge_value in (
-        ("coe_ledger_records_waiting", "Records that wait to be written.", float(state.waiting)),
-        (
-            "coe_ledger_last_write_timestamp_seconds",
-            "When something was last written, in seconds since 1970; absent where nothing was.",
-            state.last_write_s,
-        ),
-    ):
-        gauge = GaugeMetricFamily(name, text, labels=of_router)
-        if gauge_value is not None:
-            gauge.add_metric((router,), gauge_value)
-        yield gauge
-
-
-PROC = Path("/proc/self")
+def _ledger(state: LedgerState) -> Readings:
+    yield "coe_ledger_records_total", {"written": state.written, "lost": state.lost}
+    yield "coe_ledger_bytes_total", state.bytes
+    yield "coe_ledger_files_total", state.parts
+    yield "coe_ledger_files_deleted_total", state.deleted
+    yield "coe_ledger_write_errors_total", state.errors
+    yield "coe_ledger_records_waiting", state.waiting
+    yield "coe_ledger_last_write_timestamp_seconds", state.last_write_s
 
 
 def process_exposition(tasks: int, router: str, calls: Mapping[str, int] | None = None, proc: Path = PROC) -> bytes:
@@ -364,30 +254,30 @@ def process_exposition(tasks: int, router: str, calls: Mapping[str, int] | None 
     tasks: number on the event loop.   calls: member calls so far by transport.   proc: the folder with Linux's process data;
     elsewhere memory and files are unknown.
     """
-    values = {"coe_router_tasks": ("Tasks of the router's event loop, those of requests under way included.", tasks)}
-    try:
+    return as_text(families(METRICS, _process(tasks, calls or {}, proc), router=router))
+
+
+def _process(tasks: int, calls: Mapping[str, int], proc: Path) -> Readings:
+    yield "coe_router_tasks", tasks
+    with suppress(OSError):
         pages = int((proc / "statm").read_text().split()[1])
-        values["coe_router_resident_bytes"] = ("Memory of the router's process.", pages * os.sysconf("SC_PAGE_SIZE"))
-        values["coe_router_open_files"] = ("Open files and connections.", len(list((proc / "fd").iterdir())))
-    except OSError:
-        pass
-    used = CounterMetricFamily("coe_router_cpu_seconds_total", "Processor time of the router.", labels=("router",))
-    used.add_metric((router,), time.process_time())
-    return as_text([*_gauges(values, router), _ways(calls or {}, router), used])
+        yield "coe_router_resident_bytes", pages * os.sysconf("SC_PAGE_SIZE")
+        yield "coe_router_open_files", len(list((proc / "fd").iterdir()))
+    yield "coe_router_calls_total", calls
+    yield "coe_router_cpu_seconds_total", time.process_time()
 
 
-def _ways(calls: Mapping[str, int], router: str) -> Metric:
-    """The number of member calls by transport."""
-    text = "Calls of members: straight to a replica, or through Serve, which takes longer."
-    family = CounterMetricFamily("coe_router_calls_total", text, labels=("router", "way"))
-    for way, count in calls.items():
-        family.add_metric((router, way), count)
-    return family
-
-
-def _gauges(values: dict[str, tuple[str, int]], router: str) -> Iterator[Metric]:
-    """Each value as a gauge."""
-    for name, (text, value) in values.items():
-        gauge = GaugeMetricFamily(name, text, labels=("router",))
-        gauge.add_metric((router,), value)
-        yield gauge
+def merged(texts: Iterable[bytes]) -> bytes:
+    """Several routers' metrics as one text. Prometheus' format wants the samples of a metric in one place, under one heading."""
+    found: dict[bytes, tuple[list[bytes], list[bytes]]] = {}
+    for text in texts:
+        name = b""
+        for line in text.splitlines():
+            if line.startswith(b"# "):
+                name = line.split(b" ", 3)[2]
+            heading, samples = found.setdefault(name, ([], []))
+            if not line.startswith(b"# "):
+                samples.append(line)
+            elif line not in heading:
+                heading.append(line)
+    return b"".join(line + b"\n" for lines in found.values() for part in lines for line in part)
