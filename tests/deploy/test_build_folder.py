@@ -57,7 +57,7 @@ def test_rays_launcher_takes_the_file_with_its_defaults(name: str) -> None:
     check_launcher(data)
     prepared = prepare_config(data)
     validate_config(prepared)
-    ours = launcher(EXAMPLES[name](), SETUP).data()
+    ours = launcher(EXAMPLES[name](), SETUP)
     assert prepared["available_node_types"].keys() == ours["available_node_types"].keys()
     assert prepared["provider"] == ours["provider"]  # no default zone slips in
 
@@ -67,7 +67,7 @@ def test_a_node_that_the_launcher_starts_has_the_labels_and_resources_of_its_off
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plan = EXAMPLES[name]()
-    data = launcher(plan, SETUP).data()
+    data = launcher(plan, SETUP)
     for kind in data["available_node_types"].values():
         monkeypatch.setenv("RAY_OVERRIDE_LABELS", json.dumps(kind["labels"]))  # as Ray's updater passes them on
         monkeypatch.setenv("RAY_OVERRIDE_RESOURCES", json.dumps(kind["resources"]))
@@ -118,7 +118,7 @@ def test_both_service_configs_are_serves_and_carry_the_plan(name: str) -> None:
     ],
 )
 def test_rays_schema_is_asked(spoil: Callable[[dict[str, Any]], object], message: str) -> None:
-    data = launcher(aws_plan(), SETUP).data()
+    data = launcher(aws_plan(), SETUP)
     check_launcher(data)
     spoil(data)
     with pytest.raises(InvalidInput, match=message):
@@ -147,7 +147,7 @@ def test_a_second_port_changes_every_file_that_lists_ports(
 
 def test_every_pod_lists_both_ports_by_names_that_kuberay_looks_for() -> None:
     plan = aws_plan()
-    data = ray_service(plan, serve_config(plan, ledger_dir=None, access=ACCESS, grpc_port=9000), SETUP).data()
+    data = ray_service(plan, serve_config(plan, ledger_dir=None, access=ACCESS, grpc_port=9000), SETUP)
     config = data["spec"]["rayClusterConfig"]
     for group in (config["headGroupSpec"], *config["workerGroupSpecs"]):
         ports = {p["name"]: p["containerPort"] for p in group["template"]["spec"]["containers"][0]["ports"]}

@@ -7,12 +7,15 @@ import re
 import shlex
 import subprocess
 from collections import Counter
+from dataclasses import replace
 from importlib import metadata
 from importlib.util import find_spec
 from typing import Any
 
+import botocore.session
 import pytest
 import yaml
+from botocore.validate import validate_parameters
 from hypothesis import given
 from hypothesis import strategies as st
 from ray.autoscaler._private.util import prepare_config
@@ -23,11 +26,12 @@ from ray.core.generated.autoscaler_pb2 import NodeState, NodeStatus
 from ray.core.generated.instance_manager_pb2 import Instance, NodeKind
 
 from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options, whole_node_options
+from coe.deploy.build import check_launcher
 from coe.deploy.manifests.cloud_access import AWS_ACCESS
 from coe.deploy.manifests.cluster_files import cluster_files, to_blocks
-from coe.deploy.manifests.kuberay import RayService, ray_service
+from coe.deploy.manifests.kuberay import check_ray_service, ray_service
 from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION
-from coe.deploy.manifests.launcher import Launcher, launcher
+from coe.deploy.manifests.launcher import launcher
 from coe.deploy.manifests.provider_names import google_accelerator, instance
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.deploy.node_groups import (
@@ -118,8 +122,8 @@ PLANS = {
 @pytest.mark.parametrize("plan", PLANS.values(), ids=PLANS)
 def test_every_file_offers_just_the_nodes_that_the_plan_rents_and_all_replicas_fit(plan: Plan) -> None:
     expected = sorted(n.node_type for n in plan.nodes for _ in range(n.count))
-    launched = launcher_nodes(launcher(plan, SETUP).data())
-    kuberay = [pod_node(group) for group in pods(ray_service(plan, SERVE, SETUP).data())]
+    launched = launcher_nodes(launcher(plan, SETUP))
+    kuberay = [pod_node(group) for group in pods(ray_service(plan, SERVE, SETUP))]
     for nodes in (launched, kuberay):
         assert sorted(labels[NODE_TYPE_LABEL] for labels, _ in nodes) == expected
         assert fits(demands(plan), nodes)
@@ -129,7 +133,7 @@ def test_every_file_offers_just_the_nodes_that_the_plan_rents_and_all_replicas_f
 @pytest.mark.parametrize("plan", PLANS.values(), ids=PLANS)
 def test_rays_autoscaler_starts_all_nodes_beside_the_head(plan: Plan) -> None:
     """It counts the head among the `min_workers` of its type."""
-    data = prepare_config(launcher(plan, SETUP).data())
+    data = prepare_config(launcher(plan, SETUP))
     config = AutoscalingConfig(data, skip_content_hash=True)
     head, resources = data["head_node_type"], data["available_node_types"][data["head_node_type"]]["resources"]
     node = NodeState(node_id=b"h", ray_node_type_name=head, instance_id="h", status=NodeStatus.RUNNING)
@@ -151,37 +155,37 @@ def test_rays_autoscaler_starts_all_nodes_beside_the_head(plan: Plan) -> None:
 
 @pytest.mark.parametrize("plan", PLANS.values(), ids=PLANS)
 def test_servings_settings_are_there_before_ray_starts(plan: Plan) -> None:
-    data = launcher(plan, SETUP).data()
+    data = launcher(plan, SETUP)
     for commands in (data["head_start_ray_commands"], data["worker_start_ray_commands"]):
         before, after = commands[-1].split("ray start")
         assert all(
             re.search(rf"export .*\b{name}={shlex.quote(value)}[ ;]", before) for name, value in SERVE_ENV.items()
         )
         assert "export" not in after
-    for group in pods(ray_service(plan, SERVE, SETUP).data()):
+    for group in pods(ray_service(plan, SERVE, SETUP)):
         env = {e["name"]: e["value"] for e in group["template"]["spec"]["containers"][0]["env"]}
         assert SERVE_ENV.items() <= env.items()
 
 
 def test_the_first_router_node_is_the_head() -> None:
     plan = PLANS["members beside the router"]
-    data = launcher(plan, SETUP).data()
+    data = launcher(plan, SETUP)
     head = data["available_node_types"][data["head_node_type"]]
     assert head["labels"] == {NODE_TYPE_LABEL: "e2-standard-4"}
     assert head["min_workers"] == 0
     assert data["available_node_types"]["e2-standard-4-2"]["min_workers"] == 3  # of four
     assert data["max_workers"] == 3 + 1 + 2
-    service = ray_service(plan, SERVE, SETUP).data()["spec"]["rayClusterConfig"]
+    service = ray_service(plan, SERVE, SETUP)["spec"]["rayClusterConfig"]
     assert service["headGroupSpec"]["labels"][NODE_TYPE_LABEL] == "e2-standard-4"
     assert [g["replicas"] for g in service["workerGroupSpecs"]] == [3, 1, 2]
 
 
 def test_machines_markets_and_accelerators_are_those_of_the_offers() -> None:
-    aws = launcher(aws_plan(), SETUP).data()["available_node_types"]
+    aws = launcher(aws_plan(), SETUP)["available_node_types"]
     assert aws["g4dn-xlarge"]["node_config"]["InstanceType"] == "g4dn.xlarge"
     assert aws["g4dn-xlarge"]["resources"] == {"CPU": 4, "GPU": 1, "accelerator_type:T4": 1}
     assert "InstanceMarketOptions" not in aws["g4dn-xlarge"]["node_config"]
-    gcp = launcher(gcp_plan(), SETUP).data()["available_node_types"]
+    gcp = launcher(gcp_plan(), SETUP)["available_node_types"]
     spot = gcp["g2-standard-4-spot"]["node_config"]
     assert spot["machineType"] == "g2-standard-4"
     assert spot["scheduling"]["provisioningModel"] == "SPOT"
@@ -196,7 +200,7 @@ def test_spot_on_aws_and_accelerators_attached_to_machines_of_google() -> None:
         update={"node_type": "g5.xlarge-spot", "instance_type": "g5.xlarge", "market": "spot"}
     )
     plan = small_plan(snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), spot)
-    config = launcher(plan, SETUP).data()["available_node_types"]["g5-xlarge-spot"]["node_config"]
+    config = launcher(plan, SETUP)["available_node_types"]["g5-xlarge-spot"]["node_config"]
     assert config["InstanceType"] == "g5.xlarge"
     assert config["InstanceMarketOptions"] == {"MarketType": "spot"}
     attached = snapshot("g2-standard-4").model_copy(
@@ -204,7 +208,7 @@ def test_spot_on_aws_and_accelerators_attached_to_machines_of_google() -> None:
     )
     attached = attached.model_copy(update={"accelerator_memory_gib": 16.0, "accelerators_per_node": 2})
     plan = small_plan(snapshot("e2-standard-4"), attached, snapshot("a2-highgpu-1g"))
-    config = launcher(plan, SETUP).data()["available_node_types"]["n1-with-t4"]["node_config"]
+    config = launcher(plan, SETUP)["available_node_types"]["n1-with-t4"]["node_config"]
     assert config["guestAccelerators"] == [{"acceleratorType": "nvidia-tesla-t4", "acceleratorCount": 2}]
 
 
@@ -220,7 +224,7 @@ def test_spot_nodes_of_aws_are_known_by_the_label_of_whoever_started_them() -> N
     spot = snapshot("g5.xlarge").model_copy(
         update={"node_type": "g5.xlarge-spot", "instance_type": "g5.xlarge", "market": "spot"}
     )
-    groups = pods(ray_service(small_plan(snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), spot), SERVE, SETUP).data())
+    groups = pods(ray_service(small_plan(snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), spot), SERVE, SETUP))
     by_type = {group["labels"][NODE_TYPE_LABEL]: group for group in groups}
     managed, karpenter = ("eks.amazonaws.com/capacityType", "SPOT"), ("karpenter.sh/capacity-type", "spot")
     assert node_terms(by_type["g5.xlarge-spot"]) == [[(key, "In", [value])] for key, value in (managed, karpenter)]
@@ -230,7 +234,7 @@ def test_spot_nodes_of_aws_are_known_by_the_label_of_whoever_started_them() -> N
 
 
 def test_pods_are_told_apart_by_machine_market_and_accelerator() -> None:
-    head, spot, a100, _ = pods(ray_service(gcp_plan(), SERVE, SETUP).data())
+    head, spot, a100, _ = pods(ray_service(gcp_plan(), SERVE, SETUP))
     wanted = spot["template"]["spec"]
     assert wanted["nodeSelector"] == {
         "node.kubernetes.io/instance-type": "g2-standard-4",
@@ -245,7 +249,7 @@ def test_pods_are_told_apart_by_machine_market_and_accelerator() -> None:
 
 
 def test_one_pod_fills_one_node() -> None:
-    for group in pods(ray_service(gcp_plan(), SERVE, SETUP).data()):
+    for group in pods(ray_service(gcp_plan(), SERVE, SETUP)):
         offer = gcp_plan().offer(group["labels"][NODE_TYPE_LABEL])
         requests = group["template"]["spec"]["containers"][0]["resources"]["requests"]
         cpus, memory = float(requests["cpu"].rstrip("m")) / 1000, float(requests["memory"].rstrip("Mi")) / 1024
@@ -254,53 +258,29 @@ def test_one_pod_fills_one_node() -> None:
 
 
 def test_the_service_config_in_the_ray_service_reaches_pods() -> None:
-    embedded = yaml.safe_load(ray_service(aws_plan(), {**SERVE, "applications": []}, SETUP).spec.serve_config_v2)
+    embedded = yaml.safe_load(ray_service(aws_plan(), {**SERVE, "applications": []}, SETUP)["spec"]["serveConfigV2"])
     assert embedded["proxy_location"] == "EveryNode"
     assert embedded["http_options"] == {"host": "0.0.0.0", "port": 8000}
     assert embedded["applications"] == []
     assert SERVE["http_options"]["host"] == "127.0.0.1"
 
 
-def test_files_are_read_back_by_their_own_strict_schemas() -> None:
+def test_every_file_fits_the_schema_of_ray_or_kubernetes() -> None:
     for plan in PLANS.values():
-        found = launcher(plan, SETUP)
-        assert Launcher.model_validate(yaml.safe_load(to_blocks(found.data()))) == found
-        service = ray_service(plan, SERVE, SETUP)
-        assert RayService.model_validate(yaml.safe_load(to_blocks(service.data()))) == service
+        check_launcher(yaml.safe_load(to_blocks(launcher(plan, SETUP))))
+        check_ray_service(yaml.safe_load(to_blocks(ray_service(plan, SERVE, SETUP))))
 
 
-@pytest.mark.parametrize(
-    ("where", "key"),
-    [
-        (("available_node_types", "g4dn-xlarge", "node_config"), "InstanceTyp"),
-        (("available_node_types", "g4dn-xlarge", "node_config", "BlockDeviceMappings", 0, "Ebs"), "Size"),
-        (("provider",), "zone"),
-        (("docker",), "images"),
-        ((), "worker_nodes"),
-    ],
-)
-def test_a_key_that_ray_or_a_cloud_would_ignore_is_refused(where: tuple[Any, ...], key: str) -> None:
-    data = launcher(aws_plan(), SETUP).data()
-    inner: Any = data
-    for part in where:
-        inner = inner[part]
-    inner[key] = "x"
-    with pytest.raises(ValueError, match="Extra inputs are not permitted"):
-        Launcher.model_validate(data)
+def test_ec2_knows_every_field_of_a_node() -> None:
+    """Ray's schema leaves `node_config` open."""
+    request = botocore.session.get_session().get_service_model("ec2").operation_model("RunInstances").input_shape
+    for node_type in launcher(aws_plan(), replace(SETUP, machine_image="ami-1"))["available_node_types"].values():
+        validate_parameters({**node_type["node_config"], "MinCount": 1, "MaxCount": 1}, request)
 
 
-def test_a_key_that_kubernetes_would_refuse_is_refused() -> None:
-    data = ray_service(aws_plan(), SERVE, SETUP).data()
-    for spoil in (
-        lambda d: d["spec"]["rayClusterConfig"]["headGroupSpec"].update(groupName="x"),
-        lambda d: d["spec"]["rayClusterConfig"]["workerGroupSpecs"][0].update(groupName="Not-A-Name"),
-        lambda d: d["spec"].update(serveConfig="x"),
-        lambda d: d.update(apiVersion="ray.io/v1alpha1"),
-    ):
-        spoiled = yaml.safe_load(to_blocks(data))
-        spoil(spoiled)
-        with pytest.raises(ValueError, match="validation error"):
-            RayService.model_validate(spoiled)
+def test_a_redis_url_is_refused_since_rays_head_takes_host_and_port() -> None:
+    with pytest.raises(InvalidInput, match=r"service\.redis: must be host:port in cluster files"):
+        cluster_files(aws_plan(), SERVE, replace(SETUP, redis="rediss://cache:6380"))
 
 
 # --- What is refused, and what is left out ----------------------------------------------------------------------------
@@ -409,7 +389,7 @@ def test_an_accelerator_that_kubernetes_does_not_know_leaves_the_ray_service_out
 def test_amd_accelerators_are_their_own_resource() -> None:
     mi300 = unknown("mi300", "MI300X", accelerator_memory_gib=192.0)
     plan = small_plan(snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), mi300)
-    last = pods(ray_service(plan, SERVE, SETUP).data())[-1]
+    last = pods(ray_service(plan, SERVE, SETUP))[-1]
     assert last["template"]["spec"]["containers"][0]["resources"]["limits"]["amd.com/gpu"] == "1"
 
 
@@ -440,7 +420,7 @@ def test_what_was_not_given_is_said() -> None:
 @pytest.mark.skipif(find_spec("torch") is None, reason="needs torch's version")
 def test_members_code_travels_to_the_nodes() -> None:
     plan = aws_plan(python_path="/home/me/project", pool=torch_pool())
-    data = launcher(plan, SETUP).data()
+    data = launcher(plan, SETUP)
     assert data["file_mounts"].items() >= {FOLDER: ".", "/home/me/project": "/home/me/project"}.items()
     assert data["setup_commands"] == ["pip install -r /home/ray/deploy/requirements.txt"]
     assert (
@@ -494,7 +474,7 @@ def test_a_folder_that_cannot_be_copied_to_other_machines_is_refused(path: str) 
 
 @pytest.mark.parametrize("plan", PLANS.values(), ids=PLANS)
 def test_every_command_is_a_command_of_a_shell(plan: Plan) -> None:
-    data = launcher(plan.model_copy(update={"python_path": "/home/me/project"}), SETUP).data()
+    data = launcher(plan.model_copy(update={"python_path": "/home/me/project"}), SETUP)
     kinds = data["available_node_types"].values()
     lists = [v for k, v in data.items() if k.endswith("_commands")] + [
         k.get("initialization_commands", []) for k in kinds

@@ -62,8 +62,8 @@ def test_the_image_has_a_new_tag_for_new_content_alone(tmp_path: Path) -> None:
 
 def test_a_head_with_a_redis_goes_on_where_it_was() -> None:
     plan = aws_plan()
-    assert "gcsFaultToleranceOptions" not in ray_service(plan, serve(plan), SETUP).data()["spec"]["rayClusterConfig"]
-    data = ray_service(plan, serve(plan), replace(SETUP, redis="redis.internal:6379")).data()
+    assert "gcsFaultToleranceOptions" not in ray_service(plan, serve(plan), SETUP)["spec"]["rayClusterConfig"]
+    data = ray_service(plan, serve(plan), replace(SETUP, redis="redis.internal:6379"))
     check_ray_service(data)
     options = data["spec"]["rayClusterConfig"]["gcsFaultToleranceOptions"]
     assert options["redisAddress"] == "redis.internal:6379"

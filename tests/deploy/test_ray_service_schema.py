@@ -10,24 +10,20 @@ from typing import Any
 import pytest
 import yaml
 
-from coe import deploy as fleet
 from coe.deploy.build import serve_config, write_folder
-from coe.deploy.manifests import kuberay
 from coe.deploy.manifests.kuberay import SCHEMAS, check_ray_service, ray_service
 from coe.errors import InvalidInput
 from coe.types import Access
 from tests import kubernetes_schema
 from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan
 
-FOLDER = Path(fleet.__file__).parent
+FOLDER = ROOT / "coe/deploy/manifests"
 
 
 def manifest() -> dict[str, Any]:
     """A RayService of a spot node with an accelerator: every kind of field that we write."""
     plan = gcp_plan()
-    return ray_service(
-        plan, serve_config(plan, ledger_dir="/home/ray/ledger", access=Access(anyone=True)), SETUP
-    ).data()
+    return ray_service(plan, serve_config(plan, ledger_dir="/home/ray/ledger", access=Access(anyone=True)), SETUP)
 
 
 @pytest.mark.parametrize("name", ["aws", "gcp"])
@@ -100,7 +96,9 @@ def test_what_kubernetes_would_refuse_is_refused(
 
 def test_build_asks_the_schema(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     plan = aws_plan()
-    monkeypatch.setattr(kuberay.RayService, "data", lambda _self: {"apiVersion": "ray.io/v1", "kind": "RayService"})
+    monkeypatch.setattr(
+        "coe.deploy.manifests.cluster_files.ray_service", lambda *_: {"apiVersion": "ray.io/v1", "kind": "RayService"}
+    )
     with pytest.raises(InvalidInput, match="'metadata' is a required property"):
         write_folder(plan, serve_config(plan, ledger_dir=None, access=Access(anyone=True)), tmp_path / "out", SETUP)
     assert not (tmp_path / "out").exists()

@@ -12,6 +12,7 @@ import yaml
 import coe
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI, content_tag, dockerfile, requirements_text
+from coe.deploy.manifests import Fields
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS, aws_access, google_access
 from coe.deploy.manifests.kuberay import (
     GRPC,
@@ -24,7 +25,7 @@ from coe.deploy.manifests.kuberay import (
     tokens_secret,
 )
 from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION, disruption_budget, kustomization
-from coe.deploy.manifests.launcher import GoogleProvider, Launcher, launcher, needs_token
+from coe.deploy.manifests.launcher import launcher, needs_token
 from coe.deploy.manifests.load_balancer import LOAD_BALANCER, load_balancer
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT, head_unit, worker_unit
 from coe.deploy.node_groups import (
@@ -105,20 +106,19 @@ def cluster_files(
         texts["Dockerfile"] = head + recipe
     launched = deployed = None
     try:
-        found = launcher(plan, setup)
+        launched = launcher(plan, setup)
     except InvalidInput as error:
         notes += _left_out("aws.yaml and gcp.yaml", error)
     else:
-        launched = found.data()
-        texts[f"{found.provider.type}.yaml"] = _launcher_text(plan, found, launched, serve, setup)
-        texts |= _access_text(plan, found)
-        notes += _launcher_notes(plan, found, setup, code_uri(serve))
+        provider = launched["provider"]
+        texts[_launcher_name(provider)] = _launcher_text(plan, launched, serve, setup)
+        texts |= _access_text(plan, provider)
+        notes += _launcher_notes(plan, provider, setup, code_uri(serve))
     try:
-        service = ray_service(plan, serve, setup)
+        deployed = ray_service(plan, serve, setup)
     except InvalidInput as error:
         notes += _left_out("rayservice.yaml", error)
     else:
-        deployed = service.data()
         texts["rayservice.yaml"] = _kuberay_head(plan, serve, setup) + to_blocks(deployed)
         texts[KUSTOMIZATION] = first_line(plan, "kubectl apply -k . takes it") + to_blocks(kustomization(plan, serve))
         texts[BUDGET] = first_line(plan, "Kubernetes drains one node at a time") + to_blocks(disruption_budget(plan))
@@ -192,12 +192,14 @@ def _bill(plan: AnyPlan) -> Iterator[str]:
     yield f"Prices: {provenance(plan.offers)}"
 
 
-def _launcher_text(
-    plan: AnyPlan, found: Launcher, data: dict[str, Any], serve: dict[str, Any], setup: ClusterSetup
-) -> str:
-    ports = service_ports(serve)
+def _launcher_name(provider: Fields) -> str:
+    return f"{provider['type']}.yaml"
+
+
+def _launcher_text(plan: AnyPlan, data: Fields, serve: dict[str, Any], setup: ClusterSetup) -> str:
+    ports, provider = service_ports(serve), data["provider"]
     tunnels = " ".join(f"-p {port}" for port in ports.values())
-    file = f"{found.provider.type}.yaml"
+    file = _launcher_name(provider)
     head = first_line(plan, "a cluster for Ray's launcher, ray up")
     lines = [
         *_bill(plan),
@@ -206,32 +208,32 @@ def _launcher_text(
             ["  ray get-auth-token --generate > /dev/null    # once: the token without which nobody runs code there"]
             * needs_token(setup)
         ),
-        *_access_use(plan, found),
+        *_access_use(plan, provider),
         f"  ray up {file}",
         f"  ray exec {file} 'serve deploy {FOLDER}/serve.yaml'",
         f"  ray exec {file} 'serve status'",
         f"  ray attach {file} {tunnels}    # while it is open, the service is at {_here(ports)}",
         f"  ray down {file}",
     ]
-    if isinstance(found.provider, GoogleProvider) and found.provider.project_id is None:
+    if provider["type"] == "gcp" and provider["project_id"] is None:
         lines.insert(0, f"{GCP_ACCESS} fills in provider.project_id; ray up refuses the file without it.")
     return head + comment(*lines) + to_blocks(data)
 
 
-def _access_text(plan: AnyPlan, found: Launcher) -> dict[str, str]:
+def _access_text(plan: AnyPlan, provider: Fields) -> dict[str, str]:
     """The file that makes network and rights for a launcher file."""
     what = "the network and the rights of its machines"
-    if isinstance(found.provider, GoogleProvider):
-        return {GCP_ACCESS: first_line(plan, what) + google_access(plan, found.provider.region)}
+    if provider["type"] == "gcp":
+        return {GCP_ACCESS: first_line(plan, what) + google_access(plan, provider["region"])}
     return {AWS_ACCESS: first_line(plan, what) + to_blocks(aws_access(plan))}
 
 
-def _access_use(plan: AnyPlan, found: Launcher) -> tuple[str, ...]:
+def _access_use(plan: AnyPlan, provider: Fields) -> tuple[str, ...]:
     """How network and rights are made, before the first start."""
     why = "    # once: network and rights; SSH is open to your ADDRESS alone"
-    if isinstance(found.provider, GoogleProvider):
+    if provider["type"] == "gcp":
         return (f"  sh {GCP_ACCESS} PROJECT ADDRESS/32{why}",)
-    stack = f"--region {found.provider.region} --stack-name {cluster_name(plan)} --template-file {AWS_ACCESS}"
+    stack = f"--region {provider['region']} --stack-name {cluster_name(plan)} --template-file {AWS_ACCESS}"
     return (
         f"  aws cloudformation deploy {stack} \\",
         f"    --capabilities CAPABILITY_IAM --parameter-overrides From=ADDRESS/32{why}",
@@ -244,16 +246,16 @@ def _here(ports: dict[str, int]) -> str:
     return f"127.0.0.1:{ports['serve']}{grpc}"
 
 
-def _launcher_notes(plan: AnyPlan, found: Launcher, setup: ClusterSetup, code: str) -> Iterator[str]:
-    file = f"{found.provider.type}.yaml"
+def _launcher_notes(plan: AnyPlan, provider: Fields, setup: ClusterSetup, code: str) -> Iterator[str]:
+    file = _launcher_name(provider)
     if code.startswith(_BUCKETS):
         yield f"{file}: its machines may read no bucket; give them a role that reads {code.rpartition('/')[0]}"
     groups = node_groups(plan)
-    if isinstance(found.provider, GoogleProvider):
+    if provider["type"] == "gcp":
         if setup.project is None:
             yield f"{file}: provider.project_id is empty; {GCP_ACCESS} fills it in"
         if setup.zone is None:
-            zone = found.provider.availability_zone
+            zone = provider["availability_zone"]
             yield f"{file}: zone {zone}, which may lack the accelerators of the plan; then name another one there"
     elif setup.machine_image is None:
         which = "drivers too old for L4, L40S, H100 and newer" if any(_gpus(plan)) else "of 2022"

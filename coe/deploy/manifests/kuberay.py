@@ -17,35 +17,7 @@ import yaml
 from jsonschema.exceptions import best_match
 
 from coe.cluster.labels import NODE_TYPE_LABEL, node_cpus, node_labels
-from coe.deploy.manifests import provider_names
-from coe.deploy.manifests.kuberay_fields import (
-    Affinity,
-    Container,
-    ContainerPort,
-    Credential,
-    EnvVar,
-    FaultTolerance,
-    HeadGroup,
-    KeySource,
-    MatchExpression,
-    Metadata,
-    NodeAffinity,
-    NodeSelector,
-    NodeSelectorTerm,
-    PodLabels,
-    PodSpec,
-    PodTemplate,
-    RayClusterConfig,
-    RayService,
-    RayServiceSpec,
-    Resources,
-    SecretKey,
-    SecretSource,
-    Toleration,
-    Volume,
-    VolumeMount,
-    WorkerGroup,
-)
+from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.deploy.node_groups import (
     ALL_ADDRESSES,
     TOKENS,
@@ -93,7 +65,7 @@ SPOT_LABELS = {
 node pools."""
 
 
-def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> RayService:
+def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fields:
     """The RayService of a plan, `serve` being the configuration from `coe.deploy.build.serve_config`.
 
     Pods are bound to an offer's nodes by machine type and market where we know the offer's provider, else by our own node label,
@@ -115,26 +87,28 @@ def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Ra
         check_guarded(access, "access", "the pods can be reached from the whole cluster")
     ports, secret = service_ports(serve), tokens_secret(plan, serve)
     keys = slugs([g.offer.node_type for g in groups])
-    config = RayClusterConfig(
-        ray_version=setup.ray_version,
-        gcs_fault_tolerance_options=_fault_tolerance(plan, setup),
-        enable_in_tree_autoscaling=True if groups[0].more else None,
-        head_group_spec=HeadGroup(
-            labels=node_labels(groups[0].offer),
-            ray_start_params={"dashboard-host": "0.0.0.0", **_counts(groups[0].offer)},
-            template=_pod(plan, groups[0].offer, setup, ports, is_head=True, secret=secret),
-        ),
-        worker_group_specs=tuple(
-            _workers(plan, g, key, setup, ports, secret)
-            for key, g in zip(keys, groups, strict=True)
-            if g.workers or g.more
-        ),
-    )
-    text = to_yaml({**serve, **_in_a_pod(serve)})
-    return RayService(
-        metadata=Metadata(name=cluster_name(plan), labels=cost_tags(plan.name, setup.tags)),
-        spec=RayServiceSpec(serve_config_v2=text, ray_cluster_config=config),
-    )
+    head = {
+        "labels": node_labels(groups[0].offer),
+        "rayStartParams": {"dashboard-host": "0.0.0.0", **_counts(groups[0].offer)},
+        "template": _pod(plan, groups[0].offer, setup, ports, is_head=True, secret=secret),
+    }
+    workers = [
+        _workers(plan, g, key, setup, ports, secret) for key, g in zip(keys, groups, strict=True) if g.workers or g.more
+    ]
+    cluster = {
+        "rayVersion": setup.ray_version,
+        "authOptions": {"mode": "token"},  # KubeRay makes a token for each cluster, and gives it to all its pods
+        "gcsFaultToleranceOptions": _fault_tolerance(plan, setup),
+        "enableInTreeAutoscaling": True if groups[0].more else None,
+        "headGroupSpec": head,
+        "workerGroupSpecs": workers,
+    }
+    return {
+        "apiVersion": "ray.io/v1",
+        "kind": "RayService",
+        "metadata": {"name": cluster_name(plan), "labels": cost_tags(plan.name, setup.tags)},
+        "spec": {"serveConfigV2": to_yaml({**serve, **_in_a_pod(serve)}), "rayClusterConfig": without_none(cluster)},
+    }
 
 
 def service_ports(serve: dict[str, Any]) -> Ports:
@@ -164,13 +138,11 @@ def redis_secret(plan: AnyPlan) -> str:
     return f"{cluster_name(plan)}-redis"
 
 
-def _fault_tolerance(plan: AnyPlan, setup: ClusterSetup) -> FaultTolerance | None:
+def _fault_tolerance(plan: AnyPlan, setup: ClusterSetup) -> Fields | None:
     if setup.redis is None:
         return None
-    password = SecretKey(name=redis_secret(plan), key="password")
-    return FaultTolerance(
-        redis_address=setup.redis, redis_password=Credential(value_from=KeySource(secret_key_ref=password))
-    )
+    password = {"name": redis_secret(plan), "key": "password", "optional": True}
+    return {"redisAddress": setup.redis, "redisPassword": {"valueFrom": {"secretKeyRef": password}}}
 
 
 def _in_a_pod(serve: dict[str, Any]) -> dict[str, Any]:
@@ -193,16 +165,16 @@ def by_own_label(plan: AnyPlan) -> tuple[str, ...]:
 
 def _workers(
     plan: AnyPlan, group: NodeGroup, name: str, setup: ClusterSetup, ports: Ports, secret: str | None
-) -> WorkerGroup:
-    return WorkerGroup(
-        group_name=name,
-        replicas=group.workers,
-        min_replicas=group.workers,
-        max_replicas=group.workers + group.more,
-        labels=node_labels(group.offer),
-        ray_start_params=_counts(group.offer),
-        template=_pod(plan, group.offer, setup, ports, is_head=False, secret=secret),
-    )
+) -> Fields:
+    return {
+        "groupName": name,
+        "replicas": group.workers,
+        "minReplicas": group.workers,
+        "maxReplicas": group.workers + group.more,
+        "labels": node_labels(group.offer),
+        "rayStartParams": _counts(group.offer),
+        "template": _pod(plan, group.offer, setup, ports, is_head=False, secret=secret),
+    }
 
 
 def _counts(offer: Offer) -> dict[str, str]:
@@ -213,28 +185,26 @@ def _counts(offer: Offer) -> dict[str, str]:
 
 def _pod(
     plan: AnyPlan, offer: Offer, setup: ClusterSetup, ports: Ports, *, is_head: bool, secret: str | None
-) -> PodTemplate:
+) -> Fields:
     """The pod of a node. All list the service's ports, since KubeRay takes these from the head and sends requests to any pod."""
     listed = {**(HEAD_PORTS if is_head else {}), **ports}
-    container = Container(
-        name="ray-head" if is_head else "ray-worker",
-        image=setup.image or own_image(plan, setup),
-        env=tuple(EnvVar(name=n, value=v) for n, v in environment(plan, is_head=is_head).items()),
-        ports=tuple(ContainerPort(container_port=port, name=name) for name, port in listed.items()),
-        resources=_resources(offer),
-        volume_mounts=secret and (VolumeMount(name=TOKENS_VOLUME, mount_path=TOKENS_FOLDER),),
-    )
-    tolerations = _tolerations(offer)
-    return PodTemplate(
-        metadata=PodLabels(labels={SERVICE_LABEL: cluster_name(plan), **cost_tags(plan.name, setup.tags)}),
-        spec=PodSpec(
-            containers=(container,),
-            volumes=secret and (Volume(name=TOKENS_VOLUME, secret=SecretSource(secret_name=secret)),),
-            node_selector=_selector(offer),
-            affinity=_affinity(offer),
-            tolerations=tolerations or None,
-        ),
-    )
+    container = {
+        "name": "ray-head" if is_head else "ray-worker",
+        "image": setup.image or own_image(plan, setup),
+        "env": [{"name": name, "value": value} for name, value in environment(plan, is_head=is_head).items()],
+        "ports": [{"containerPort": port, "name": name} for name, port in listed.items()],
+        "resources": _resources(offer),
+        "volumeMounts": [{"name": TOKENS_VOLUME, "mountPath": TOKENS_FOLDER, "readOnly": True}] if secret else None,
+    }
+    spec = {
+        "containers": [without_none(container)],
+        "volumes": [{"name": TOKENS_VOLUME, "secret": {"secretName": secret}}] if secret else None,
+        "nodeSelector": _selector(offer),
+        "affinity": _affinity(offer),
+        "tolerations": _tolerations(offer) or None,
+    }
+    labels = {SERVICE_LABEL: cluster_name(plan), **cost_tags(plan.name, setup.tags)}
+    return {"metadata": {"labels": labels}, "spec": without_none(spec)}
 
 
 def own_image(plan: AnyPlan, setup: ClusterSetup) -> str:
@@ -242,7 +212,7 @@ def own_image(plan: AnyPlan, setup: ClusterSetup) -> str:
     return f"coe-{cluster_name(plan)}:{setup.content}"
 
 
-def _resources(offer: Offer) -> Resources:
+def _resources(offer: Offer) -> Fields:
     """The resources of a pod, and its limits: the machine's whole memory, since it is alone there."""
     device = provider_names.device_resource(offer)
     requests = {
@@ -250,9 +220,9 @@ def _resources(offer: Offer) -> Resources:
         "memory": f"{int(1024 * REQUESTED * offer.memory_gib)}Mi",
     }
     limits = {"memory": f"{int(1024 * offer.memory_gib)}Mi"}
-    return Resources(
-        requests=requests, limits=limits if device is None else {**limits, device: str(offer.accelerators_per_node)}
-    )
+    if device is not None:
+        limits[device] = str(offer.accelerators_per_node)
+    return {"requests": requests, "limits": limits}
 
 
 def _spot(offer: Offer) -> tuple[tuple[str, str], ...]:
@@ -271,24 +241,24 @@ def _selector(offer: Offer) -> dict[str, str]:
     return selector
 
 
-def _affinity(offer: Offer) -> Affinity | None:
+def _affinity(offer: Offer) -> Fields | None:
     """A rule that keeps pods of spot offers on spot nodes, and others off those of the same machine type."""
     is_spot = offer.market == "spot"
-    marks = [MatchExpression(key=k, operator="In" if is_spot else "NotIn", values=(v,)) for k, v in _spot(offer)]
+    marks = [{"key": key, "operator": "In" if is_spot else "NotIn", "values": [value]} for key, value in _spot(offer)]
     if not marks:
         return None
-    terms = [(mark,) for mark in marks] if is_spot else [tuple(marks)]  # one term is enough, with all that it says
-    selector = NodeSelector(node_selector_terms=tuple(NodeSelectorTerm(match_expressions=term) for term in terms))
-    return Affinity(node_affinity=NodeAffinity(required_during_scheduling_ignored_during_execution=selector))
+    terms = [[mark] for mark in marks] if is_spot else [marks]  # a node must match one term, with all its expressions
+    selector = {"nodeSelectorTerms": [{"matchExpressions": term} for term in terms]}
+    return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}
 
 
-def _tolerations(offer: Offer) -> tuple[Toleration, ...]:
+def _tolerations(offer: Offer) -> list[Fields]:
     """The taints of accelerator nodes, and the one that Google recommends for spot nodes."""
     device = provider_names.device_resource(offer)
-    found = [] if device is None else [Toleration(key=device, operator="Exists")]
+    taints = [] if device is None else [{"key": device, "operator": "Exists"}]
     if offer.market == "spot":
-        found += [Toleration(key=label, operator="Equal", value=value) for label, value in _spot(offer)]
-    return tuple(found)
+        taints += [{"key": label, "operator": "Equal", "value": value} for label, value in _spot(offer)]
+    return [{**taint, "effect": "NoSchedule"} for taint in taints]
 
 
 SCHEMAS = {"coe:kuberay": "kuberay.schema.yaml", "coe:pod-template": "pod-template.schema.yaml"}
