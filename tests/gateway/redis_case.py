@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import subprocess
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from coe.deploy.local_cluster import free_port
+from tests.tiers import require_marker
 
 SERVER = shutil.which("redis-server") or shutil.which("valkey-server")
 
@@ -20,6 +22,8 @@ SERVER = shutil.which("redis-server") or shutil.which("valkey-server")
 @contextmanager
 def redis(folder: Path, port: int | None = None, *settings: str) -> Iterator[str]:
     """Its address, ``host:port``. What it has is in the folder after its end. settings: further options of the server."""
+    if "PYTEST_CURRENT_TEST" in os.environ:  # a benchmark uses it, too
+        require_marker("system")
     if SERVER is None:
         pytest.skip("needs redis-server (apt install redis-server)")
     port = port or free_port()

@@ -18,6 +18,7 @@ from tests.gateway.redis_case import redis
 PASSWORD = "open/s@same:1"
 
 
+@pytest.mark.system
 def test_texts_are_plain_strings_under_the_keys_of_earlier_releases(tmp_path: Path) -> None:
     with redis(tmp_path) as address, Redis.from_url(f"redis://{address}") as server:
         server.set("coe:routes/a.json", "größe")
@@ -40,6 +41,7 @@ def test_texts_are_plain_strings_under_the_keys_of_earlier_releases(tmp_path: Pa
         ),
     ],
 )
+@pytest.mark.system
 def test_only_the_right_password_opens_it(
     form: str, settings: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -52,6 +54,7 @@ def test_only_the_right_password_opens_it(
         assert store_of(tmp_path / "a", form.format(address)).replace("a", None, "text")
 
 
+@pytest.mark.system
 def test_a_password_that_the_server_repeats_is_not_shown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_PASSWORD", PASSWORD)
     with redis(tmp_path, None, "--rename-command", "AUTH", "") as address, pytest.raises(Unavailable) as caught:
@@ -60,6 +63,7 @@ def test_a_password_that_the_server_repeats_is_not_shown(tmp_path: Path, monkeyp
     assert PASSWORD not in str(caught.value)
 
 
+@pytest.mark.system
 def test_tls_needs_a_trusted_certificate_for_the_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     key, certificate, port = str(tmp_path / "key.pem"), str(tmp_path / "certificate.pem"), free_port()
     make = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=test"

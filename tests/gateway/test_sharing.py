@@ -59,7 +59,7 @@ class Gateway:
         self.sharing._journal.close(is_stored=False)
 
 
-@pytest.fixture(params=["folder", "redis"])
+@pytest.fixture(params=["folder", pytest.param("redis", marks=pytest.mark.system)])
 def stores(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Store, ...]]:
     """The stores of three gateways, with folders of their own where they are on several machines."""
     if request.param == "folder":
@@ -129,6 +129,7 @@ def test_a_report_has_the_latest_request_of_a_killed_gateway(tmp_path: Path) -> 
         gateway.kill()
 
 
+@pytest.mark.system
 def test_what_no_store_takes_waits_on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coe.gateway.replication.sharing.MAX_WAITING", 100)
     monkeypatch.setattr("coe.gateway.replication.journal.PART_BYTES", 20_000)
