@@ -43,6 +43,8 @@ AUTH_ENV = "RAY_AUTH_MODE"
 """Tells Ray whether all that connect must show a token. It listens on all addresses, and runs whatever it is sent."""
 TOKEN_ENV = "RAY_AUTH_TOKEN_PATH"
 TOKEN_FILE = "ray_token"
+LOGS = "ray-logs"
+"""The folder, in the state folder, that keeps Ray's logs of the last start that failed."""
 JOINED = "ray_current_cluster"
 """The file into which a node writes the cluster's address once it has joined."""
 
@@ -56,6 +58,13 @@ OBJECT_STORE_BYTES = 80 * 2**20
 
 ONE_THREAD_ENV = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
 """`coe` measures the CPU time of one thread, so numerical libraries must not start others."""
+
+HEAD_ENV = {"RAY_preload_python_modules": "ray.serve"}
+"""The head's idle worker becomes Serve's controller, and imports Serve while the other nodes join."""
+WORKER_NODE_ENV = {"RAY_enable_worker_prestart": "0", "RAY_prestart_worker_first_driver": "0"}
+"""Replicas have a runtime environment of their own, so they cannot use the idle workers that Ray would start for each CPU."""
+PROXY_READY_S = "30"
+"""Seconds that Serve waits for a new proxy, three times. With its own 5, a busy machine starts proxies again and again."""
 
 _TEMPORARY_PREFIX = "coe-ray-"
 
@@ -107,7 +116,7 @@ def up(
     node in another place, like a network namespace. It must remain one process.
 
     Raises `InvalidInput` for a fleet that cannot be started and `Unavailable` where the cluster of this state folder is already
-    running or a node does not start. Nothing is left running then.
+    running or a node does not start. Nothing is left running then, and Ray's logs are kept.
     """
     _check(fleet)
     path = state_dir / STATE_FILE
@@ -130,10 +139,9 @@ def up(
         write(path, state)
         try:
             return _start(fleet, state, path, progress or _ignore, settings, elsewhere or _here)
-        except _TooSlow:
-            if not attempts_left:
-                down(state_dir)
-                raise
+        except Unavailable as error:
+            if not (isinstance(error, _TooSlow) and attempts_left):
+                raise Unavailable(f"{error}\n{down_keeping_logs(state_dir)}") from None
         except BaseException:
             down(state_dir)
             raise
@@ -176,25 +184,32 @@ def _start(
     settings: Mapping[str, str],
     elsewhere: Elsewhere,
 ) -> ClusterState:
-    """Start the head first, since the others need its address; then all others at once."""
+    """Start all nodes at once; the others get the head's address when it has one."""
     nodes = [node for node in fleet.nodes for _ in range(node.count)]
     temporary = Path(state.temp_dir)
     environment = _environment(state.cluster_id, settings)
     if os.environ.get(AUTH_ENV, "token") == "token" and not {"RAY_AUTH_TOKEN", TOKEN_ENV} & os.environ.keys():
         _write_token(state)
         environment[TOKEN_ENV] = str(temporary / TOKEN_FILE)
-    state = _spawned(state, path, nodes[0], 0, environment, _head_arguments(), elsewhere)
+    state = _spawned(state, path, nodes[0], 0, environment | HEAD_ENV, _head_arguments(), elsewhere)
+    for number, node in enumerate(nodes[1:], start=1):
+        state = _spawned(state, path, node, number, environment | WORKER_NODE_ENV, ["--address", "-"], elsewhere)
     address = _wait_for(state.nodes[0], _folder(temporary, 0))
     state = state.model_copy(update={"address": address})
     write(path, state)
     progress(1, len(nodes))
-    joining = ["--address", address]
-    for number, node in enumerate(nodes[1:], start=1):
-        state = _spawned(state, path, node, number, environment, joining, elsewhere)
+    for process in state.nodes:
+        _send_address(_children[process.pid], address)
     for number, process in enumerate(state.nodes[1:], start=1):
         _wait_for(process, _folder(temporary, number))
         progress(number + 1, len(nodes))
     return state
+
+
+def _send_address(child: subprocess.Popen[bytes], address: str) -> None:
+    assert child.stdin is not None
+    with contextlib.suppress(BrokenPipeError), child.stdin:  # `_wait_for` says why a node has ended
+        child.stdin.write(f"{address}\n".encode())
 
 
 def _write_token(state: ClusterState) -> None:
@@ -234,12 +249,8 @@ def token_of(address: str) -> Path | None:
 
 
 def _head_arguments() -> list[str]:
-    client_port = str(free_port())
-    unused = [
-        "--include-dashboard=false",
-        "--no-monitor",
-    ]  # the second is of Ray's autoscaler: nothing can be rented here
-    return ["--head", "--port", "0", *unused, "--ray-client-server-port", client_port]
+    """Arguments for a head on any port, without dashboard and without autoscaler (the monitor): nothing can be rented here."""
+    return ["--head", "--port", "0", "--include-dashboard=false", "--no-monitor"]
 
 
 def _folder(temporary: Path, number: int) -> Path:
@@ -252,6 +263,8 @@ def _environment(cluster_id: str, settings: Mapping[str, str]) -> dict[str, str]
     kept = {k: v for k, v in os.environ.items() if k not in ("RAY_ADDRESS", CPU_SHARE_ENV, CALL_S_ENV)}
     return {
         **proxy_setting(allow_open_files()),
+        "RAY_SERVE_PROXY_READY_CHECK_TIMEOUT_S": PROXY_READY_S,
+        "RAY_worker_maximum_startup_concurrency": str(os.cpu_count() or 1),  # by default the CPUs that a node declares
         **kept,
         **settings,
         **ONE_THREAD_ENV,
@@ -297,7 +310,7 @@ def _spawned(
         child = subprocess.Popen(
             elsewhere(node.offer.node_type, command),
             env={**environment, **_speed(node)},
-            stdin=subprocess.DEVNULL,
+            stdin=subprocess.PIPE,
             stdout=log,
             stderr=subprocess.STDOUT,
             start_new_session=True,
@@ -428,6 +441,28 @@ def down(state_dir: Path = STATE_DIR) -> int:
     return len(sessions)
 
 
+def down_keeping_logs(state_dir: Path = STATE_DIR) -> str:
+    """As `down`, after a failure: Ray's logs are copied into the state folder first. Returns a sentence that says where."""
+    state, kept = _state(state_dir), state_dir / LOGS
+    if state is None:
+        return "Ray has left no logs."
+    try:
+        shutil.rmtree(kept, ignore_errors=True)
+        kept.mkdir(mode=0o700)
+        for number, node in enumerate(state.nodes):
+            source, target = _folder(Path(state.temp_dir), number), kept / f"{number}-{node.node_type}"
+            with contextlib.suppress(OSError):  # it may have failed before it had a session, or be rotating its logs
+                shutil.copytree(source / "session_latest/logs", target)
+            target.mkdir(exist_ok=True)
+            shutil.copy(source / "start.log", target)
+    except OSError as error:
+        return f"Ray's logs could not be kept in {kept}: {error}"
+    else:
+        return f"Ray's logs are in {kept}"
+    finally:
+        down(state_dir)
+
+
 def _sessions(state: ClusterState) -> list[int]:
     """Sessions of the nodes whose leader is alive and belongs to this cluster; head first."""
     alive = {p.pid: p for p in _all_processes()}
@@ -457,6 +492,8 @@ def _reap(state: ClusterState) -> None:
     for pid in state.pids:
         child = _children.get(pid)
         if child is not None and child.poll() is not None:
+            assert child.stdin is not None
+            child.stdin.close()
             del _children[pid]
 
 

@@ -1,14 +1,26 @@
-"""Ray without its dashboard process. As a script it is Ray's command line: ``python -P ray_start.py start --head ...``.
+"""Ray without its dashboard. As a script it is Ray's command line: ``python -P ray_start.py start --head ...``.
 
-Every head starts that process, even with ``--include-dashboard=false`` and ``--disable-usage-stats``. Its only job is then the
-usage module, which queries the metadata addresses of three clouds and tells Ray's servers that statistics are off. No option
+Every head starts a dashboard process, even with ``--include-dashboard=false`` and ``--disable-usage-stats``. Its only job is then
+the usage module, which queries the metadata addresses of three clouds and tells Ray's servers that statistics are off. No option
 prevents both, and a local cluster must contact nothing outside its machine.
+
+With ``--address -`` the script reads the head's address from standard input, so that it can import Ray while the head starts.
 """
 
+import sys
 from contextlib import AbstractContextManager
 from unittest import mock
 
 from ray._private.node import Node
+
+UNUSED = (
+    "ray.serve.scripts",
+    "ray.dashboard.modules.job.cli",
+    "ray.util.state.state_cli",
+    "ray.dashboard.optional_deps",
+)
+"""Modules that Ray's minimal installation cannot import either: the commands `ray serve`, `ray job` and `ray list`, and what the
+dashboard's agent needs to report to a dashboard. They take most of a node's time to start."""
 
 
 def without_dashboard() -> AbstractContextManager[object]:
@@ -17,7 +29,9 @@ def without_dashboard() -> AbstractContextManager[object]:
 
 
 if __name__ == "__main__":
-    from ray.scripts.scripts import main
+    for name in UNUSED:
+        sys.modules[name] = None  # type: ignore[assignment]  # Python's way to make an import fail
+    from ray.scripts.scripts import cli
 
-    with without_dashboard():
-        main()
+    with without_dashboard(), mock.patch.object(Node, "start_ray_client_server"):  # nobody connects by ray://
+        cli([input() if argument == "-" else argument for argument in sys.argv[1:]])

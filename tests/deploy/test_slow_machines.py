@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from coe.deploy import local_cluster
-from coe.deploy.local_cluster import ATTEMPTS
+from coe.deploy.local_cluster import ATTEMPTS, LOGS
 from coe.errors import Unavailable
 from coe.types import Fleet, FleetNode
 from tests import factories
@@ -45,4 +45,25 @@ def test_a_node_that_took_too_long_is_started_again(tmp_path: Path, slow_starts:
     finally:
         local_cluster.down(tmp_path)
     assert len(seen) == starts
-    assert not any(Path(folder).exists() for folder in seen), "nothing of a failed start is left"
+    assert not any(Path(folder).exists() for folder in seen), "no temporary folder of a failed start is left"
+    assert (tmp_path / LOGS).exists() == (starts <= slow_starts)
+
+
+def test_the_logs_of_all_nodes_are_kept_and_named_when_one_fails(tmp_path: Path) -> None:
+    head = next(offer for offer in factories.prices().offers if not offer.accelerators_per_node)
+    offers = head, head.model_copy(update={"node_type": "broken"})
+    fleet = Fleet(name="two", nodes=tuple(FleetNode(offer=offer, count=1, cpu_share=1.0) for offer in offers))
+
+    def instead(node_type: str, command: list[str]) -> list[str]:
+        folder = command[command.index("--temp-dir") + 1]
+        Path(folder, "session_latest/logs").mkdir(parents=True)
+        Path(folder, "session_latest/logs/raylet.err").write_text(f"of {node_type}")
+        fails = "import sys; sys.exit('cannot join ' + input())"
+        return [sys.executable, "-c", fails if node_type == "broken" else JOINS, folder]
+
+    with pytest.raises(Unavailable, match="cannot join here") as raised:
+        local_cluster.up(fleet, tmp_path, elsewhere=instead)
+    assert str(raised.value).endswith(f"Ray's logs are in {tmp_path / LOGS}")
+    assert (tmp_path / LOGS / "1-broken/start.log").read_text() == "cannot join here\n"
+    assert (tmp_path / LOGS / f"0-{head.node_type}/raylet.err").read_text() == f"of {head.node_type}"
+    assert local_cluster.current(tmp_path) is None

@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Any
 
@@ -78,7 +77,9 @@ def test_a_cluster_is_not_started_twice(fleet_cluster: ClusterState, test_fleet:
 
 
 @pytest.mark.serving
-def test_a_start_that_fails_leaves_nothing(test_fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_start_that_fails_leaves_only_its_logs(
+    test_fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     kept: list[ClusterState] = []
 
     def fail(*_: object) -> str:
@@ -89,7 +90,7 @@ def test_a_start_that_fails_leaves_nothing(test_fleet: Fleet, tmp_path: Path, mo
     with pytest.raises(Unavailable, match="second node"):
         local_cluster.up(_alone(test_fleet), tmp_path)
     assert local_cluster.processes(kept[0], list(kept[0].pids)) == []
-    assert list(tmp_path.iterdir()) == []
+    assert list(tmp_path.iterdir()) == [tmp_path / local_cluster.LOGS]
 
 
 @pytest.mark.slow
@@ -99,7 +100,7 @@ def test_a_node_that_exits_is_reported_with_its_last_words(
     monkeypatch.setattr(local_cluster, "_head_arguments", lambda: ["--head", "--port", "no-number"])
     with pytest.raises(Unavailable, match=r"(?s)node router did not start:.*no-number"):
         local_cluster.up(_alone(test_fleet), tmp_path)
-    assert list(tmp_path.iterdir()) == []
+    assert "no-number" in (tmp_path / local_cluster.LOGS / "0-router/start.log").read_text()
 
 
 def test_a_process_that_outlives_its_leader_is_found_by_its_mark(tmp_path: Path) -> None:
@@ -134,9 +135,11 @@ def test_a_head_with_accelerators_is_refused(test_fleet: Fleet, tmp_path: Path) 
 
 
 def _sleeper(environment: dict[str, str]) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-c", "import time; time.sleep(60)"]
-    child = subprocess.Popen(command, env={**os.environ, **environment}, start_new_session=True)
-    time.sleep(0.2)  # until exec has replaced the environment
+    command = [sys.executable, "-c", "import time; print(flush=True); time.sleep(60)"]
+    child = subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, **environment}, start_new_session=True)
+    assert child.stdout is not None
+    with child.stdout:
+        child.stdout.readline()  # exec has replaced the environment
     return child
 
 
