@@ -61,12 +61,11 @@ from coe.types.hardware import (
     TokenPrice,
     TokenRate,
 )
-from coe.types.plans import (
+from coe.types.plan_parts import (
     Baseline,
     CostLine,
     LoadPoint,
     Placement,
-    Plan,
     PlannedNodes,
     PredictedCost,
     RouterPlacement,
@@ -74,6 +73,7 @@ from coe.types.plans import (
     SolverReport,
     Tried,
 )
+from coe.types.plans import Plan
 from coe.types.pool import (
     Member,
     Pool,

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coe.types.base import significant
-
-if TYPE_CHECKING:
-    from coe.types.plans import Plan
+from coe.types.plan_parts import PlanFields
 
 MAX_NODES = 2000
 """Machines in one cluster up to which Ray is tested (its scalability envelope, in ``release/benchmarks``)."""
@@ -25,7 +23,7 @@ class LoadLimit(NamedTuple):
         return f"at some {significant(self.rate_per_s, 2)}/s {self.what}; {self.remedy}"
 
 
-def load_limits(plan: Plan, connections: int | None = None) -> list[LoadLimit]:
+def load_limits(plan: PlanFields, connections: int | None = None) -> list[LoadLimit]:
     """The limits, the lowest first. connections: the most of each router's proxy, where that is known."""
     found = [*_of_members(plan), *_of_routers(plan), _of_machines(plan)]
     if connections is not None:
@@ -40,14 +38,14 @@ def _planned_anew(rate_per_s: float, what: str) -> LoadLimit:
     return LoadLimit(rate_per_s, what, f"coe plan --what-if load={significant(rate_per_s, 2).replace(',', '')}/s")
 
 
-def _of_members(plan: Plan) -> Iterator[LoadLimit]:
+def _of_members(plan: PlanFields) -> Iterator[LoadLimit]:
     busiest = max(plan.placements, key=lambda p: p.utilisation)
     if busiest.utilisation:
         what = f"the calls that {busiest.api} allows are used up" if busiest.api else f"{busiest.deployment} is full"
         yield _planned_anew(plan.workload.rate_per_s / busiest.utilisation, what)
 
 
-def _of_routers(plan: Plan) -> Iterator[LoadLimit]:
+def _of_routers(plan: PlanFields) -> Iterator[LoadLimit]:
     router, rate_per_s = plan.router, plan.workload.rate_per_s
     if router.utilisation:
         what = "the router is full" if router.replicas == 1 else f"the {router.replicas} routers are full"
@@ -56,13 +54,13 @@ def _of_routers(plan: Plan) -> Iterator[LoadLimit]:
         yield LoadLimit(most_per_s, "one machine's proxy is full", "put a load balancer in front of several routers")
 
 
-def proxy_per_s(plan: Plan) -> float | None:
+def proxy_per_s(plan: PlanFields) -> float | None:
     """The queries per second of the proxy on one router's machine, with the cores that the router leaves; None where unknown."""
     spare = max(1, int(plan.offer(plan.router.node_type).vcpus) - 1)
     return plan.workload.rate_per_s * spare / plan.router.proxy_cores if plan.router.proxy_cores else None
 
 
-def _of_machines(plan: Plan) -> LoadLimit:
+def _of_machines(plan: PlanFields) -> LoadLimit:
     """The load beyond which the plan cannot grow by more machines of the same types."""
     work, router = plan.workload, plan.router
     busy = dict.fromkeys((node.node_type for node in plan.nodes), 0.0)  # machines that would be busy all the time

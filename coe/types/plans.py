@@ -1,264 +1,24 @@
-"""Plans: the machines to rent, the members on each, and the bill."""
+"""A plan, and its explanation in words."""
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Sequence
-from typing import Annotated, ClassVar, Literal, Self
-
-from pydantic import Field
 
 from coe.types.base import (
-    Day,
-    ExtendedModel,
-    Fraction,
-    FrozenModel,
-    Name,
-    NotNegative,
-    Positive,
-    PositiveCount,
     significant,
 )
-from coe.types.cascades import Cascade, CascadeStats, ProbabilityScale
-from coe.types.hardware import ApiPrice, Offer, Prices, Profiles, provenance
+from coe.types.hardware import Profiles, provenance
 from coe.types.load_limits import load_limits, proxy_per_s
-from coe.types.pool import Pool
-from coe.types.workloads import Link, Workload
+from coe.types.plan_parts import CostLine, PlanFields
 
 
-class Placement(FrozenModel):
-    """One member on one node type: one Serve deployment."""
-
-    member: Name
-    node_type: Name
-    replicas: PositiveCount
-    share: Annotated[float, Field(gt=0, le=1)]
-    """Share of one accelerator that each replica owns; 1 for a hosted model, which needs none."""
-    api: str | None = None
-    """The hosted model that answers, called from the router's node; None where the member runs on a node of its own."""
-    batch_size: PositiveCount
-    calls_at_once: PositiveCount | None = None
-    """Calls that one replica, or the hosted model, works on at once; None where a batch occupies all of it."""
-    traffic: Fraction
-    """Share of the member's calls that this deployment serves; a member's placements add up to 1."""
-    expected_batch: Positive
-    """Mean batch size at the planned load."""
-    expected_busy_s: NotNegative
-    """Predicted busy seconds per item of one replica, at the expected batch and this share."""
-    full_batch_s: Positive | None = None
-    """Predicted seconds of one replica for a full batch; None where a member does not work in batches."""
-    utilisation: Fraction
-
-    @property
-    def full_s(self) -> float:
-        """Seconds of one replica for a full batch, from the mean time per item where nothing better is known."""
-        return self.batch_size * self.expected_busy_s if self.full_batch_s is None else self.full_batch_s
-
-    def batch_s(self, items: int) -> float:
-        """Predicted seconds of one replica for a batch of `items`: interpolated between the expected and the full batch; smaller
-        batches take as long as the expected one."""
-        expected_s = self.expected_batch * self.expected_busy_s
-        more = max(0.0, items - self.expected_batch) / max(1.0, self.batch_size - self.expected_batch)
-        return expected_s + more * max(0.0, self.full_s - expected_s)
-
-    @property
-    def deployment(self) -> str:
-        """Name of the Serve deployment."""
-        return f"{self.member}@{self.node_type}"
-
-
-class RouterPlacement(ExtendedModel):
-    """The router's machines. Each replica has a node of its own."""
-
-    added: ClassVar[tuple[str, ...]] = ("utilisation", "proxy_cores", "capacity_per_s")
-    node_type: Name
-    replicas: PositiveCount = 1
-    utilisation: NotNegative | None = None
-    """Predicted busy share of each router's one core; None in plans of release 0.2.0 and earlier."""
-    proxy_cores: NotNegative | None = None
-    """Cores that the proxies before the routers keep busy, all together."""
-    capacity_per_s: Positive | None = None
-    """Queries per second at which all routers are busy all the time."""
-
-
-class PlannedNodes(FrozenModel):
-    """Nodes of one type that the plan rents, with the price and where it came from."""
-
-    node_type: Name
-    count: PositiveCount
-    usd_per_hour: NotNegative
-    """The price of one node."""
-    market: str
-    source: str
-    date: Day
-
-
-class CostLine(FrozenModel):
-    """quantity x unit_price_usd = usd. Lines of one cost basis add up to the bill."""
-
-    name: str
-    quantity: float
-    unit: str
-    unit_price_usd: float
-    usd: float
-
-
-class PredictedCost(FrozenModel):
-    """Dollars at the planned load on both cost bases."""
-
-    usd_per_hour_usage: NotNegative
-    """Busy time only: the machine time that queries use."""
-    usd_per_hour_allocation: NotNegative
-    """The price of everything rented, busy or idle."""
-    usd_per_1k_usage: NotNegative
-    usd_per_1k_allocation: NotNegative
-    usd_per_1k_correct_usage: NotNegative
-    usd_per_1k_correct_allocation: NotNegative
-
-    @classmethod
-    def of(cls, usage_usd_per_hour: float, allocation_usd_per_hour: float, rate_per_s: float, accuracy: float) -> Self:
-        """Both bases from dollars per hour, the rate in queries per second and the accuracy (above 0)."""
-        per_1k = 1000 / (3600 * rate_per_s)
-        return cls(
-            usd_per_hour_usage=usage_usd_per_hour,
-            usd_per_hour_allocation=allocation_usd_per_hour,
-            usd_per_1k_usage=usage_usd_per_hour * per_1k,
-            usd_per_1k_allocation=allocation_usd_per_hour * per_1k,
-            usd_per_1k_correct_usage=usage_usd_per_hour * per_1k / accuracy,
-            usd_per_1k_correct_allocation=allocation_usd_per_hour * per_1k / accuracy,
-        )
-
-
-class Baseline(ExtendedModel):
-    """A single model that keeps the same promises, on its best node type."""
-
-    added: ClassVar[tuple[str, ...]] = ("fees_usd_per_hour", "mistakes_usd", "is_uncertified")
-    member: Name
-    node_type: Name
-    nodes: PositiveCount
-    accuracy: Fraction
-    cost: PredictedCost
-    fees_usd_per_hour: NotNegative = 0.0
-    """Part of the cost that is paid by the call, at the planned load: tokens of a hosted model, bytes on links."""
-    mistakes_usd: NotNegative | None = None
-    """The price of its mistakes, per query, which the cost does not include; None where mistakes have no price."""
-    is_uncertified: bool = False
-    """True where the model was accurate enough on the sample, but has no certificate. Release 0.3.0 did not record it."""
-    note: str = ""
-
-    @property
-    def in_words(self) -> str:
-        """``large alone``, or ``small alone (uncertified)``."""
-        return f"{self.member} alone{' (uncertified)' if self.is_uncertified else ''}"
-
-
-class Sensitivity(FrozenModel):
-    """The bill with one promise changed."""
-
-    promise: str
-    change: str
-    """In words: ``10 ms more``, ``one more l4-node``."""
-    usd_per_hour: NotNegative
-    """The cost of the cheapest plan of the same cascade after the change."""
-
-
-class LoadPoint(FrozenModel):
-    """The cheapest plans at another load: of the cascade, and of the baseline; None where there is none."""
-
-    rate_per_s: Positive
-    cascade_usd_per_hour: NotNegative | None = None
-    single_usd_per_hour: NotNegative | None = None
-
-
-class Tried(ExtendedModel):
-    """A model or cascade that was tried, with its accuracy and usage dollars on the rows of the search."""
-
-    added: ClassVar[tuple[str, ...]] = ("is_certified",)
-    name: str
-    accuracy: Fraction
-    usd_per_1k: NotNegative
-    is_single: bool = False
-    is_chosen: bool = False
-    is_certified: bool | None = None
-    """None in plans of release 0.3.0 and earlier."""
-
-
-class SolverReport(FrozenModel):
-    """The optimiser's status, and its bound on how much cheaper a plan could be."""
-
-    status: Literal["proved", "gap"]
-    usd_per_hour: NotNegative
-    bound_usd_per_hour: NotNegative
-    candidates: PositiveCount
-    message: str = ""
-
-
-class Plan(ExtendedModel):
+class Plan(PlanFields):
     """The models on each machine, their cost, and the reasons.
 
     >>> plan = coe.open(".").plan()
     >>> [node.node_type for node in plan.nodes]
     ['c7i.large'...]
     """
-
-    added: ClassVar[tuple[str, ...]] = ("scales", "tried")
-    kind: Literal["plan"] = "plan"
-    version: Literal[1] = 1
-    name: Name
-    cascade: Cascade
-    workload: Workload
-    stats: CascadeStats
-    """Results of the cascade on the certification split."""
-    scales: tuple[ProbabilityScale, ...] = ()
-    """For each tier, the way to calibrated probabilities; empty in plans of release 0.2.0 and earlier."""
-    pool: Pool
-    placements: Annotated[tuple[Placement, ...], Field(min_length=1)]
-    router: RouterPlacement
-    nodes: Annotated[tuple[PlannedNodes, ...], Field(min_length=1)]
-    offers: tuple[Offer, ...]
-    """The offers of the nodes above, so that a plan needs no price list beside it."""
-    apis: tuple[ApiPrice, ...] = ()
-    """The prices of the hosted models that placements call."""
-    latency_bound_s: Positive
-    """Predicted upper bound of the promised latency quantile."""
-    tier_latency_s: tuple[Positive, ...]
-    cost: PredictedCost
-    usage_lines: tuple[CostLine, ...]
-    allocation_lines: tuple[CostLine, ...]
-    solver: SolverReport
-    baseline: Baseline | None = None
-    """The single model that the plan is compared with: the cheapest, or the reference. None where none keeps the promises."""
-    unproven: Baseline | None = None
-    """A single model that costs no more than the plan and was accurate enough on the sample, but could not be certified."""
-    python_path: str = ""
-    """Folder that must be importable where members run (that of the pool file)."""
-    rejected: tuple[str, ...] = ()
-    """The cheapest alternatives that were not chosen, with the reason."""
-    sensitivities: tuple[Sensitivity, ...] = ()
-    """Promises that cost money, and the savings from relaxing each a little."""
-    loads: tuple[LoadPoint, ...] = ()
-    """The plan's cascade, or its one model, against the baseline at other loads, in rising order."""
-    tried: tuple[Tried, ...] = ()
-    """What the cascade was chosen from, the cheapest first; empty in plans of release 0.2.0 and earlier."""
-    profile_origins: dict[str, str] = Field(default_factory=dict)
-    """Deployment -> where its timings are from: measured, interpolated, estimated or given; source and date."""
-    simulated: str | None = None
-    """The result of a simulation of the plan, where one was made."""
-    inputs: dict[str, str]
-    """Name of each input -> fingerprint."""
-
-    def offer(self, node_type: str) -> Offer:
-        """The offer behind a node type of the plan."""
-        return Prices(offers=self.offers).offer(node_type)
-
-    def api(self, model: str) -> ApiPrice:
-        """The price of a hosted model of the plan; `InvalidInput` where the plan does not say."""
-        return Prices(offers=self.offers, apis=self.apis).api(model)
-
-    def link(self, placement: Placement) -> Link | None:
-        """The link that a placement's calls cross; None where it runs where the queries arrive."""
-        sites = self.workload.sites
-        return None if sites is None or placement.api else sites.link(self.offer(placement.node_type).site)
 
     def explain(self, profiles: Profiles | None = None, today: str | None = None) -> str:
         """The bill line by line, the promises and their slack, the alternatives, and where figures come from.
@@ -288,21 +48,6 @@ class Plan(ExtendedModel):
 
     def __str__(self) -> str:
         return self.explain()
-
-    @property
-    def slow_tiers(self) -> dict[int, float]:
-        """The tiers that few enough queries reach for the latency promise to leave them out -> seconds until their answers."""
-        until_s = enumerate(itertools.accumulate(self.tier_latency_s))
-        return {tier: seconds for tier, seconds in until_s if seconds > self.workload.latency_s}
-
-    @property
-    def round_trip_s(self) -> dict[str, float]:
-        """Deployment -> round trip of the link that its calls cross; without those that cross none."""
-        crossing = ((p.deployment, self.link(p)) for p in self.placements)
-        return {deployment: link.round_trip_s for deployment, link in crossing if link is not None}
-
-
-# --- A plan in words ----------------------------------------------------------------------------------------------------
 
 
 def _headline(plan: Plan) -> str:

@@ -7,7 +7,7 @@ import pytest
 from coe.cost.model import HOURS_PER_MONTH
 from coe.report.headline import below_headline, headline, verdict
 from coe.report.money import monthly
-from coe.types.plans import LoadPoint, Plan
+from coe.types import LoadPoint, Plan
 from tests import report_case as case
 
 PLANNED_USD, ALONE_USD = 4.68 * HOURS_PER_MONTH, 7.56 * HOURS_PER_MONTH

@@ -116,11 +116,11 @@ def sources() -> list[Path]:
 
 
 @cache
-def imports(path: Path) -> frozenset[str]:
-    """Dotted names of everything that a file imports, also inside functions, but not for type checking alone."""
+def imports(path: Path, *, for_types: bool = False) -> frozenset[str]:
+    """Dotted names of everything that a file imports, also inside functions. for_types: and for type checking alone."""
     tree = ast.parse(path.read_text(encoding="utf-8"))
     for node in ast.walk(tree):
-        if isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING":
+        if not for_types and isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING":
             node.body = []
     found: set[str] = set()
     for node in ast.walk(tree):
@@ -179,7 +179,7 @@ def test_the_table_has_no_circles() -> None:
 
 def test_no_file_imports_itself_through_others() -> None:
     modules = {module_of(path): path for path in PACKAGE.rglob("*.py")}
-    graph = {name: (imports(path) & modules.keys()) - {name} for name, path in modules.items()}
+    graph = {name: (imports(path, for_types=True) & modules.keys()) - {name} for name, path in modules.items()}
     assert tuple(TopologicalSorter(graph).static_order())  # raises CycleError, which names the circle
 
 
