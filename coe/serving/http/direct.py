@@ -11,16 +11,14 @@ import asyncio
 import math
 import time
 from functools import lru_cache
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE
 
+from coe.serving.http.direct_routes import DirectRequest, DirectRoutes
+from coe.serving.http.questions import Reply
 from coe.web.short_path import ServeProtocol
 from coe.web.web_server import BODY_S
-
-if TYPE_CHECKING:
-    from coe.serving.http.direct_routes import DirectRequest, DirectRoutes
-    from coe.serving.http.questions import Reply
 
 MAX_HEAD_BYTES = 4096
 

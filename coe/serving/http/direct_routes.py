@@ -7,7 +7,7 @@ import logging
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 from urllib.parse import unquote
 
 from starlette.requests import Request
@@ -15,10 +15,9 @@ from starlette.responses import Response
 
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import Answers, Overloaded, Submit
-from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, TooSlow
-from coe.serving.http.questions import FAULT, Form, Forms, overloaded
+from coe.serving.http.questions import FAULT, Form, Forms, Reply, overloaded
 from coe.web.access import AccessMiddleware, RequestContext, error_response
 from coe.web.web_server import BODY_S
 
@@ -28,6 +27,18 @@ HEADS_KEPT = 2048
 """Most clients send the same head again and again, but for the length."""
 PLAIN_HEAD = re.compile(r"POST (/[\w./%+,:@~-]*)(?:\?([\w=&]*))? HTTP/1\.1((?:\r\n[\w-]+: [ -~]*)+)", re.ASCII)
 UNUSUAL = frozenset({"transfer-encoding", "content-encoding", "expect", "upgrade", "proxy-connection"})
+
+
+class Connection(Protocol):
+    """The client's connection, as a request uses it."""
+
+    client: tuple[str, int] | None
+
+    def send(self, reply: Reply, request_id: str) -> None:
+        """Write a response."""
+
+    def go_on(self) -> None:
+        """Turn to the next request."""
 
 
 class Head(NamedTuple):
@@ -52,7 +63,7 @@ class DirectRoutes:
         self.head = lru_cache(HEADS_KEPT)(self._head)
         """The meaning of a head, without its empty line; None unless it is plain. Clear it when the plan changes."""
 
-    def begin(self, connection: DirectProtocol, data: bytes) -> DirectRequest | None:
+    def begin(self, connection: Connection, data: bytes) -> DirectRequest | None:
         """The request with this head; None unless it is plain."""
         head = self.head(data)
         return None if head is None else DirectRequest(connection, self, head)
@@ -85,7 +96,7 @@ class DirectRoutes:
 class DirectRequest:
     """A plain request, from its head to its response."""
 
-    def __init__(self, connection: DirectProtocol, routes: DirectRoutes, head: Head) -> None:
+    def __init__(self, connection: Connection, routes: DirectRoutes, head: Head) -> None:
         self._connection, self._routes, self._head = connection, routes, head
         self.lacking = head.body_bytes
         """Bytes of the body that are still to come."""
