@@ -34,7 +34,7 @@ from coe.cluster.labels import (
 from coe.cluster.nodes import NODE_ID_LABEL, Selector, living, possible_offers
 from coe.deploy.connection import connected
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.members.base import Runner, as_inputs, blank_batch, fingerprint, make_runner
+from coe.members.base import as_inputs, blank_batch, fingerprint, make_runner
 from coe.members.local_hardware import cpu_name
 from coe.planner.candidates import hosted_model
 from coe.profiling.estimate import is_cpu_only, time_batches, waiting
@@ -319,7 +319,7 @@ class _Prober:
     def measure(self, name: str, work: _Measurement) -> MemberTimings:
         """Load one member, time it on this device, and close it."""
         member = self._pool.member(name)
-        runner: Runner = make_runner(member, self._pool, self._base_dir)
+        runner = make_runner(member, self._pool, self._base_dir)
         simulated = simulated_device()
         started = time.perf_counter()
         runner.load()

@@ -1,4 +1,4 @@
-"""Runners: a small protocol for models, the known runners, and the fingerprint of a member's code and weights.
+"""Runners: the interface of models, the known runners, and the fingerprint of a member's code and weights.
 
 A runner turns a batch of items into probabilities over the pool's classes. `RUNNERS` maps the `runner` of a member to a factory;
 a dotted path ``package.module:Class`` names one of your own, called as ``Class(member, pool, base_dir)``. Every runner that
@@ -15,12 +15,12 @@ import importlib.util
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from importlib.machinery import ModuleSpec
 from pathlib import Path
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -42,22 +42,6 @@ Batch = NDArray[Any]
 CHUNK_BYTES = 2**20
 
 
-class Runner(Protocol):
-    """A model that can be loaded, queried and closed. `load` comes first; constructing a runner costs nothing."""
-
-    def load(self) -> None:
-        """Read weights and get ready to answer."""
-
-    def predict(self, batch: Batch) -> Probabilities:
-        """Probabilities (n, classes) float32 of a batch (n, *input_shape)."""
-
-    def close(self) -> None:
-        """Free the memory that `load` took."""
-
-    def memory_gib(self) -> float:
-        """Accelerator memory that the loaded model needs."""
-
-
 @dataclass(frozen=True)
 class BatchReply:
     """Answers to a batch, and the tokens that they are billed by.
@@ -75,21 +59,101 @@ class BatchReply:
     answers: IntArray | None = None
 
 
-@runtime_checkable
-class Asking(Protocol):
-    """A runner whose members may give no answer for an item, and may be billed by token: language models."""
+class Runner(ABC):
+    """A model that can be loaded, queried and closed. `load` comes first; constructing a runner costs nothing.
 
-    def ask(self, batch: Batch) -> BatchReply:
-        """As `Runner.predict`, with rows of NaN and of zeros, and with tokens."""
-
-
-def classified(runner: Runner, batch: Batch) -> BatchReply:
-    """A runner's probabilities with its own answers, if it has a method `classify(batch) -> BatchReply`.
-
-    The answer of a model with a decision threshold need not be its most probable class.
+    The four abstract methods are required. All else is optional, and has a default.
     """
-    classify: Callable[[Batch], BatchReply] | None = getattr(runner, "classify", None)
-    return BatchReply(runner.predict(batch)) if classify is None else classify(batch)
+
+    only_answers = False
+    """True where its probabilities are certainties and a row of NaN is a missing vote, as of a language model."""
+    features: tuple[str, ...] = ()
+    """Names of the numbers that the loaded model takes, in their order; empty where it does not know them."""
+    in_order: tuple[str, ...] = ()
+    """The classes in the model's own order, where it knows them by that alone; empty for a model that has their names."""
+    is_by_name = False
+    """True where `in_order` comes from names beside the weights, which a person may have listed in a wrong order."""
+
+    @abstractmethod
+    def load(self) -> None:
+        """Read weights and get ready to answer."""
+
+    @abstractmethod
+    def predict(self, batch: Batch) -> Probabilities:
+        """Probabilities (n, classes) float32 of a batch (n, *input_shape)."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Free the memory that `load` took."""
+
+    @abstractmethod
+    def memory_gib(self) -> float:
+        """Accelerator memory that the loaded model needs."""
+
+    def classify(self, batch: Batch) -> BatchReply:
+        """The probabilities, with the model's own answers where they need not be the most probable classes, and its tokens."""
+        return BatchReply(self.predict(batch))
+
+    @classmethod
+    def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
+        """The columns that a model's file says it was trained on, without loading it for prediction."""
+        del member, base_dir
+        return ()
+
+    def further_classes(self) -> tuple[str, ...]:
+        """The model's classes that the pool lacks, where they are known before `load`."""
+        return ()
+
+    def compare_with_pipeline(self, batch: Batch | None, names: Sequence[str]) -> str:
+        """Compare the loaded model with its library's pipeline, on these items or made-up ones, and return the result in words.
+
+        Raises `InvalidInput` where they differ.
+        """
+        del batch, names
+        return ""
+
+    @property
+    def has_labels(self) -> bool:
+        """False for a loaded model whose library gives only scores, so that it has no `library_answers`."""
+        return True
+
+    def library_answers(self, frame: Any) -> IntArray:
+        """The class indices that the library's own `predict` gives for a DataFrame; for `coe.members.library_answers.RUNNERS`."""
+        raise NotImplementedError
+
+    def unsaid_options(self) -> Mapping[str, str | int]:
+        """Options that the model's file cannot state, each with another value that it may have been trained with."""
+        return {}
+
+    def time_shares(self) -> tuple[float, float]:
+        """`host_share` and `network_share` of `coe.cost.estimate.CoreTimes`, from the batches so far."""
+        return 0.0, 1.0
+
+
+class _Plugin(Runner):
+    """A user's runner that has the required methods, and perhaps `classify` or `ask`, without inheriting from `Runner`."""
+
+    def __init__(self, runner: Any) -> None:
+        self._runner = runner
+        self.only_answers = hasattr(runner, "ask")
+        self._classify: Callable[[Batch], BatchReply] = (
+            runner.ask if self.only_answers else getattr(runner, "classify", super().classify)
+        )
+
+    def load(self) -> None:
+        self._runner.load()
+
+    def predict(self, batch: Batch) -> Probabilities:
+        return np.asarray(self._runner.predict(batch))
+
+    def classify(self, batch: Batch) -> BatchReply:
+        return self._classify(batch)
+
+    def close(self) -> None:
+        self._runner.close()
+
+    def memory_gib(self) -> float:
+        return float(self._runner.memory_gib())
 
 
 Factory = Callable[[Member, Pool, Path], Runner]
@@ -210,68 +274,34 @@ def seen_by(member: Member, pool: Pool) -> Pool:
 
 
 class Checked:
-    """A runner that gets inputs of the pool's type, and whose outputs are checked against the protocol.
+    """A runner that gets inputs of the pool's type, and whose outputs are checked against the interface.
 
     Raises `InvalidInput` naming the member for outputs that break it.
     """
 
-    def __init__(self, runner: Runner, member: str, pool: Pool, threshold: Threshold | None = None) -> None:
+    def __init__(self, runner: object, member: str, pool: Pool, threshold: Threshold | None = None) -> None:
         self._threshold = threshold
-        self._runner = runner
         self._member = member
         self._pool = pool
-        self._ask = runner.ask if isinstance(runner, Asking) else partial(classified, runner)
-        self.only_answers = isinstance(runner, Asking)
-        """True where its probabilities are certainties, and votes may be missing."""
+        self.inner = runner if isinstance(runner, Runner) else _Plugin(runner)
+        """The runner inside, whose outputs are neither checked nor subject to the member's `threshold`."""
 
     def load(self) -> None:
-        self._runner.load()
+        self.inner.load()
 
     @property
     def takes_numbers(self) -> bool:
         """True where it gets float32, whatever the items are."""
         return self._pool.input_dtype == "float32"
 
-    @property
-    def features(self) -> tuple[str, ...]:
-        """Names of the numbers that the loaded model takes, in their order; empty where it does not know them."""
-        return tuple(getattr(self._runner, "features", ()))
-
-    @property
-    def in_order(self) -> tuple[str, ...]:
-        """The classes in the model's own order, where it knows them by that alone; empty for a model that has their names."""
-        return tuple(getattr(self._runner, "in_order", ()))
-
-    @property
-    def is_by_name(self) -> bool:
-        """True where `in_order` comes from names beside the weights, which a person may have listed in a wrong order."""
-        return getattr(self._runner, "is_by_name", False)
-
-    def further_classes(self) -> tuple[str, ...]:
-        """The model's classes that the pool lacks, of a runner that can tell before `load`."""
-        return tuple(getattr(self._runner, "further_classes", tuple)())
-
-    @property
-    def runner(self) -> Runner:
-        """The runner inside, whose outputs are neither checked nor subject to the member's `threshold`."""
-        return self._runner
-
     def compare(self, batch: Batch | None = None, names: Sequence[str] = ()) -> str:
-        """Compare the loaded model with its own pipeline, on these items or made-up ones; `InvalidInput` where they differ.
-
-        Returns the result in words, and nothing for a runner without a pipeline.
-        """
-        compare = getattr(self._runner, "compare_with_pipeline", None)
-        return "" if compare is None else str(compare(batch, names))
-
-    def time_shares(self) -> tuple[float, float]:
-        """`host_share` and `network_share` of `coe.cost.estimate.CoreTimes`, from the batches so far."""
-        return getattr(self._runner, "time_shares", lambda: (0.0, 1.0))()
+        """See `Runner.compare_with_pipeline`."""
+        return self.inner.compare_with_pipeline(batch, names)
 
     def predict(self, batch: Batch) -> Probabilities:
         """The runner's probabilities, checked: shape (n, classes), finite, not negative, rows that sum to 1 within 0.001.
 
-        A row of zeros abstains. Of an `Asking` runner, a row of NaN is a missing vote.
+        A row of zeros abstains. With `only_answers`, a row of NaN is a missing vote.
         """
         return self.ask(batch).probs
 
@@ -279,11 +309,11 @@ class Checked:
         """As `predict`, with the model's own answers, and the tokens of a runner that counts them."""
         batch = as_inputs(batch, self._pool)
         try:
-            reply = self._ask(batch)
+            reply = self.inner.classify(batch)
         except BadPicture:
             reply = self._ask_intact(batch)
         outputs = np.asarray(reply.probs)
-        problem = _output_problem(outputs, (len(batch), len(self._pool.classes)), self.only_answers)
+        problem = _output_problem(outputs, (len(batch), len(self._pool.classes)), self.inner.only_answers)
         if problem is not None:
             rule, found, remedy = problem
             raise InvalidInput(Problem(f"member '{self._member}'", rule, found, remedy))
@@ -292,8 +322,6 @@ class Checked:
         if answers is not None:
             answers = self._own_answers(np.asarray(answers), probs)
         return BatchReply(probs, reply.tokens, reply.unpriced, answers)
-
-    classify = ask
 
     def _own_answers(self, answers: NDArray[Any], probs: Probabilities) -> IntArray | None:
         """The answers, checked; None where all are the most probable classes, so that they need not be sent."""
@@ -310,14 +338,14 @@ class Checked:
         intact = np.array([is_intact(content) for content in batch[:, 0]])
         probs = np.zeros((len(batch), len(self._pool.classes)), dtype=np.float32)
         if intact.any():
-            probs[intact] = self._ask(batch[intact]).probs
+            probs[intact] = self.inner.classify(batch[intact]).probs
         return BatchReply(probs)
 
     def close(self) -> None:
-        self._runner.close()
+        self.inner.close()
 
     def memory_gib(self) -> float:
-        return self._runner.memory_gib()
+        return self.inner.memory_gib()
 
 
 def _output_problem(outputs: NDArray[Any], shape: tuple[int, int], may_be_missing: bool) -> tuple[str, str, str] | None:

@@ -93,7 +93,9 @@ def first_look(pool: Pool, folder: Path, data: DataSet, progress: Callable[[int,
             row_s[member.name] = (time.perf_counter() - started) / len(rows)
             core_s[member.name] = max(1e-9, time.process_time() - used) / len(rows)
         if is_enough:
-            refuse_other_order(member, runner.in_order, answers[:, column], rows.y, pool.classes, runner.is_by_name)
+            refuse_other_order(
+                member, runner.inner.in_order, answers[:, column], rows.y, pool.classes, runner.inner.is_by_name
+            )
     table = PredictionTable(
         members=tuple(row_s),
         classes=pool.classes,

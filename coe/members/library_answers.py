@@ -105,7 +105,7 @@ def compare(member: Member, pool: Pool, folder: Path, sample: FileSample) -> lis
     ours, runner = _asked(member, {}, pool, folder, sample)
     with closing(runner):
         sentences = list(_differences(member, runner, pool, sample, ours.answers))
-        unsaid: Mapping[str, object] = getattr(runner.runner, "unsaid_options", dict)()
+        unsaid = runner.inner.unsaid_options()
     for key, value in unsaid.items():
         changed, runner = _asked(member, {key: value}, pool, folder, sample)
         runner.close()
@@ -117,7 +117,7 @@ def _has_labels(member: Member, pool: Pool, folder: Path) -> bool:
     """True for an ONNX graph with a label output; others have no answers of their own."""
     with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
-        return bool(runner.runner.has_labels)  # type: ignore[attr-defined]
+        return runner.inner.has_labels
 
 
 class _Outcome(NamedTuple):
@@ -146,8 +146,7 @@ def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample
 
     def theirs(frame: Any) -> IntArray:
         with warnings.catch_warnings(action="ignore"):
-            answers: IntArray = runner.runner.library_answers(frame)  # type: ignore[attr-defined]
-        return answers
+            return runner.inner.library_answers(frame)
 
     unchecked = f"{member.name} was not compared with its library's own predict"
     if sample.frame is None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from coe.members.base import Batch, BatchReply, Runner, classified
+from coe.members.base import Batch, BatchReply, Checked
 from coe.types import Probabilities
 
 
@@ -19,7 +19,7 @@ class Paced:
 
     def __init__(
         self,
-        runner: Runner,
+        runner: Checked,
         batch_s: Callable[[int], float],
         *,
         clock_s: Callable[[], float] = time.perf_counter,
@@ -36,12 +36,12 @@ class Paced:
 
     def predict(self, batch: Batch) -> Probabilities:
         """The runner's probabilities, once their time has passed."""
-        return self.classify(batch).probs
+        return self.ask(batch).probs
 
-    def classify(self, batch: Batch) -> BatchReply:
+    def ask(self, batch: Batch) -> BatchReply:
         """The runner's probabilities and answers, once their time has passed. An error is raised at once."""
         due_s = self._clock_s() + self._batch_s(len(batch))
-        reply = classified(self._runner, batch)
+        reply = self._runner.ask(batch)
         if (rest_s := due_s - self._clock_s()) > 0:
             self._sleep(rest_s)
         return reply

@@ -89,7 +89,7 @@ def predict(
 
     for column, member in enumerate(pool.members):
         runner = make_runner(member, pool, folder)
-        has_probs[column] = not runner.only_answers
+        has_probs[column] = not runner.inner.only_answers
         left = _fill_in(probs[:, column], answers[:, column], member.name, data, known)
         for part, reply in _outputs(member, runner, data if len(left) == n else data.rows(left)):
             rows = left[part]
@@ -100,7 +100,7 @@ def predict(
             if progress is not None:
                 progress((column + 1) * n - len(left) + part.stop, n * m)
         own = answers[:, column]
-        refuse_other_order(member, runner.in_order, own, data.y, pool.classes, runner.is_by_name)
+        refuse_other_order(member, runner.inner.in_order, own, data.y, pool.classes, runner.inner.is_by_name)
         probs[own == MISSING_VOTE, column] = 0.0
         if keep is not None:
             keep(table(slice(column, column + 1)))
@@ -259,11 +259,13 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
     if data.columns and runner.takes_numbers:
         cells = as_frame(data.x, data.columns)
         refuse_joined(f"member '{member.name}'", {name: cells[name].to_numpy(np.float64) for name in cells})
-    is_ordered = len(runner.features) == len(data.features) and not data.columns  # cells of records are found by name
-    pairs = zip(data.features, runner.features, strict=True) if is_ordered else ()
+    is_ordered = (
+        len(runner.inner.features) == len(data.features) and not data.columns
+    )  # cells of records are found by name
+    pairs = zip(data.features, runner.inner.features, strict=True) if is_ordered else ()
     other = [ours for ours, theirs in pairs if column_name(ours) != column_name(theirs)]
     if other:
-        rule, remedy = "was trained on other columns, or in another order", ", ".join(runner.features)
+        rule, remedy = "was trained on other columns, or in another order", ", ".join(runner.inner.features)
         raise InvalidInput(
             Problem(f"member '{member.name}'", rule, ", ".join(other[:8]), f"name and order them so: {remedy}")
         )
@@ -275,7 +277,7 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
 
 def replies(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[slice, BatchReply]]:
     """Rows and a loaded member's reply about them, batch by batch."""
-    size = REQUESTS if runner.only_answers else batch_size(data)
+    size = REQUESTS if runner.inner.only_answers else batch_size(data)
     for start in range(0, len(data), size):
         rows = slice(start, min(start + size, len(data)))
         yield rows, _asked(member, runner, data, rows)
@@ -301,7 +303,7 @@ def _asked(member: Member, runner: Checked, data: DataSet, rows: slice) -> Batch
     except Exception as error:
         place = f"member '{member.name}'"
         rule = f"failed on the items '{data.items[rows.start]}' to '{data.items[rows.stop - 1]}'"
-        if not runner.only_answers and (alone := _fails_alone(runner, data, rows)) is not None:
+        if not runner.inner.only_answers and (alone := _fails_alone(runner, data, rows)) is not None:
             rule = f"failed on the item '{data.items[alone]}'"
         remedy = NEW_CATEGORY if "unknown categor" in str(error) else ""
         raise InvalidInput(Problem(place, rule, f"{type(error).__name__}: {error}", remedy)) from error

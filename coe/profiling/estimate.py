@@ -131,7 +131,7 @@ def core_times(member: Member, pool: Pool, folder: Path, sample: NDArray[Any], m
         with _one_thread():
             runs = time_batches(runner.predict, as_inputs(sample, pool), max_seconds)
         memory_gib = runner.memory_gib()
-        host_share, network_share = runner.time_shares()
+        host_share, network_share = runner.inner.time_shares()
     finally:
         runner.close()
     if (wait_s := waiting(runs)) is None:

@@ -18,7 +18,7 @@ import ray
 from ray import serve
 
 from coe.cluster.labels import is_encrypted, simulated_device
-from coe.members.base import BatchReply, Runner, blank_batch, classified, make_runner
+from coe.members.base import BatchReply, Checked, blank_batch, make_runner
 from coe.members.fees import item_fees_usd
 from coe.members.paced import Paced
 from coe.router.queries import MemberReply
@@ -58,14 +58,14 @@ class MemberReplica:
         return await self._server.ask(batch)
 
 
-def answering(load: Callable[[], Runner], node: str) -> Answer:
+def answering(load: Callable[[], Checked | Paced], node: str) -> Answer:
     """Load a runner; the function that answers batches with it, and times them."""
     runner = load()
 
     def answer(batch: np.ndarray) -> MemberReply:
         started = time.perf_counter()
         try:
-            reply = classified(runner, batch)
+            reply = runner.ask(batch)
         except Exception as error:
             if len(batch) == 1:
                 raise
@@ -76,7 +76,7 @@ def answering(load: Callable[[], Runner], node: str) -> Answer:
     return answer
 
 
-def _one_by_one(runner: Runner, batch: np.ndarray) -> BatchReply:
+def _one_by_one(runner: Checked | Paced, batch: np.ndarray) -> BatchReply:
     """The answers to a batch on which a model failed, perhaps for one item with a value that it does not know: that one has NaN.
 
     Raises the model's error where the first items fail alone, too.
@@ -84,7 +84,7 @@ def _one_by_one(runner: Runner, batch: np.ndarray) -> BatchReply:
     replies: list[BatchReply | None] = []
     for item in range(len(batch)):
         try:
-            replies.append(classified(runner, batch[item : item + 1]))
+            replies.append(runner.ask(batch[item : item + 1]))
         except Exception:
             replies.append(None)
             if len(replies) == min(MAX_FAILURES, len(batch)) and not any(replies):
@@ -122,13 +122,13 @@ class HostedReplica:
         )
 
 
-def loaded(pool: Pool, placement: Placement, base_dir: str) -> Runner:
+def loaded(pool: Pool, placement: Placement, base_dir: str) -> Checked | Paced:
     """The member's runner, loaded, slowed down where the accelerator is simulated, and after its slow first call."""
     entry = pool.member(placement.member)
     model = make_runner(entry, pool, Path(base_dir or "."))
-    runner: Runner = model
+    runner: Checked | Paced = model
     if simulated_device() is not None:
-        runner = Paced(runner, placement.batch_s)
+        runner = Paced(model, placement.batch_s)
     runner.load()
     if result := model.compare():  # this machine may have another device, engine or library
         log.info("%s %s", placement.member, result)

@@ -63,7 +63,7 @@ def test_a_model_on_this_machine_needs_no_hub(
 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     if is_noted:
-        runner(tmp_path, revision=commit).further_classes()
+        runner(tmp_path, revision=commit).inner.further_classes()
     away = Mock(side_effect=RuntimeError("no network"))
     monkeypatch.setattr(type(get_session()), "send", away)
     model = runner(tmp_path, revision=commit if is_noted else commit[:7], engine="torch")

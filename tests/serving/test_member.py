@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe.members.base import BatchReply
 from coe.router.queries import Votes
 from coe.serving.member import answering
 from coe.serving.replica_server import ReplicaServer
@@ -21,10 +22,10 @@ HERE = "127.0.0.1"
 class Fragile:
     """A runner that ends the process, or tries to, for an item of 0; and one that ran out of something for 1."""
 
-    def predict(self, batch: np.ndarray) -> np.ndarray:
+    def ask(self, batch: np.ndarray) -> BatchReply:
         if batch[0, 0] == 0:
             sys.exit("the model has had enough")
-        return next(iter([])) if batch[0, 0] == 1 else batch
+        return next(iter([])) if batch[0, 0] == 1 else BatchReply(batch)
 
 
 def served(runner: Any) -> ReplicaServer:
@@ -50,11 +51,11 @@ def test_an_item_that_a_model_cannot_read_takes_no_vote_from_its_neighbours() ->
     class Picky:
         asked = 0
 
-        def predict(self, batch: np.ndarray) -> np.ndarray:
+        def ask(self, batch: np.ndarray) -> BatchReply:
             Picky.asked += 1
             if (batch < 0).any():
                 raise ValueError("unknown category")
-            return np.tile([0.25, 0.75], (len(batch), 1))
+            return BatchReply(np.tile([0.25, 0.75], (len(batch), 1)))
 
     answer = answering(Picky, "node")
     votes = Votes.of(answer(np.array([[1], [-1], [2]])).probs)
@@ -76,12 +77,12 @@ def test_batches_of_serve_and_of_routers_wait_for_each_other() -> None:
     class Slow:
         at_once = most = 0
 
-        def predict(self, batch: np.ndarray) -> np.ndarray:
+        def ask(self, batch: np.ndarray) -> BatchReply:
             self.at_once += 1
             self.most = max(self.most, self.at_once)
             asyncio.run(asyncio.sleep(0.002))  # a model may use an event loop of its own
             self.at_once -= 1
-            return batch
+            return BatchReply(batch)
 
     async def asked() -> None:
         model = Slow()

@@ -13,7 +13,7 @@ that the model has not seen counts as one. It runs on one thread, so that a repl
 from __future__ import annotations
 
 import json
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 from coe.data.labels import known_by_order, listed, pool_classes, spelled, spread
 from coe.data.records import cells_of, column_name
 from coe.errors import InvalidInput, Problem
-from coe.members.base import Batch, BatchReply, resolved
+from coe.members.base import Batch, BatchReply, Runner, resolved
 from coe.members.features import NUMBERS, Cells, Features, named
 from coe.members.runners.categories import Categories
 from coe.types import IntArray, Member, Pool, Probabilities
@@ -34,7 +34,7 @@ Reader = Callable[[Cells], Any]
 """A function from a feature's cells to what the model gets."""
 
 
-class BoostedTreesRunner(ABC):
+class BoostedTreesRunner(Runner):
     """A runner for one of the libraries, which implements `_read`, `_categories`, `_probabilities` and `_predicted`."""
 
     library: ClassVar[str]

@@ -33,7 +33,7 @@ from coe.data.labels import Scores, known_by_order, listed, named, pool_classes,
 from coe.data.records import as_numbers
 from coe.data.tensor_bytes import DTYPES, decoded, encoded, is_fractional
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch
+from coe.members.base import Batch, Runner
 from coe.members.column_tensors import DATATYPES, TABLE, ColumnTensors
 from coe.types import FrozenModel, Member, Pool, Positive, Probabilities
 
@@ -60,7 +60,7 @@ class EndpointOptions(FrozenModel):
     timeout_s: Positive = 60.0
 
 
-class EndpointRunner:
+class EndpointRunner(Runner):
     """Sends each batch as one request."""
 
     def __init__(

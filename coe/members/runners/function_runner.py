@@ -15,11 +15,11 @@ import numpy as np
 from coe.data.images import decoded
 from coe.data.labels import named
 from coe.data.records import as_dicts
-from coe.members.base import Batch, imported
+from coe.members.base import Batch, Runner, imported
 from coe.types import Member, Pool, Probabilities
 
 
-class CallableRunner:
+class CallableRunner(Runner):
     """Calls the function that `model` names, with the member's options as keyword arguments.
 
     The function reads its own files. A file or folder that the member names as `weights` is part of its fingerprint.

@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 
 from coe.data.labels import Logits, Scores, known_by_order, pool_classes, spread, with_names
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, BatchReply, resolved, weight_files
+from coe.members.base import Batch, BatchReply, Runner, resolved, weight_files
 from coe.members.local_hardware import on_cpu
 from coe.members.runners.one_answer import no_classifier
 from coe.members.runners.onnx_inputs import GraphInputs, agrees
@@ -49,7 +49,7 @@ ENOUGH_TO_TELL = 8
 """Number of items from which labels that mostly contradict the probabilities mean that the classes are in another order."""
 
 
-class OnnxRunner:
+class OnnxRunner(Runner):
     """Loads the graph that `weights` names, and turns its output into probabilities."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:

@@ -39,7 +39,7 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.llm.base_url import CHAT, OpenAIAddress
 from coe.llm.dialect import Dialect, plain_text
 from coe.llm.retry_after import retry_after_s
-from coe.members.base import Batch, BatchReply, resolved, row_numbers
+from coe.members.base import Batch, BatchReply, Runner, resolved, row_numbers
 from coe.members.runners.reply_parsing import Read, reader
 from coe.members.shorthand import OpenAIOptions
 from coe.types import Member, Pool, Probabilities
@@ -75,8 +75,10 @@ class ParsedReply:
         return not self.unpriced and self.usage == NOTHING_BILLED
 
 
-class OpenAIRunner:
+class OpenAIRunner(Runner):
     """A client that asks the endpoint about every item of a batch."""
+
+    only_answers = True
 
     def __init__(
         self,
@@ -151,9 +153,9 @@ class OpenAIRunner:
 
     def predict(self, batch: Batch) -> Probabilities:
         """Certainties (n, classes); rows of zeros where the model abstains, of NaN where the request failed."""
-        return self.ask(batch).probs
+        return self.classify(batch).probs
 
-    def ask(self, batch: Batch) -> BatchReply:
+    def classify(self, batch: Batch) -> BatchReply:
         """As `predict`, with the tokens that the endpoint billed.
 
         Raises `Unavailable` where it refused every request permanently, and billed none.

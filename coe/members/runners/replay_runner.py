@@ -12,7 +12,7 @@ import numpy as np
 
 from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem
-from coe.members.base import Batch, BatchReply, resolved, row_numbers
+from coe.members.base import Batch, BatchReply, Runner, resolved, row_numbers
 from coe.storage.files import read_predictions
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable
@@ -20,7 +20,7 @@ from coe.types.tables import PredictionTable
 GIB = 2**30
 
 
-class TableRunner:
+class TableRunner(Runner):
     """Replays the column `options.member` (by default the member's own name) of the table `options.predictions`.
 
     Answers without probabilities are replayed as certainties, and abstentions as rows of zeros.

@@ -29,7 +29,7 @@ from numpy.typing import NDArray
 from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spread
 from coe.data.records import as_frame, cells_of, columns_called
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, BatchReply, make_importable, resolved
+from coe.members.base import Batch, BatchReply, Runner, make_importable, resolved
 from coe.members.runners.one_answer import no_classifier, places_in
 from coe.members.runners.sklearn_categories import encoded_features
 from coe.storage.files import write_atomically
@@ -80,7 +80,7 @@ ARGMAX_CLASSIFIERS = {
 """Estimators whose `predict` is the most probable class, which saves calling it. All others are asked for both."""
 
 
-class SklearnRunner:
+class SklearnRunner(Runner):
     """A runner that loads the estimator in `weights`, and maps its classes to those of the pool."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:

@@ -13,7 +13,7 @@ import numpy as np
 
 from coe.data.labels import Logits
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, imported, resolved
+from coe.members.base import Batch, Runner, imported, resolved
 from coe.members.local_hardware import on_cpu
 from coe.types import Member, Pool, Probabilities
 
@@ -27,7 +27,7 @@ except ImportError as error:
 GIB = 2**30
 
 
-class TorchRunner:
+class TorchRunner(Runner):
     """A runner that calls ``factory(**options)``, loads the weights into the result, and applies softmax to its logits."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:

@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 
 from coe.data.labels import listed
 from coe.errors import Unavailable
-from coe.members.base import Batch
+from coe.members.base import Batch, Runner
 from coe.members.hub.source import Source
 from coe.members.local_hardware import on_cpu
 from coe.types import Member, Pool, Probabilities
@@ -42,7 +42,7 @@ TOLERANCE = {"cpu": 0.001, "cuda": 0.05}
 """The most by which a probability may differ from the pipeline's. GPUs compute in half precision or TF32."""
 
 
-class TransformersRunner:
+class TransformersRunner(Runner):
     """A runner that loads a model with its tokenizer or image processor, and maps its labels to the classes of the pool."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:

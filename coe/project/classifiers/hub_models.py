@@ -49,7 +49,7 @@ def with_further_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
     inputs = {"classes": digest(*pool.classes), **{f"model {m.name}": fingerprint(m, folder) for m in own}}
 
     def further(pool: Pool) -> list[tuple[str, ...]]:
-        return gathered(*(make_runner(member, pool, folder).further_classes for member in own))
+        return gathered(*(make_runner(member, pool, folder).inner.further_classes for member in own))
 
     if cache.stale(CLASSES, inputs) is None:
         return pool.model_copy(update={"classes": tuple(json.loads(files.read_text(cache.path(CLASSES))))})
