@@ -57,7 +57,7 @@ def cluster_here(project: ProjectFolder, fleet: Fleet, tell: Tell) -> Iterator[s
         yield state.address
     except BaseException:
         tell("this failed: ending the Ray nodes that were started for it")
-        local_cluster.down(project.cache.folder)
+        tell(local_cluster.down_keeping_logs(project.cache.folder))
         project.cache.path(STATE).unlink(missing_ok=True)
         raise
 

@@ -267,6 +267,7 @@ def test_only_a_cluster_that_was_started_for_a_failed_deployment_ends(
     monkeypatch.setattr(local_cluster, "current", lambda _: cluster if ran_before else None)
     monkeypatch.setattr(local_cluster, "up", started)
     monkeypatch.setattr(local_cluster, "down", lambda _: steps.append("down") or 0)
+    monkeypatch.setattr(local_cluster, "down_keeping_logs", lambda _: steps.append("down") or "")
     monkeypatch.setattr(routes_deployment, "connected", refused)
     monkeypatch.setattr(rollout, "running", lambda _: before)
     with pytest.raises(Unavailable):
