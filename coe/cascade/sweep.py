@@ -15,11 +15,17 @@ import numba
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cascade.rules import Rule, score, vote
 from coe.types import FloatArray, IntArray
 from coe.types.tables import PredictionTable
-from coe.utils.compiled import compiled
+from coe.utils.compiled import compiled, inner
 
 Bits = NDArray[np.uint8]
+MAX_UNCOMPILED = 200_000
+"""The most answers (sets x items) that the rules themselves are asked for at once: a tenth of a second, against seconds
+to compile their copies. A search asks several times."""
+MIN_ITEMS = 1000
+"""A set with fewer items counts as having so many: each call of a rule has a fixed cost."""
 
 
 @dataclass(frozen=True)
@@ -318,12 +324,14 @@ def _at_least(values: FloatArray, weights: FloatArray, bars: FloatArray) -> Floa
 
 # --- Items that a set of members gets right when its votes are counted together ---------------------------------------
 #
-# One row per set, for thousands of sets: the same answers as the rules `score` and `vote` give, compiled.
+# One row per set, for thousands of sets: the same answers as the rules `score` and `vote` give, compiled where they are many.
 
 
 def right_by_score(table: PredictionTable, sets: Sequence[Sequence[int]]) -> Bits:
     """(sets, items): 1 where the plurality of a set of columns, ties to the highest mean probability, is right."""
     assert table.probs is not None
+    if _is_small(table, sets):
+        return _right_by_rule(score, table, sets)
     top = table.top
     if top is None:
         top = np.zeros((1, 1, 1), dtype=np.int32)
@@ -335,9 +343,24 @@ def right_by_score(table: PredictionTable, sets: Sequence[Sequence[int]]) -> Bit
 
 def right_by_vote(table: PredictionTable, sets: Sequence[Sequence[int]]) -> Bits:
     """(sets, items): 1 where the plurality of a sequence of columns, ties to the earliest, is right."""
+    if _is_small(table, sets):
+        return _right_by_rule(vote, table, sets)
     members, sizes = _padded(sets)
     result = np.zeros((len(sets), len(table)), dtype=np.uint8)
     _vote_rows(table.answers, table.labels, members, sizes, result)
+    return result
+
+
+def _is_small(table: PredictionTable, sets: Sequence[Sequence[int]]) -> bool:
+    """True where the rules are quicker. They copy the probabilities of all classes, which the compiled copies do not."""
+    width = 1 if table.probs is None else 1 + table.probs.shape[2] // 10
+    return len(sets) * max(len(table), MIN_ITEMS) * width <= MAX_UNCOMPILED
+
+
+def _right_by_rule(rule: Rule, table: PredictionTable, sets: Sequence[Sequence[int]]) -> Bits:
+    result = np.zeros((len(sets), len(table)), dtype=np.uint8)
+    for row, columns in enumerate(sets):
+        result[row] = rule(table.outputs([table.members[c] for c in columns])).answer == table.labels
     return result
 
 
@@ -349,7 +372,7 @@ def _padded(sets: Sequence[Sequence[int]]) -> tuple[NDArray[np.int64], NDArray[n
     return members, sizes
 
 
-@compiled(nogil=True)
+@inner
 def _given(probs, top, listed, item, member, label):  # type: ignore[no-untyped-def]  # pragma: no cover
     """Probability that a member gives to a class; 0 where it does not list it."""
     if not listed:

@@ -20,7 +20,7 @@ import numpy as np
 from coe.router.capacity import ALONE
 from coe.simulator.network import Network, QueryLoad
 from coe.types import FloatArray, IntArray
-from coe.utils.compiled import compiled
+from coe.utils.compiled import compiled, inner
 
 
 @dataclass(frozen=True)
@@ -75,7 +75,10 @@ def run(network: Network, load: QueryLoad, jitter: FloatArray) -> Outcome:
     entered, batched = np.full((queries, tiers), np.nan), np.full((queries, tiers), np.nan)
     log = np.empty((most_calls, 3), dtype=np.int64)
     times = np.empty((most_calls, 3))
-    done_s, _, _, count = _simulate(*_arguments(network, load, jitter), 0.0, entered, batched, log, times, True)
+    done_s, by_tier, by_placement = _results(network, load)
+    count = _simulate(
+        *_arguments(network, load, jitter), 0.0, done_s, by_tier, by_placement, entered, batched, log, times, True
+    )
     log, times = log[:count], times[:count]
     calls = CallTable(log[:, 0], log[:, 1], log[:, 2], times[:, 0], times[:, 1], times[:, 2])
     return Outcome(done_s, entered, batched, calls)
@@ -83,12 +86,19 @@ def run(network: Network, load: QueryLoad, jitter: FloatArray) -> Outcome:
 
 def run_totals(network: Network, load: QueryLoad, jitter: FloatArray, since_s: float = 0.0) -> EngineTotals:
     """The end of every query, and sums of the events from `since_s` on."""
-    none, no_log = np.empty((1, network.tiers)), np.empty((1, 3), dtype=np.int64)
-    done_s, by_tier, by_placement, _ = _simulate(
-        *_arguments(network, load, jitter), since_s, none, none.copy(), no_log, np.empty((1, 3)), False
+    none, no_log = np.empty((0, 0)), np.empty((0, 0), dtype=np.int64)
+    done_s, by_tier, by_placement = _results(network, load)
+    _simulate(
+        *_arguments(network, load, jitter), since_s, done_s, by_tier, by_placement, none, none, no_log, none, False
     )
     calls, items = (by_placement[:, i].astype(np.int64) for i in range(2))
     return EngineTotals(done_s, by_tier[:, 0].astype(np.int64), by_tier[:, 1], calls, items, *by_placement[:, 2:].T)
+
+
+def _results(network: Network, load: QueryLoad) -> tuple[FloatArray, FloatArray, FloatArray]:
+    """The arrays that every run fills: the end of each query; for each tier, queries and seconds in the queue; for each
+    placement, calls, items, busy seconds, and seconds x items of waiting and of computing."""
+    return np.full(len(load.arrival_s), np.nan), np.zeros((network.tiers, 2)), np.zeros((len(network.replicas), 5))
 
 
 def _arguments(network: Network, load: QueryLoad, jitter: FloatArray) -> tuple[object, ...]:
@@ -107,18 +117,40 @@ def _arguments(network: Network, load: QueryLoad, jitter: FloatArray) -> tuple[o
         network.staged,
         network.member_tier,
         network.first_placement,
-        network.replicas,
+        np.concatenate([[0], np.cumsum(network.replicas)]),
         network.traffic,
         network.hop_s,
         network.service_s,
         np.ascontiguousarray(jitter),
+        *_initial_state(network, len(load.arrival_s)),
     )
 
 
-@compiled()
-def _sift_down(heap, at, size):  # type: ignore[no-untyped-def]
-    """Restore a heap of numbers whose entry `at` may be too large."""
-    value = heap[at]
+def _initial_state(network: Network, queries: int) -> tuple[object, ...]:
+    """The working arrays of `_simulate`. Allocating them there would double the time to compile it."""
+    routers = network.routers
+    lanes, slots = routers * network.tiers, routers * int(network.in_flight.sum())
+    joined_s = np.empty(queries)  # from a query's arrival on: when it joins, or joined, its present tier's queue
+    router_free_s = np.zeros(routers)
+    coming = np.arange(routers)  # the next query of each router to join the first tier's queue
+    # a query is in one tier's queue at a time, and joins each at most once
+    queue = np.empty((lanes, queries // routers + 1), dtype=np.int32)
+    head, tail, under_way, alone = np.zeros((4, lanes), dtype=np.int64)
+    last_s = np.full(lanes, -np.inf)
+    batch_of = np.empty((slots, network.batch_size.max()), dtype=np.int32)
+    batch_count, batch_lane, done_numbers = np.zeros((3, slots), dtype=np.int64)
+    free_slots, done_times = np.arange(slots - 1, -1, -1), np.empty(slots)
+    free_at, credit = np.zeros(network.replicas.sum()), np.zeros(len(network.replicas))
+    return (
+        *(joined_s, router_free_s, coming, queue, head, tail, under_way, last_s, alone),
+        *(batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit),
+    )
+
+
+@inner
+def _sift_down(heap):  # type: ignore[no-untyped-def]
+    """Restore a heap of numbers whose first entry may be too large."""
+    at, size, value = 0, len(heap), heap[0]
     while True:
         child = 2 * at + 1
         if child >= size:
@@ -132,7 +164,7 @@ def _sift_down(heap, at, size):  # type: ignore[no-untyped-def]
     heap[at] = value
 
 
-@compiled()
+@inner
 def _push(times, numbers, size, time, number):  # type: ignore[no-untyped-def]
     """Add to a heap of (time, number); ties go to the lower number, which is the batch sent first."""
     at = size
@@ -145,7 +177,7 @@ def _push(times, numbers, size, time, number):  # type: ignore[no-untyped-def]
     times[at], numbers[at] = time, number
 
 
-@compiled()
+@inner
 def _pop(times, numbers, size):  # type: ignore[no-untyped-def]
     """Remove the first entry of a heap of (time, number) with `size` entries."""
     size -= 1
@@ -167,7 +199,7 @@ def _pop(times, numbers, size):  # type: ignore[no-untyped-def]
     times[at], numbers[at] = time, number
 
 
-@compiled()
+@inner
 def _arrive(tier, now, wait_s, others, last_s, alone):  # type: ignore[no-untyped-def]
     """Count an arrival as `coe.router.capacity.ArrivalGaps` does. others: queries that are in the tier already."""
     if now != last_s[tier]:
@@ -177,59 +209,19 @@ def _arrive(tier, now, wait_s, others, last_s, alone):  # type: ignore[no-untype
 
 @compiled()
 def _simulate(  # type: ignore[no-untyped-def]
-    arrival_s,
-    item,
-    end_tier,
-    asked,
-    routers,
-    router_query_s,
-    router_call_s,
-    batch_size,
-    in_flight,
-    at_work,
-    wait_s,
-    staged,
-    member_tier,
-    first_placement,
-    replicas,
-    traffic,
-    hop_s,
-    service_s,
-    jitter,
-    since_s,
-    entered_s,
-    batched_s,
-    log,
-    log_times,
-    keep,
-):
-    queries, tiers, placements = len(arrival_s), len(batch_size), len(replicas)
-    done_s = np.full(queries, np.nan)
-    joined_s = np.empty(queries)  # from a query's arrival on: when it joins, or joined, its present tier's queue
-    router_free_s = np.zeros(routers)
-    coming = np.arange(routers)  # the next query of each router to join the first tier's queue
-    # a query is in one tier's queue at a time, and joins each at most once
-    lanes = routers * tiers
-    queue = np.empty((lanes, queries // routers + 1), dtype=np.int32)
-    head, tail, under_way = np.zeros(lanes, np.int64), np.zeros(lanes, np.int64), np.zeros(lanes, np.int64)
-    last_s, alone = np.full(lanes, -np.inf), np.zeros(lanes, np.int64)
-    slots = routers * in_flight.sum()
-    largest = batch_size.max()
-    batch_of = np.empty((slots, largest), dtype=np.int32)
-    batch_count, batch_lane = np.zeros(slots, np.int64), np.zeros(slots, np.int64)
-    free_slots = np.arange(slots)[::-1].copy()
+    arrival_s, item, end_tier, asked,
+    routers, router_query_s, router_call_s, batch_size, in_flight, at_work, wait_s, staged,
+    member_tier, first_placement, first_replica, traffic, hop_s, service_s, jitter,
+    joined_s, router_free_s, coming, queue, head, tail, under_way, last_s, alone,
+    batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit,
+    since_s, done_s, by_tier, by_placement, entered_s, batched_s, log, log_times, keep,
+):  # fmt: skip
+    """Run all events, and return the number of calls."""
+    queries, tiers, lanes, slots = len(arrival_s), len(batch_size), len(queue), len(free_slots)
+    jitters = jitter.shape[1]
+    # a literal 0 has a type of its own, for which the functions that get it would be compiled once more
+    pending = sent = call_number = next_arrival = np.int64(0)
     free_count = slots
-    done_times, done_numbers = np.empty(slots), np.empty(slots, np.int64)
-    pending, sent = 0, 0
-    offset = np.zeros(placements + 1, np.int64)
-    for p in range(placements):
-        offset[p + 1] = offset[p] + replicas[p]
-    free_at = np.zeros(offset[placements])
-    credit = np.zeros(placements)
-    by_tier = np.zeros((tiers, 2))  # queries, seconds in the queue
-    by_placement = np.zeros((placements, 5))  # calls, items, busy seconds; seconds x items of waiting and of computing
-    call_number, jitters = 0, jitter.shape[1]
-    next_arrival = 0
     while True:
         now = np.inf
         kind = 0
@@ -334,11 +326,11 @@ def _simulate(  # type: ignore[no-untyped-def]
                             if credit[i] > credit[p]:
                                 p = i
                         credit[p] -= total
-                    lane = free_at[offset[p] : offset[p + 1]]
+                    lane = free_at[first_replica[p] : first_replica[p + 1]]
                     start = max(asked_s, lane[0])
                     busy = service_s[p, n] * jitter[p, call_number % jitters]
                     lane[0] = start + busy
-                    _sift_down(lane, 0, len(lane))
+                    _sift_down(lane)
                     if keep:
                         log[call_number, 0], log[call_number, 1], log[call_number, 2] = m, p, n
                         log_times[call_number, 0] = asked_s
@@ -355,4 +347,4 @@ def _simulate(  # type: ignore[no-untyped-def]
                 _push(done_times, done_numbers, pending, replied_s, sent * slots + slot)
                 pending += 1
                 sent += 1
-    return done_s, by_tier, by_placement, call_number
+    return call_number

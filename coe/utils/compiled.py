@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 import numba
+from numba.extending import register_jitable
 
 IS_KEPT = "NUMBA_CACHE_DIR" in os.environ or os.path.isabs(os.path.expanduser("~"))
 
@@ -25,3 +26,8 @@ def compiled(**options: Any) -> Callable[[Callable[..., Any]], Any]:
             return numba.njit(**options)(function)
 
     return compile_it
+
+
+def inner(function: Callable[..., Any]) -> Any:
+    """A decorator for a function that only compiled ones call: it is compiled with them, without an entry point for Python."""
+    return register_jitable(function)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest import mock
 
 import numpy as np
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coe.cascade import sweep
 from coe.cascade.decide import decide
 from coe.cascade.sweep import right_by_score, right_by_vote
 from coe.types import ABSTAINED, Tier
@@ -35,5 +37,7 @@ def test_the_search_counts_the_answers_that_decide_gives(
         table = replace(table, answers=np.where(silent, ABSTAINED, table.answers), probs=probs)
     tier = Tier(members=tuple(MEMBERS[v] for v in voters), rule="score" if has_probs else "vote")
     expected = decide(tier, table.outputs(tier.members)).answer == table.labels
-    compiled = (right_by_score if has_probs else right_by_vote)(table, [voters])[0]
-    np.testing.assert_array_equal(compiled.astype(np.bool_), expected)
+    for most in (0, sweep.MAX_UNCOMPILED):  # compiled, and by the rules
+        with mock.patch.object(sweep, "MAX_UNCOMPILED", most):
+            found = (right_by_score if has_probs else right_by_vote)(table, [voters])[0]
+        np.testing.assert_array_equal(found.astype(np.bool_), expected)

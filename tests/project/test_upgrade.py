@@ -1,4 +1,4 @@
-"""Other code of the same version computes again what it may compute otherwise, and repeats nothing that was measured or paid for."""
+"""Other code of the same version computes results again, and repeats nothing that was measured or paid for."""
 
 from __future__ import annotations
 
