@@ -76,6 +76,15 @@ def serve_details() -> dict[str, Any]:
     return {} if client is None else client.get_serve_details()
 
 
+def statuses(name: str) -> list[str]:
+    """The status of an application and of each of its deployments. Far cheaper than `serve.status()`, which has every replica."""
+    client = _get_global_client(raise_if_no_controller_running=False)
+    if client is None:
+        return []
+    found = client.get_serve_status(name)
+    return [str(found.app_status.status), *(f"{each.name} {each.status}" for each in found.deployment_statuses)]
+
+
 def differences(config: Mapping[str, Any]) -> list[str]:
     """The settings of the running Ray Serve that a `serve.yaml` wants otherwise, and that it takes only when it starts,
     as in "listens on ..., not on ..."."""

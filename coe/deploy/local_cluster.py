@@ -59,7 +59,7 @@ OBJECT_STORE_BYTES = 80 * 2**20
 ONE_THREAD_ENV = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
 """`coe` measures the CPU time of one thread, so numerical libraries must not start others."""
 
-HEAD_ENV = {"RAY_preload_python_modules": "ray.serve"}
+HEAD_ENV = {"RAY_enable_worker_prestart": "1", "RAY_preload_python_modules": "ray.serve"}
 """The head's idle worker becomes Serve's controller, and imports Serve while the other nodes join."""
 WORKER_NODE_ENV = {"RAY_enable_worker_prestart": "0", "RAY_prestart_worker_first_driver": "0"}
 """Replicas have a runtime environment of their own, so they cannot use the idle workers that Ray would start for each CPU."""

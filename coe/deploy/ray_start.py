@@ -13,14 +13,8 @@ from unittest import mock
 
 from ray._private.node import Node
 
-UNUSED = (
-    "ray.serve.scripts",
-    "ray.dashboard.modules.job.cli",
-    "ray.util.state.state_cli",
-    "ray.dashboard.optional_deps",
-)
-"""Modules that Ray's minimal installation cannot import either: the commands `ray serve`, `ray job` and `ray list`, and what the
-dashboard's agent needs to report to a dashboard. They take most of a node's time to start."""
+UNUSED = ("ray.serve.scripts", "ray.dashboard.modules.job.cli", "ray.util.state.state_cli")
+"""The commands `ray serve`, `ray job` and `ray list`, which are optional for Ray and take most of its time to import."""
 
 
 def without_dashboard() -> AbstractContextManager[object]:

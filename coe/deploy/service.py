@@ -20,6 +20,7 @@ from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cluster.nodes import HEAD as HEAD
 from coe.cluster.nodes import Matching, Node, living, possible_offers
 from coe.cost.machines import name_of, price_list
+from coe.deploy.applications import statuses
 from coe.deploy.build import APPLICATION
 from coe.deploy.connection import connected
 from coe.deploy.first_rows import exception_in
@@ -33,7 +34,9 @@ READY_S = 180.0
 LOADING_S = 1800.0
 """The same while a replica starts: it may load its weights over a slow network."""
 TELL_S = 30.0
-POLL_S = 0.25
+POLL_S = 0.1
+DETAILS_S = 5.0
+"""Seconds between two looks at all replicas while no status changes. Each takes CPU time that starting replicas need."""
 ON_HEAD = {"num_cpus": 0, "resources": {HEAD: 0.001}}
 """Ray's options for a task or an actor that must run on the head."""
 _COLORS = re.compile(r"\x1b\[[0-9;]*m")
@@ -145,7 +148,7 @@ def wait_until_ready(
     began_s = changed_s = told_s = time.monotonic()
     late, took_s = set[str](), dict[str, float]()
     while True:
-        now = rollout(name)
+        seen, now = statuses(name), rollout(name)
         if now.failure:
             raise given_up(now.failure)
         late.update(now.waiting)
@@ -164,6 +167,14 @@ def wait_until_ready(
         if str(now) != told or now_s - told_s > TELL_S:
             told, told_s = str(now), now_s
             tell(told)
+        _wait_for_change(name, seen, POLL_S if now.is_complete else DETAILS_S)
+
+
+def _wait_for_change(name: str, seen: list[str], timeout_s: float) -> None:
+    """Return when an application's `statuses` are no longer those seen, or the time is over."""
+    due_s = time.monotonic() + timeout_s
+    time.sleep(POLL_S)
+    while time.monotonic() < due_s and statuses(name) == seen:
         time.sleep(POLL_S)
 
 
@@ -233,7 +244,7 @@ def wait_until_running(address: str, timeout_s: float, name: str = APPLICATION) 
     deadline = time.monotonic() + timeout_s
     with connected(address):
         while True:
-            application = serve.status().applications.get(name)
+            seen, application = statuses(name), serve.status().applications.get(name)
             status = "NOT_STARTED" if application is None else str(application.status.value)
             if status == "RUNNING":
                 return
@@ -245,7 +256,7 @@ def wait_until_running(address: str, timeout_s: float, name: str = APPLICATION) 
                 raise Unavailable(
                     f"the service is {status} after {timeout_s:.0f} s:\n" + _last_lines("\n".join(waiting))
                 )
-            time.sleep(POLL_S)
+            _wait_for_change(name, seen, min(DETAILS_S, deadline - time.monotonic()))
 
 
 def _why_failed(application: ApplicationStatusOverview) -> str:

@@ -47,6 +47,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 def serving(monkeypatch: pytest.MonkeyPatch, states: Iterator[Record], ready: int) -> None:
     """Have Serve report these states one after the other, and `/readyz` this HTTP status."""
     monkeypatch.setattr(service.serve, "status", lambda: Record(applications={"shop": next(states)}))
+    monkeypatch.setattr(service, "statuses", lambda _: [])
     monkeypatch.setattr(service, "_response", lambda _: (ready, ""))
 
 
@@ -96,3 +97,13 @@ def test_a_model_that_cannot_start_is_named_with_its_exception(monkeypatch: pyte
     with pytest.raises(Unavailable, match="could not be deployed:\nlarge: KeyError: 'age'\nNothing answers"):
         service.wait_until_ready("shop", URL)
     assert clock.now_s == 0
+
+
+def test_all_replicas_are_looked_at_only_when_a_status_has_changed(
+    monkeypatch: pytest.MonkeyPatch, clock: Clock
+) -> None:
+    states = [application("DEPLOYING", large="STARTING"), application("RUNNING", large="HEALTHY")]
+    serving(monkeypatch, iter(states), 200)
+    monkeypatch.setattr(service, "DETAILS_S", 3600.0)
+    monkeypatch.setattr(service, "statuses", lambda _: ["DEPLOYING" if clock.now_s < 600 else "RUNNING"])
+    assert service.wait_until_ready("shop", URL) == {"large": 600}
