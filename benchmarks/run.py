@@ -21,6 +21,7 @@ BENCHMARKS = (
     "http_client",
     "serving",
     "timings",
+    "startup",
     "overload",
     "chaos",
     "soak",
