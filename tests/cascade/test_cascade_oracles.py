@@ -229,6 +229,7 @@ def test_search_finds_the_whole_front_and_the_cheapest_that_may_be_chosen(
         assert (None if found.chosen is None else round(found.chosen.cost_per_1k, 6)) == min(allowed, default=None)
 
 
+@pytest.mark.slow
 def test_the_front_says_what_its_cascades_do() -> None:
     table = eighths(240, 5, 9, 0.3)
     sample = table.split("calibration")

@@ -83,6 +83,7 @@ def test_votes_have_their_quorums_as_gates() -> None:
     assert [g.quorum for g in gates] == [3, 2]
 
 
+@pytest.mark.slow
 def test_the_loosest_certifiable_step_is_taken() -> None:
     table = factories.table(n=4000)
     certified = calibrate(factories.cascade(), table, "large", EPSILON, DELTA, "loss")
@@ -207,6 +208,7 @@ def test_an_edited_certificate_is_refused(edit: dict[str, float], reason: str) -
         verify_certificate(edited, table)
 
 
+@pytest.mark.slow
 def test_gains_make_the_claim_of_excess_the_stronger_tool() -> None:
     table = factories.table(n=4000, seed=4)
     excess = calibrate(factories.cascade(), table, "large", 0.05, DELTA, "excess")

@@ -37,6 +37,7 @@ def found(cascade: coe.Cascade, predictions: PredictionTable) -> float:
     return float((route(cascade, test).answer == 1)[test.labels == 1].mean())
 
 
+@pytest.mark.slow
 def test_the_search_finds_a_cascade_that_keeps_the_limit_of_a_class() -> None:
     predictions = table()
     usual = coe.certify(coe.search(predictions, COSTS, "large", max_loss=0.04), predictions)

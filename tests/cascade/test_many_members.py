@@ -9,6 +9,7 @@ from coe.cascade.space import Space
 from tests import factories
 
 
+@pytest.mark.slow
 def test_a_large_space_is_searched_with_the_members_that_small_tiers_use() -> None:
     accuracy = {f"m{n}": 0.70 + 0.01 * n for n in range(14)} | {"large": 0.95}
     table = factories.table(n=900, members=tuple(accuracy), accuracy=accuracy)

@@ -44,6 +44,7 @@ def test_the_test_rejects_a_true_excess_no_oftener_than_it_may(n: int, most: int
     assert delta / 2 < max(wrong) <= delta
 
 
+@pytest.mark.slow
 def test_the_test_finds_what_is_true_more_often_than_one_that_counts_alone() -> None:
     """Among 600 rows with 2% losses and 2% gains; ordered by losses less gains alone, the same outcomes show it in 13%."""
     draws = np.random.default_rng(1).multinomial(600, [0.02, 0.02, 0.96], size=400)
@@ -51,6 +52,7 @@ def test_the_test_finds_what_is_true_more_often_than_one_that_counts_alone() -> 
     assert 0.24 < np.mean(found) < 0.33
 
 
+@pytest.mark.slow
 @given(lost=st.integers(0, 20), gained=st.integers(0, 20), epsilon=st.sampled_from([0.005, 0.01, 0.03]))
 def test_the_bound_keeps_the_excess_that_the_test_allows(lost: int, gained: int, epsilon: float) -> None:
     bound = excess_upper_bound(lost, gained, 600, 0.05, aim=epsilon)

@@ -64,6 +64,7 @@ def test_the_path_falls_in_cost_and_in_safety(table: PredictionTable) -> None:
     assert found[0][1] > found[-1][1]
 
 
+@pytest.mark.slow
 def test_only_certificates_come_from_the_path(table: PredictionTable, front: Front) -> None:
     assert front.path
     pooled = [point.cascade for point in front.path]

@@ -62,6 +62,7 @@ def test_rows_are_drawn_as_they_would_come() -> None:
         assert (strata.number[drawn] == 0).mean() == pytest.approx(0.1, abs=0.001)
 
 
+@pytest.mark.slow
 def test_what_is_certified_on_a_rebalanced_sample_holds_in_service() -> None:
     balanced, natural = rebalanced(), table(50_000, IN_SERVICE, seed=5)
     front = coe.search(balanced, COSTS, "large", max_loss=0.01)

@@ -35,6 +35,7 @@ def cost_of(cascade: Cascade, table: PredictionTable) -> float:
     return float(1000 * np.mean([sum(COST[m] for t in cascade.tiers[: last + 1] for m in t.members) for last in tier]))
 
 
+@pytest.mark.slow
 def test_answers_alone_are_searched_by_vote() -> None:
     front = search(factories.table(probs=False), PRICES, "large", EPSILON, DELTA, PLAIN, claim="loss")
     assert all(t.rule == "vote" for p in front.points for t in p.cascade.tiers)
@@ -69,6 +70,7 @@ def test_candidates_are_cheaper_than_the_reference_and_each_cheaper_than_the_one
     assert front.chosen in front.candidates
 
 
+@pytest.mark.slow
 def test_disagreement_is_searched_as_a_loss_where_the_reference_is_always_right() -> None:
     table = factories.table(n=2000, seed=5)
     reference = table.answers[:, table.members.index("large")]

@@ -163,6 +163,7 @@ def test_a_loss_that_is_too_large_leaves_the_reference_alone(digits: Any) -> Non
     assert fitted.cost_ == fitted.reference_cost_
 
 
+@pytest.mark.slow
 def test_estimators_without_names_are_called_after_their_class(digits: Any) -> None:
     estimators = [
         RidgeClassifier(),
@@ -322,6 +323,7 @@ def test_the_bench_has_rows_of_a_saved_folder_to_send(
     assert set(sent[0].splits.tolist()) == {"certification"}
 
 
+@pytest.mark.slow
 def test_a_rare_class_is_promised_certified_and_saved(tmp_path: Path) -> None:
     x, fraud = make_classification(12_000, n_informative=8, weights=[0.85], class_sep=1.5, flip_y=0.0, random_state=0)
     y = np.where(fraud, "no", "fine")

@@ -88,6 +88,7 @@ def test_routes_are_described_on_a_terminal_too() -> None:
     assert done.stdout.startswith("gpt-5.5: asks mini and flash first, else large")
 
 
+@pytest.mark.slow
 def test_a_terminal_without_our_characters_gets_others() -> None:
     plain = {**os.environ, "PYTHONIOENCODING": "ascii"}
     command = [Path(sys.executable).parent / "coe", "doctor"]

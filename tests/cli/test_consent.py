@@ -125,6 +125,7 @@ def test_keys_that_models_do_have_are_no_secrets_of_others(
     assert found.secrets_of_others == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["no terminal", "--yes", "COE_AGREE"])
 def test_nobody_waits_for_an_answer_that_was_given_or_cannot_come(
     folder: Path, way: str, monkeypatch: pytest.MonkeyPatch

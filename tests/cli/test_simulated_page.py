@@ -16,6 +16,7 @@ from tests.plan_case import planned
 PIECES, RATE_PER_S = 12, 40.0
 
 
+@pytest.mark.slow
 def test_it_has_a_past_at_the_simulated_load_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(simulated_page, "MAX_PIECES", PIECES)
     trial = Trial(planned(rate_per_s=RATE_PER_S), factories.profiles(), factories.table(n=400))

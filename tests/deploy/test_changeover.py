@@ -68,6 +68,7 @@ def busier() -> Plan:
     return PLAN.model_copy(update={"placements": placements, "workload": workload})
 
 
+@pytest.mark.slow
 def test_another_load_restarts_nothing() -> None:
     change = changeover(version(), version(busier()), FULL)
     assert restarted(change) == [set()]
@@ -110,6 +111,7 @@ def test_one_of_two_routers_with_other_settings_answers_while_the_other_restarts
     assert not any("503" in note for note in change.notes())
 
 
+@pytest.mark.slow
 def test_a_model_that_leaves_goes_on_until_the_router_has_left_it() -> None:
     """The plan with a model less is the one before."""
     smaller = PLAN.model_copy(update={"placements": PLAN.placements[1:]})
@@ -148,12 +150,14 @@ def test_packages_in_ray_are_in_use_even_where_the_only_replica_that_needs_one_d
     assert keeper.ray_actor_options["runtime_env"]["py_modules"] == ["gcs://model.zip", "gcs://router.zip"]
 
 
+@pytest.mark.slow
 def test_other_code_of_the_same_version_restarts_the_router_and_the_models(monkeypatch: pytest.MonkeyPatch) -> None:
     before = version()
     monkeypatch.setattr(versions, "release_id", lambda: f"{coe.__version__}+000000000000")
     assert set().union(*restarted(changeover(before, version(), EMPTY))) == {ROUTER, *NAMES}
 
 
+@pytest.mark.slow
 def test_machines_that_others_use_are_named() -> None:
     head = FreeResources({NODE_TYPE_LABEL: PLAN.router.node_type}, cpus=64.0, gpus=0.0)
     assert without_room(version(), [head, *EMPTY]) == {}

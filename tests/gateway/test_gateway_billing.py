@@ -99,6 +99,7 @@ def test_what_a_model_costs_that_the_config_does_not_name(asked: str, usd: float
     assert [call.usd for call in calls] == [None if usd is None else pytest.approx(usd), None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [0, 200])
 def test_what_a_killed_gateway_had_not_written_down_is_found_once(tmp_path: Path, others: int) -> None:
     """Three calls began, one is in the ledger, and then the process is gone. Damaged files beside its own change nothing.

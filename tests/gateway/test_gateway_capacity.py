@@ -40,6 +40,7 @@ def stream(stack, port):
     return connection.getresponse()
 
 
+@pytest.mark.slow
 def test_a_full_gateway_refuses_at_once_and_recovers(tmp_path):
     with gateway(tmp_path) as port:
         url = f"http://127.0.0.1:{port}"
@@ -60,6 +61,7 @@ def test_a_full_gateway_refuses_at_once_and_recovers(tmp_path):
             assert stream(stack, port).status == 200
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux spreads connections evenly")
 def test_three_processes_take_three_times_as_many(tmp_path):
     with gateway(tmp_path, "--processes", "3") as port, ExitStack() as stack:

@@ -121,6 +121,7 @@ def test_one_of_two_gateways_on_two_machines_is_killed(tmp_path: Path) -> None:
     assert unknown <= REQUESTS // 5, "only calls in progress at the killed gateway"
 
 
+@pytest.mark.slow
 def test_another_process_begins_where_one_was_killed(tmp_path: Path) -> None:
     provider = Provider()
     with running(provider) as url:

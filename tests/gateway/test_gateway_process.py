@@ -83,6 +83,7 @@ def ask(client: OpenAI) -> str:
     return reply.choices[0].message.content or ""
 
 
+@pytest.mark.slow
 def test_routes_change_and_the_last_request_is_answered_before_the_end(
     gateway: tuple[subprocess.Popen[str], OpenAI],
     provider: tuple[Provider, str],
@@ -115,6 +116,7 @@ def test_routes_change_and_the_last_request_is_answered_before_the_end(
     assert "gpt-x" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_taken_port_is_named_with_a_free_one(tmp_path: Path, provider: tuple[Provider, str]) -> None:
     port = httpx.URL(provider[1]).port
     assert port is not None

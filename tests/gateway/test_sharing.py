@@ -92,6 +92,7 @@ class Loses:
         return answer
 
 
+@pytest.mark.slow
 def test_each_event_counts_once_whatever_is_lost_or_killed(stores: tuple[Store, ...], tmp_path: Path) -> None:
     rng, alone = random.Random(1), RouteState(route())
     made = [Gateway(Loses(store, rng), folder_of(store, tmp_path, n)) for n, store in enumerate(stores)]
@@ -218,6 +219,7 @@ def busy(state: RouteState, rng: random.Random, number: int) -> None:
     state.observe(routing, seen, at_s)
 
 
+@pytest.mark.slow
 def test_adding_up_gives_the_bill_and_the_evidence_that_repeating_gives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

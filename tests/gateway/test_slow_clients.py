@@ -52,6 +52,7 @@ def test_a_large_body_has_more_time(case: Case, monkeypatch: pytest.MonkeyPatch)
         assert link.makefile("rb").read().startswith(b"HTTP/1.1 200")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", [False, True])
 def test_a_client_that_reads_nothing_is_given_up(case: Case, stream: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coe.gateway.exchange.READER_S", 0.3)

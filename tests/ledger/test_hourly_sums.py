@@ -91,6 +91,7 @@ write(Path(sys.argv[1]), traffic(20))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("saves", [0, 13])
 def test_lines_that_a_killed_writer_had_not_summed_are_billed_and_outlive_retention(tmp_path: Path, saves: int) -> None:
     killed = subprocess.run([sys.executable, "-B", "-c", KILLED, str(tmp_path), str(saves)], check=False)
@@ -115,6 +116,7 @@ def test_lines_stand_in_for_damaged_sums_and_without_both_the_bill_says_so(
     assert "the bill lacks their calls" in " ".join(bill(tmp_path).notes)
 
 
+@pytest.mark.slow
 def test_a_sample_leaves_the_bill_exact_and_its_stated_error_holds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -169,6 +169,7 @@ def test_short_texts_are_equal_but_for_case_a_first_article_and_what_stands_arou
     assert as_short_text(" ... ") is None
 
 
+@pytest.mark.slow
 @given(st.text(max_size=60), st.sampled_from(LETTERS), st.integers(-(10**9), 10**9))
 def test_whatever_is_said_before_the_last_marker_decides(before: str, letter: str, number: int) -> None:
     reasoning = before.replace("<think>", "")

@@ -172,6 +172,7 @@ def test_a_file_is_found_on_the_import_path_and_in_the_working_directory(
     rule(name)
 
 
+@pytest.mark.slow
 def test_gates_are_calibrated_and_certified_as_any_rule(tmp_path: Path) -> None:
     sure = Gate(("max_prob",), np.array([0.5]), np.array([0.2]), ((np.array([[1.0]]), np.zeros(1)),))
     table = factories.table(n=4000)

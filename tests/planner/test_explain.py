@@ -70,6 +70,7 @@ def test_an_impossible_latency_conflicts_alone_and_its_relaxation_is_the_least()
     assert found.exit_code == 3
 
 
+@pytest.mark.slow
 def test_rate_and_quota_conflict_together_and_either_can_give_way() -> None:
     problem = problem_of(rate_per_s=6_000)
     found = conflicts(problem)
@@ -84,6 +85,7 @@ def test_rate_and_quota_conflict_together_and_either_can_give_way() -> None:
     assert not branch_and_bound.feasible(replace(problem, demand_per_s=more))
 
 
+@pytest.mark.slow
 def test_every_change_has_the_price_of_the_cheapest_plan_after_it() -> None:
     problem = problem_of(rate_per_s=6_000)
     for change in conflicts(problem).nearest:
@@ -166,6 +168,7 @@ def test_two_conflicts_at_once_give_way_together() -> None:
         assert branch_and_bound.feasible(loosened(problem, change)), change
 
 
+@pytest.mark.slow
 def test_a_problem_with_a_solution_has_no_conflict() -> None:
     with pytest.raises(AssertionError):
         conflicts(problem_of())

@@ -109,6 +109,7 @@ def planned(**changes: object) -> Plan:
     return place(**{**arguments, **changes})  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_a_plan_keeps_its_promises_and_its_lines_add_up() -> None:
     found = planned()
     assert found.latency_bound_s <= found.workload.latency_s
@@ -194,6 +195,7 @@ def test_a_cheaper_model_without_a_certificate_is_named_and_the_plan_is_compared
     assert (lenient.unproven.is_uncertified, lenient.baseline.is_uncertified) == (True, False)
 
 
+@pytest.mark.slow
 def test_a_cascade_that_is_too_slow_is_not_called_too_dear() -> None:
     single = Cascade(tiers=(Tier(members=("large",)),))
     certificates = [calibrate(c, factories.table(n=4000), "large", 0.04, 0.025) for c in (factories.cascade(), single)]

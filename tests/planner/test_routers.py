@@ -58,6 +58,7 @@ def test_the_next_limit_is_the_load_that_a_swamped_simulation_carries(given: dic
     assert "hold all 2 connections" in load_limits(plan, connections=2)[0].what
 
 
+@pytest.mark.slow
 def test_a_load_that_is_too_much_for_the_proxy_is_told() -> None:
     """It takes 0.08 ms of a core for each query, and a machine with one or two has one for it."""
     assert "PROXY" not in str(planned(rate_per_s=10_000.0))
@@ -103,6 +104,7 @@ def test_small_batches_take_more_routers() -> None:
     assert hurried.router.utilisation <= 0.6
 
 
+@pytest.mark.slow
 def test_a_load_for_which_there_are_too_few_machines_for_routers_is_refused() -> None:
     few = Prices(
         offers=tuple(o.model_copy(update={"quota": 2}) if o.node_type == "cpu-node" else o for o in UNLIMITED.offers)

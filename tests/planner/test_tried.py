@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from coe.cascade.certify import certify
 from coe.cascade.search import search
 from coe.planner.tried import MOST, tried
@@ -11,6 +13,7 @@ from tests import factories, report_case
 COST = {"small": 0.0001, "middle": 0.00016, "other": 0.00012, "large": 0.002}
 
 
+@pytest.mark.slow
 def test_a_plan_keeps_every_model_and_the_best_cascades_with_the_chosen_one() -> None:
     table = factories.table(n=4000)
     front = search(table, COST, "large", max_loss=0.04)

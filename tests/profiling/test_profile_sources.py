@@ -287,6 +287,7 @@ def test_estimates_need_work_and_two_devices(tmp_path: Path) -> None:
 # --- The published data itself ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @needs_data("throughput_timm")
 def test_the_timm_collection() -> None:
     asked = ProfileOptions(

@@ -126,6 +126,7 @@ def test_the_settings_of_a_classifier_are_checked_too(
         kind_of(coe.open(tmp_path)).up(local=True)
 
 
+@pytest.mark.slow
 def test_a_service_is_open_where_a_router_may_be_beside_the_head_and_only_with_tokens(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -275,6 +276,7 @@ def test_only_a_cluster_that_was_started_for_a_failed_deployment_ends(
     assert " ".join(steps) == expected
 
 
+@pytest.mark.slow
 def test_a_deployment_that_fails_leaves_the_bill_to_the_plan_that_is_served(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -124,6 +124,7 @@ def test_for_a_time_items_are_sent_in_turn() -> None:
     assert [a.item for a in run.answers] == [f"i{row % ROWS}" for row in range(150)]
 
 
+@pytest.mark.slow
 def test_a_query_costs_the_client_little_more_than_the_simplest_one_there_is() -> None:
     """One core must drive thousands of queries a second, since the client's own delays count as the service's latency."""
     with stub() as service:

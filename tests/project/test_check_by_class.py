@@ -43,6 +43,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_a_model_that_misses_the_fraud_is_passed_over_and_named(folder: Path) -> None:
     project = coe.open(folder)
     check = project.check()
@@ -59,6 +60,7 @@ def test_a_model_that_misses_the_fraud_is_passed_over_and_named(folder: Path) ->
     assert "Passed over: never" in check.plan.explain()
 
 
+@pytest.mark.slow
 def test_a_class_of_too_few_rows_to_judge_is_said_to_need_more(tmp_path: Path) -> None:
     x = np.random.default_rng(1).permutation(np.linspace(0, 2.0025, 2000))
     rows = "".join(f"{value:.6f},{'fraud' if value > 2 else 'fine'}\n" for value in x.tolist())

@@ -34,6 +34,7 @@ def project(folder: Path, patients: int, data: str) -> coe.Project:
     return coe.open(folder)
 
 
+@pytest.mark.slow
 def test_the_key_that_the_warning_names_works_when_copied(tmp_path: Path) -> None:
     (warning,) = [each for each in project(tmp_path, 20, "visits.csv").check().warnings if "patient_id" in each]
     assert "20 values in 1,000 rows" in warning
@@ -43,6 +44,7 @@ def test_the_key_that_the_warning_names_works_when_copied(tmp_path: Path) -> Non
     assert "looks like an id" not in said
 
 
+@pytest.mark.slow
 def test_the_certificate_names_its_groups_also_from_stored_results(tmp_path: Path) -> None:
     said = project(tmp_path, 250, "{file: visits.csv, group: patient_id}").check().accuracy()
     assert re.search(r"from \d+ rows in \d+ groups \(patient_id\), for new groups", said)

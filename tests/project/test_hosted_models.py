@@ -56,6 +56,7 @@ def test_the_cheap_model_is_planned_where_it_is_as_good(folder: Path) -> None:
     assert len(told) == 2, "once for the answers, once for their times"
 
 
+@pytest.mark.slow
 def test_a_price_and_a_model_more_pay_for_no_model_again(folder: Path) -> None:
     provider, told = Provider(answers={"gpt-4o-mini": "billing", "gpt-4o": "billing", "other": "billing"}), []
     with running(provider) as url:

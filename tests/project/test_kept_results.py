@@ -64,6 +64,7 @@ def test_answers_of_models_that_were_done_survive_an_interruption(
     np.testing.assert_array_equal(table.answers[:, 0], table.answers[:, 1])
 
 
+@pytest.mark.slow
 def test_a_project_reads_its_predictions_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write_starter(tmp_path)
     told: list[str] = []

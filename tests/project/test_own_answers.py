@@ -42,6 +42,8 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer
 from sklearn.tree import DecisionTreeClassifier
 
+pytestmark = pytest.mark.slow
+
 DRAW = np.random.default_rng(0)
 ROWS = pd.DataFrame(DRAW.normal(size=(900, 3)).astype(np.float32).astype(float), columns=["a", "b", "c"])
 LABELS = (ROWS.a + ROWS.b + DRAW.normal(size=900) > 1).to_numpy().astype(int)

@@ -141,6 +141,7 @@ class World:
         self.waiting.clear()
 
 
+@pytest.mark.slow
 def test_facts_are_answered_by_cheap_models_once_a_judge_has_seen_a_fifth_of_them() -> None:
     world = World(RouteState(route()))
     world.send(2_500)
@@ -184,6 +185,7 @@ def test_long_replies_are_never_compared() -> None:
     assert world.state.proofs == {}
 
 
+@pytest.mark.slow
 def test_nothing_is_watched_while_many_replies_wait_for_a_person() -> None:
     world = World(RouteState(route(judge="person")))
     world.judges = False

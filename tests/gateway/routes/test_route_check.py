@@ -50,6 +50,7 @@ def answered(survey: Survey, differs: Callable[[int], bool]) -> list[Any]:
 # --- The verdict ---
 
 
+@pytest.mark.slow
 def test_facts_in_a_log_are_judged_for_one_request_in_five() -> None:
     """The task has a judge of its own: a person at the terminal."""
     form = {"ask": ["mini", "llama"], "else": "dear", "worse": "at most 5%"}
@@ -92,6 +93,7 @@ def test_what_is_not_proved_is_not_promised() -> None:
     )
 
 
+@pytest.mark.slow
 def test_cheap_models_that_agree_on_other_answers_are_refused_unless_a_judge_likes_them() -> None:
     survey = Survey(ROUTE, read_log(log(600)), PRICES)
     replies = answered(survey, lambda n: n % 10 == 0)
@@ -161,6 +163,7 @@ def test_a_logged_reply_that_was_cut_off_is_compared_with_nothing() -> None:
     assert survey.check(answered(survey, lambda _: False)).month.saved == pytest.approx(0.89, abs=0.01)
 
 
+@pytest.mark.slow
 def test_a_server_of_ones_own_costs_its_hours() -> None:
     own = {name: price for name, price in PRICES.items() if name != "llama"}
     survey = Survey(ROUTE, read_log(log(600)), own, {"llama": 0.80})

@@ -84,6 +84,7 @@ def only_status(state: RouteState) -> str:
 # --- Going over and back ---
 
 
+@pytest.mark.slow
 def test_a_route_saves_once_that_is_proved_and_goes_back_when_the_promise_breaks() -> None:
     state = RouteState(route())
     (over,) = serve(state, 2_000, worse=0.004)
@@ -388,6 +389,7 @@ def test_each_system_prompt_has_its_own_proof_unless_they_never_repeat() -> None
     assert len(state.proofs) == MAX_TASKS + 1
 
 
+@pytest.mark.slow
 @settings(max_examples=10)
 @given(st.integers(1, 1_500))
 def test_a_restart_changes_nothing(requests: int) -> None:
@@ -417,6 +419,7 @@ def test_another_route_needs_another_proof(form: dict[str, Any], is_new: bool) -
     )
 
 
+@pytest.mark.slow
 def test_evidence_counts_for_another_promise_too() -> None:
     """It saves on under a weaker promise, and under a stronger one as soon as that is proved."""
     state = RouteState(route())

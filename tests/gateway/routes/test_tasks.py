@@ -260,6 +260,7 @@ def stream(state: RouteState, requests: int, cheap: str, seconds: tuple[float, .
     return changes
 
 
+@pytest.mark.slow
 def test_a_bad_afternoon_does_not_end_the_saving_for_ever() -> None:
     state = state_of()
     assert stream(state, 400, "7") == ["saving"]

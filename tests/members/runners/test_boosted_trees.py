@@ -15,6 +15,8 @@ from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
 
+pytestmark = pytest.mark.slow
+
 pandas = pytest.importorskip("pandas")
 lightgbm = pytest.importorskip("lightgbm", reason="needs pip install '.[lightgbm]'")
 xgboost = pytest.importorskip("xgboost", reason="needs pip install '.[xgboost]'")

@@ -29,6 +29,8 @@ from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, OrdinalEnc
 
 from coe.members.runners.xgboost_runner import _release_of
 
+pytestmark = pytest.mark.slow
+
 ROWS = 240
 ZIP_CODES = ["01234", "00501", "10115", "08001"]
 CITIES = ["Rome", "Oslo", "Bern", "Lima"]

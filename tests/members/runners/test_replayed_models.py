@@ -59,6 +59,7 @@ def pool(url: str, **options: Any) -> Pool:
 DATA = DataSet(TABLE.items[:, None], TABLE.labels, TABLE.items, TABLE.splits)
 
 
+@pytest.mark.slow
 def test_what_is_predicted_through_the_endpoint_is_what_was_recorded(url: str) -> None:
     found = predict(pool(url, retries=0), Path(), DATA)
     assert (found.answers == TABLE.answers).all()
