@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from coe.cascade.calibrate import with_bar
+from coe.cascade.prepared import PreparedSample
 from coe.cascade.space import last_rule
 from coe.cascade.sweep import Bits, Head
 from coe.types import FloatArray, IntArray, Tier
-
-if TYPE_CHECKING:
-    from coe.cascade.exhaustive import Work
 
 _GRID = 20
 """Gates tried for the first of three tiers, evenly spread over the items accepted."""
@@ -37,7 +34,7 @@ class Chunk:
 class ThreeTiers:
     """Three tiers: first tiers at some of their gates, before middle tiers, before last tiers."""
 
-    work: Work
+    work: PreparedSample
     firsts: tuple[Tier, ...]
     middles: tuple[Tier, ...]
     heads: tuple[Head, ...]
@@ -45,7 +42,7 @@ class ThreeTiers:
     lasts: tuple[tuple[str, ...], ...]
 
     @classmethod
-    def of(cls, work: Work, firsts: Sequence[Tier]) -> ThreeTiers:
+    def of(cls, work: PreparedSample, firsts: Sequence[Tier]) -> ThreeTiers:
         rule = last_rule(work.sample)
         widest = work.space.middle_members or (3 if rule == "vote" else 1)
         space = replace(work.space, first_members=widest, dispatch=("parallel",))
