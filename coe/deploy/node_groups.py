@@ -7,21 +7,12 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from pydantic import ConfigDict
-from pydantic.alias_generators import to_camel
-
 from coe.cluster.labels import SERVE_ENV, label_value
 from coe.errors import InvalidInput, Problem
 from coe.members.hub.source import extras_of
-from coe.types import Access, FrozenModel, Offer, Plan
+from coe.types import Access, Offer, Plan
 from coe.types.servers import AnyPlan, ServerPlan
 from coe.web.open_files import ON_NODES, proxy_setting
-
-
-class CamelCaseModel(FrozenModel):
-    """A noun whose fields are written in camelCase, as Kubernetes and Google Cloud have theirs."""
-
-    model_config = ConfigDict(alias_generator=to_camel, populate_by_name=True)
 
 
 @dataclass(frozen=True)
