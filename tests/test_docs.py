@@ -19,8 +19,8 @@ import yaml
 
 from coe.cli.main import app
 from coe.project.file import ProjectFile
-from coe.project.starter import write_starter
 from docs.reference import reference
+from tests.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([*(ROOT / "docs").glob("*.md"), *(ROOT.glob("*.md")), *(ROOT / "deployments").glob("*/*.md")])
@@ -70,9 +70,7 @@ def test_the_reference_is_that_of_the_code() -> None:
 def test_the_examples_of_the_papers_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     import torch
 
-    write_starter(tmp_path)
-    models = (tmp_path / "models.py").read_text()
-    (tmp_path / "models.py").write_text(models.replace("size=(20_000, 8)", "size=(20, 8)"))  # the same answers, sooner
+    write_quick_starter(tmp_path)
     monkeypatch.chdir(tmp_path)
     blocks = re.findall(
         r"```python\n(.*?)```", (ROOT / "docs" / "papers.md").read_text(encoding="utf-8"), flags=re.DOTALL

@@ -24,12 +24,12 @@ from coe.project.gateway import deployment as routes_deployment
 from coe.project.opening import kind_of
 from coe.project.running import STATE, RunningService
 from coe.project.servers.deployment import missing_machines
-from coe.project.starter import write_starter
 from coe.storage import files
 from coe.storage.files import to_yaml, write_text
 from coe.utils.release import release_id
 from tests.fleet_case import aws_plan
 from tests.project.test_gateway_project import project
+from tests.starter_case import write_quick_starter
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +62,7 @@ def test_a_port_that_another_program_has_is_refused(tmp_path: Path, taken: int) 
     with pytest.raises(InvalidInput, match=told):
         kind_of(project(tmp_path / "routes", "http://127.0.0.1:9", taken)).up(local=True)
     (tmp_path / "classifier").mkdir()
-    write_starter(tmp_path / "classifier")
+    write_quick_starter(tmp_path / "classifier")
     with (tmp_path / "classifier/coe.yaml").open("a") as file:
         file.write(f"\nservice: {{port: {taken}}}\n")
     with pytest.raises(InvalidInput, match=told):
@@ -118,7 +118,7 @@ def test_missing_keys_tokens_and_judges_are_named_at_once(tmp_path: Path) -> Non
 def test_the_settings_of_a_classifier_are_checked_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, service: str, why: str
 ) -> None:
-    write_starter(tmp_path)
+    write_quick_starter(tmp_path)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
     with (tmp_path / "coe.yaml").open("a") as file:
         file.write(f"\nservice: {{port: {local_cluster.free_port()}, {service}}}\n")
@@ -131,7 +131,7 @@ def test_a_service_is_open_where_a_router_may_be_beside_the_head_and_only_with_t
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A router listens on the service's address, and the proxy on the head must reach it."""
-    write_starter(tmp_path)
+    write_quick_starter(tmp_path)
     (tmp_path / "tokens.yaml").touch()
     (tmp_path / ".coe").mkdir()
     label = {NODE_TYPE_LABEL: aws_plan().router.node_type}
@@ -172,7 +172,7 @@ def test_missing_machines_are_named_beside_those_that_the_cluster_has(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ray names an accelerator in a label or in a resource. Self-hosted servers need our label; cascades do not."""
-    write_starter(tmp_path)
+    write_quick_starter(tmp_path)
     plan = aws_plan()
     types = {plan.offer(n.node_type).accelerator: n.node_type for n in plan.nodes}
     (card,) = [name for name in types if not name.startswith("CPU")][:1]
@@ -280,7 +280,7 @@ def test_only_a_cluster_that_was_started_for_a_failed_deployment_ends(
 def test_a_deployment_that_fails_leaves_the_bill_to_the_plan_that_is_served(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write_starter(tmp_path)
+    write_quick_starter(tmp_path)
     (tmp_path / ".coe").mkdir()
     plan = aws_plan()
     dearer = plan.model_copy(update={"workload": plan.workload.model_copy(update={"rate_per_s": 7.0})})

@@ -12,9 +12,9 @@ from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
 from coe.members.predict import predict
 from coe.project.classifiers import predictions
-from coe.project.starter import write_starter
 from coe.storage import files
 from coe.types import Member, Pool
+from tests.starter_case import write_quick_starter
 
 MODELS = """
 from pathlib import Path
@@ -66,7 +66,7 @@ def test_answers_of_models_that_were_done_survive_an_interruption(
 
 @pytest.mark.slow
 def test_a_project_reads_its_predictions_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write_starter(tmp_path)
+    write_quick_starter(tmp_path)
     told: list[str] = []
     project = coe.Project(tmp_path, lambda step, _done, _total: told.append(step))
     read = []

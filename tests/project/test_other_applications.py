@@ -20,11 +20,11 @@ from coe.project.opening import kind_of
 from coe.project.other_applications import find_place
 from coe.project.running import STATE, RunningService, running
 from coe.project.shutdown import down
-from coe.project.starter import write_starter
 from coe.storage import files
 from coe.types import Plan
 from tests.fleet_case import aws_plan
 from tests.project.test_gateway_project import project as gateway
+from tests.starter_case import write_quick_starter
 
 Details = dict[str, Any]
 CLUSTER = "10.0.0.1:6379"
@@ -53,7 +53,7 @@ def from_file(entry: dict[str, Any]) -> Details:
 
 
 def project(folder: Path, name: str = "", route: str = "/") -> coe.Project:
-    write_starter(folder)
+    write_quick_starter(folder)
     text = (folder / "coe.yaml").read_text()
     named = f"name: {name}\n" if name else ""
     (folder / "coe.yaml").write_text(f"{named}{text}\nservice: {{route_prefix: {route}}}\n")

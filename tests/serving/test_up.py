@@ -22,13 +22,13 @@ from coe.errors import InvalidInput, Unavailable
 from coe.project import shutdown
 from coe.project.gateway import bills as gateway_bills
 from coe.project.opening import kind_of
-from coe.project.starter import write_starter
 from coe.serving.following import running_replicas
 from tests.fleet_case import aws_plan
 from tests.gateway.gateway_case import wait_until
 from tests.gateway.provider_case import Provider, running
 from tests.project.test_gateway_project import CHEAP, project
 from tests.serving.conftest import ServePorts
+from tests.starter_case import write_quick_starter
 
 pytestmark = pytest.mark.serving
 
@@ -67,7 +67,7 @@ def test_the_cluster_says_which_machines_it_has(fleet_cluster: ClusterState) -> 
 def test_machines_that_the_cluster_lacks_are_named(
     fleet_cluster: ClusterState, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write_starter(tmp_path)
+    write_quick_starter(tmp_path)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
     with pytest.raises(Unavailable, match=r"lacks machines of the plan: .*g5.xlarge.*coe plan --write cluster"):
         kind_of(coe.open(tmp_path)).up(address=fleet_cluster.address)
