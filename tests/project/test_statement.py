@@ -178,7 +178,7 @@ def test_machines_that_googles_credits_cover_pay_their_share_of_the_commitment(t
         parquet.write_table(pa.Table.from_pylist(rows), path)
     else:
         path.write_text(json.dumps(rows, indent=1) if form == "list" else "\n".join(map(json.dumps, rows)))
-    found = statement(project(tmp_path, "gcp"), exports=[path])
+    found = statement(kind_of(project(tmp_path, "gcp")), exports=[path])
     assert usd(found, pricing="committed", machine="a2-highgpu-1g") == pytest.approx(2.4 / 4 / 0.5)
     assert (usd(found, pricing="spot"), usd(found, kind="zone_traffic")) == pytest.approx((0.2, 0.04))
     assert usd(found, machine="e2-medium", source="ledger") == pytest.approx(4 * 0.36), "it has no label"
@@ -197,7 +197,7 @@ def test_a_focus_export_needs_its_tag_and_its_exchange_rate(tmp_path: Path) -> N
     }
     (path := tmp_path / "focus.csv").write_text(as_csv([row]))
     with pytest.raises(InvalidInput, match="has no row with the tag coe_project=tiny"):
-        statement(project(tmp_path), exports=[path])
+        statement(kind_of(project(tmp_path)), exports=[path])
     text = "name: tiny\nmodels: {a: a.onnx}\nservice: {billing: {export_tags: {team: search}, %s}}"
     (tmp_path / "coe.yaml").write_text(text % "")
     with pytest.raises(InvalidInput, match="needs an exchange rate"):
@@ -222,7 +222,7 @@ def test_two_versions_of_a_month_are_refused(tmp_path: Path) -> None:
     for version in ("20261201T050000Z", "20261201T130000Z"):
         aws_export(tmp_path / "cur" / version, "csv.gz")
     with pytest.raises(InvalidInput, match="would count twice"):
-        statement(project(tmp_path), exports=[tmp_path / "cur"])
+        statement(kind_of(project(tmp_path)), exports=[tmp_path / "cur"])
 
 
 def test_a_damaged_export_is_read_or_refused(tmp_path: Path) -> None:

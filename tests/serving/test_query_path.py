@@ -1,10 +1,11 @@
-"""DESIGN.md tells the way of a query function by function: one is followed from the web application to the ledger."""
+"""DESIGN.md tells the way of a query function by function: one is followed from the socket to the ledger."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import re
+import socket
 import sys
 import threading
 from collections.abc import Collection
@@ -15,9 +16,11 @@ from pathlib import Path
 from types import FrameType
 
 import numpy as np
+import uvicorn
 
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
+from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.replica_server import ReplicaServer
@@ -27,7 +30,7 @@ from tests.serving.web_case import FakeRouter, item, planned
 
 ROOT = Path(__file__).parent.parent.parent
 HERE = "127.0.0.1"
-RAY_ONLY = ("coe/web/short_path.py", "coe/serving/router.py")
+RAY_ONLY = ("coe/serving/router.py",)
 """Files that need a replica of Ray Serve: this test only checks that their functions exist."""
 
 
@@ -60,21 +63,23 @@ def followed(folder: Path) -> list[tuple[str, str]]:
 
         pool = ConnectionPool(list(servers), lambda: {d: ["replica"] for d in servers}, addresses, members.call)
         active = ActivePlan(plan, str(folder), pool.call, "router")
-        api = application(Service(plan, Access(), active.ask, lambda: True, list, active.totals))
+        api = application(Service(plan, Access(), active.ask, lambda: True, list, active.totals), submit=active.submit)
+        api.direct_routes.loop = asyncio.get_running_loop()
+
+        class Protocol(DirectProtocol):
+            routes = api.direct_routes
+
+        listener = socket.create_server((HERE, 0))
+        web = uvicorn.Server(uvicorn.Config(api, http=Protocol, log_level="critical", lifespan="off"))
+        serving = asyncio.ensure_future(web.serve([listener]))
 
         async def ask(row: int) -> None:
-            messages = []
-            body = json.dumps({"items": [{"input": item(row)}]}).encode()
-            scope = {"type": "http", "method": "POST", "path": "/predict", "query_string": b"", "headers": []}
-
-            async def receive() -> dict[str, object]:
-                return {"type": "http.request", "body": body}
-
-            async def send(message: dict[str, object]) -> None:
-                messages.append(message)
-
-            await api(scope, receive, send)  # type: ignore[arg-type]
-            assert messages[0]["status"] == 200
+            body = json.dumps({"items": [{"input": item(row)}]})
+            reader, writer = await asyncio.open_connection(*listener.getsockname())
+            head = f"POST /predict HTTP/1.1\r\nhost: {HERE}\r\ncontent-type: application/json\r\ncontent-length: {len(body)}"
+            writer.write(f"{head}\r\n\r\n{body}".encode())
+            assert b" 200 " in await reader.readline()
+            writer.close()
 
         following = asyncio.ensure_future(pool.follow())
         while not all(pool._open.values()):
@@ -88,6 +93,8 @@ def followed(folder: Path) -> list[tuple[str, str]]:
             sys.setprofile(None)
             threading.setprofile(None)  # type: ignore[arg-type]
         following.cancel()
+        web.should_exit = True
+        await serving
         await active.close()
         pool.close()
         for server in servers.values():

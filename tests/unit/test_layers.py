@@ -178,8 +178,9 @@ def test_the_table_has_no_circles() -> None:
 
 
 def test_no_file_imports_itself_through_others() -> None:
+    """Imports for types count, too, except the public names that `coe` loads on first use."""
     modules = {module_of(path): path for path in PACKAGE.rglob("*.py")}
-    graph = {name: (imports(path, for_types=True) & modules.keys()) - {name} for name, path in modules.items()}
+    graph = {name: (imports(path, for_types=name != "coe") & modules.keys()) - {name} for name, path in modules.items()}
     assert tuple(TopologicalSorter(graph).static_order())  # raises CycleError, which names the circle
 
 
