@@ -37,6 +37,7 @@ from coe.storage import files
 from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Scaling, Tracing, Workload
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
+from coe.types.redis_address import RedisAddress
 from coe.types.workloads import LATENCIES
 
 FILE = "coe.yaml"
@@ -178,9 +179,10 @@ class ServiceSettings(FrozenModel):
     """The destination of OpenTelemetry's spans; None sends none."""
     logs: Literal["text", "json"] = "text"
     """`json`: the service's log has one JSON object a line."""
-    redis: Annotated[str, Field(pattern=r"^[^\s:/@]+:\d+$|^\[[0-9a-fA-F:]+\]:\d+$")] | None = None
-    """`host:port` of a Redis in which Ray keeps what its head knows, so that the service goes on when that machine is lost.
-    Gateways share through it what their routes learn."""
+    redis: RedisAddress | None = None
+    """`host:port` of a Redis in which Ray's head keeps its state, so that the service survives the loss of that node. Gateways
+    share through it what their routes learn; they also take a URL, such as `rediss://user@host:6380/0` for TLS and a user name.
+    The password is in the environment variable `REDIS_PASSWORD`."""
     router_time: Seconds | None = None
     """The processor time of a router for a query with its calls, where you have measured it; routers are planned with it.
     In `/metrics` that is the rate of `coe_router_cpu_seconds_total` over that of `coe_requests_total`."""

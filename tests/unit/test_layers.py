@@ -99,7 +99,7 @@ HEAVY = {
         "coe/members/remote.py",
         "deployments/",
     ),
-    "scipy.optimize": ("coe/planner/milp.py", "coe/cascade/temperature.py", "coe/profiling/roofline.py"),
+    "scipy.optimize": ("coe/planner/milp.py", "coe/profiling/roofline.py"),
     "typer": ("coe/cli/", "coe/cli/legacy.py"),
     "sklearn": ("coe/classifier.py", "coe/members/prefit.py", "deployments/"),
 }
