@@ -6,7 +6,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import uvicorn
@@ -16,7 +16,7 @@ GRACE_S = 1.0
 
 
 class _Server(uvicorn.Server):
-    """A server that starts and stops on events. uvicorn's own polls, which costs each of hundreds of tests 0.2 s."""
+    """A server that stops at once. uvicorn's own sleeps meanwhile, which costs each of hundreds of tests 0.2 s."""
 
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
@@ -37,8 +37,10 @@ class _Server(uvicorn.Server):
         for connection in list(self.server_state.connections):
             connection.shutdown()
         await asyncio.sleep(0)  # idle connections close
-        if self.server_state.tasks:
-            await asyncio.wait(self.server_state.tasks, timeout=GRACE_S)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(GRACE_S):
+                while self.server_state.connections or self.server_state.tasks:  # direct requests have no task
+                    await asyncio.sleep(0.005)
         for task in self.server_state.tasks:
             task.cancel()
         await self.lifespan.shutdown()

@@ -71,6 +71,7 @@ def test_learned_cascades_join_the_front_and_are_certified_like_any_other(
     assert certified.certificate.claim == "excess"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("train", "searched"), [("certification", "train"), ("train", "certification")])
 def test_nothing_is_certified_on_items_that_learned_cascades_have_seen(
     train: str, searched: str, tmp_path: Path
