@@ -31,6 +31,7 @@ def test_a_price_without_an_answer_is_refused_with_the_right_form() -> None:
         ProjectFile.model_validate({"models": {"a": "a.onnx"}, "mistakes": {"fraud": "120 USD"}})
 
 
+@pytest.mark.slow
 def test_mistakes_are_on_the_bill_weighted_as_in_service(tmp_path: Path) -> None:
     x = np.random.default_rng(1).permutation(np.concatenate([np.linspace(0, 2, 3000), np.linspace(2.001, 2.2, 3000)]))
     rows = "".join(f"{value:.6f},{'no' if value > 2 else 'a'}\n" for value in x.tolist())

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 import coe
 from coe.cascade.certify import certify_all
 from coe.project.classifiers.small_machine import with_a_small_machine
@@ -12,6 +14,7 @@ from coe.types import Prices, Profiles
 from tests import factories
 
 
+@pytest.mark.slow
 def test_the_small_machine_that_would_lower_the_bill_is_named_with_it() -> None:
     table, pool = factories.table(n=6000), factories.pool()
     costs = {"small": 0.0001, "middle": 0.0003, "other": 0.0001, "large": 0.01}

@@ -93,6 +93,7 @@ def origins(profiles: Profiles) -> dict[str, str]:
     return {p.accelerator: p.origin_at(1) for p in profiles.profiles}
 
 
+@pytest.mark.slow
 def test_sorted_and_shuffled_rows_have_the_same_plan_and_other_rows_another(tmp_path: Path, runs: list[str]) -> None:
     plan = project(tmp_path / "sorted").plan()
     assert project(tmp_path / "shuffled", shuffled=True).plan().placements == plan.placements
@@ -102,6 +103,7 @@ def test_sorted_and_shuffled_rows_have_the_same_plan_and_other_rows_another(tmp_
     assert longer.cost.usd_per_hour_usage > 2 * plan.cost.usd_per_hour_usage
 
 
+@pytest.mark.slow
 def test_waiting_breaks_a_latency_promise_and_is_reported(tmp_path: Path) -> None:
     with pytest.raises(Infeasible):
         project(tmp_path, model='"texts:remote"', promise="p99: 15 ms, load: 1/s").plan()
@@ -110,6 +112,7 @@ def test_waiting_breaks_a_latency_promise_and_is_reported(tmp_path: Path) -> Non
     assert check.plan.placements[0].full_s >= 0.015
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("runs")
 def test_the_range_of_dollars_is_that_of_plans_at_both_ends_of_the_error(tmp_path: Path) -> None:
     opened = project(tmp_path)

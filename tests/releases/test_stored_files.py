@@ -70,6 +70,7 @@ def test_plans_are_known_by_the_fingerprints_that_ledgers_name() -> None:
     assert any(coe.read(path).apis for path in plans), "one asks a hosted model"
 
 
+@pytest.mark.slow
 def test_the_bill_of_a_project_has_the_same_dollars(points: coe.Project) -> None:
     was = json.loads((points.folder / "report.json").read_text())
     for found in (bills.report(points), *bills.past_bills(points)):

@@ -26,6 +26,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path / "project")
 
 
+@pytest.mark.slow
 def test_a_program_of_0_1_0_finds_its_modules() -> None:
     code = (
         "from coe.table import Outputs, PredictionTable\n"

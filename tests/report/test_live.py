@@ -145,6 +145,7 @@ def test_sketches_add_up() -> None:
     assert list(parts[0].cumulated()) == list(whole.cumulated())
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_records() -> None:
     """Two hours at 2 queries per second, then two hours more: windows and sums are as large as before."""
     rng = np.random.default_rng(2)

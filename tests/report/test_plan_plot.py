@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from xml.etree import ElementTree
 
+import pytest
+
 from coe.planner.packing import packed
 from coe.report import formatting
 from coe.report.plan_plot import plan_plot
@@ -25,6 +27,7 @@ def test_every_replica_is_on_a_node_and_no_device_holds_more_than_itself() -> No
             assert used <= 1 + 1e-9
 
 
+@pytest.mark.slow
 def test_the_picture_names_members_nodes_and_dollars() -> None:
     svg = plan_plot(PLAN)
     text = " ".join("".join(e.itertext()) for e in ElementTree.fromstring(svg).iter() if e.tag.endswith("text"))

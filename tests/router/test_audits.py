@@ -233,6 +233,7 @@ def test_counts_are_the_records() -> None:
     assert found.usd == 0.5
 
 
+@pytest.mark.slow
 @given(st.randoms(use_true_random=False))
 @settings(max_examples=10)
 def test_the_order_of_a_ledger_does_not_matter(rng: object) -> None:

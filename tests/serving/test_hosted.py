@@ -99,6 +99,7 @@ class Gate(hosted_case.Endpoint):
         return BatchReply(np.eye(2, dtype=np.float32)[[0] * len(batch)], np.full((len(batch), 2), 1000, dtype=np.int32))
 
 
+@pytest.mark.slow
 def test_batches_are_under_way_side_by_side_and_keep_no_machine_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(RUNNERS, "gate", Gate)
     pool = Pool(classes=("a", "b"), input_shape=(1,), input_dtype="text", members=(Member(name="m", runner="gate"),))

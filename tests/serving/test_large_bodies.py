@@ -49,6 +49,7 @@ def test_the_event_loop_goes_on_while_a_large_body_is_parsed() -> None:
     assert stopped_s < on_the_spot_s / 4
 
 
+@pytest.mark.slow
 def test_mistakes_in_large_bodies_are_told_as_in_small_ones() -> None:
     async def asking() -> None:
         parser = BodyParser()

@@ -65,6 +65,7 @@ def test_every_route_is_in_the_document(document: dict[str, Any]) -> None:
     assert told == set(OPERATIONS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "verb"), OPERATIONS)
 def test_no_request_breaks_the_service_and_every_response_is_as_described(
     service: Served, document: dict[str, Any], path: str, verb: str

@@ -309,6 +309,7 @@ def test_scaling_is_a_file_and_a_part_of_a_scenario(tmp_path: Any) -> None:
             read(tmp_path / "scaling.yaml", Scaling)
 
 
+@pytest.mark.slow
 def test_scaling_is_in_every_file_that_deploys(tmp_path: Path) -> None:
     config = serve_config(aws_plan(), ledger_dir=None, scaling=Scaling(max_replicas=3), access=Access(anyone=True))
     write_folder(aws_plan(), config, tmp_path, SETUP)

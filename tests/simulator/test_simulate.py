@@ -87,6 +87,7 @@ def test_too_much_load_misses_the_promise_and_a_tighter_plan_keeps_it() -> None:
     assert tightened(work.model_copy(update={"target_utilisation": 0.1})) is None
 
 
+@pytest.mark.slow
 def test_only_the_cascade_that_is_too_slow_gets_more_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """The single model beside it keeps the promise as it is, so it stays as cheap as planned for itself."""
     enough = 0.55
@@ -274,6 +275,7 @@ def test_bad_input_is_named(what: Any, message: str) -> None:
         what()
 
 
+@pytest.mark.slow
 def test_what_the_compiled_engine_does_not_know_is_run_by_the_routers_code() -> None:
     loss = NodeLoss(at_s=5.0, node_type="t4-node")
     scenario = Scenario(node_start_s=2.0, failures=Failures(losses=(loss,)))
@@ -284,6 +286,7 @@ def test_what_the_compiled_engine_does_not_know_is_run_by_the_routers_code() -> 
         Trial(PLAN, PROFILES, SAMPLE, scenario, engine="compiled")
 
 
+@pytest.mark.slow
 def test_refused_queries_break_the_promise() -> None:
     found = simulation(PLAN, PROFILES, SAMPLE, rate_per_s=2000, duration_s=3, scenario=Scenario())
     assert found.runs[0].figures.refused > 0.5
@@ -345,6 +348,7 @@ def test_an_imported_trace_sets_a_workloads_rate(tmp_path: Path) -> None:
     assert files.read(tmp_path / "workload.yaml", Workload).rate_per_s == pytest.approx(100, abs=1)
 
 
+@pytest.mark.slow
 def test_a_long_run_says_how_long_it_takes_and_how_far_it_is() -> None:
     """The router's own code takes hours for a day's queries, which the compiled engine simulates in seconds."""
     slow, told = Trial(PLAN, PROFILES, SAMPLE, Scenario()), list[tuple[int, int]]()

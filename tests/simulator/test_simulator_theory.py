@@ -202,6 +202,7 @@ def test_both_engines_do_the_same(seed: int, staged: bool) -> None:
     assert not np.isnan(one.done_s).any()
 
 
+@pytest.mark.slow
 def test_turns_over_many_equal_placements_are_the_same() -> None:
     for placements in range(2, 17):
         net = network([[[(1, 0.1)] * placements]], batch_size=2)

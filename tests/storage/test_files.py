@@ -558,6 +558,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("folder")
 @pytest.mark.parametrize("step", STEPS)
 def test_each_step_works_where_nothing_is_wrong(step: str) -> None:
@@ -587,6 +588,7 @@ def test_a_module_that_fails_to_import_is_named(tmp_path: Path, monkeypatch: pyt
         import_path("broken_rules:mine", "rule")
 
 
+@pytest.mark.slow
 def test_long_files_are_read_as_short_ones_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They have another reader, for speed: the same values, the same lines in messages, and the same limit of levels."""
     path = tmp_path / "long.yaml"

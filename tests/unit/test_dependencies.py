@@ -11,6 +11,8 @@ from importlib.metadata import PackageNotFoundError, packages_distributions, req
 from itertools import chain
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parent.parent.parent
 
 
@@ -40,6 +42,7 @@ def always_needs(distribution: str) -> list[str]:
         return []
 
 
+@pytest.mark.slow
 def test_every_import_is_of_a_declared_dependency() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     declared = names([*project["dependencies"], *chain.from_iterable(project["optional-dependencies"].values())])

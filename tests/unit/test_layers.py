@@ -9,6 +9,8 @@ from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parent.parent.parent
 PACKAGE = ROOT / "coe"
 
@@ -148,6 +150,7 @@ def module_of(path: Path) -> str:
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
+@pytest.mark.slow
 def test_packages_import_only_what_the_table_allows_them() -> None:
     found: dict[str, set[str]] = {name: set() for name in IMPORTS}
     for path in PACKAGE.rglob("*.py"):
@@ -208,6 +211,7 @@ def test_the_pure_half_knows_no_world() -> None:
     assert not wrong
 
 
+@pytest.mark.slow
 def test_the_pure_half_imports_without_ray_and_torch() -> None:
     modules = [module_of(p) for p in sources() if is_pure(module_of(p))]
     script = (
