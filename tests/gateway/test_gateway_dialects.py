@@ -103,6 +103,7 @@ def test_coe_yaml_says_what_a_model_gets_whoever_asks_it() -> None:
         gateway = Gateway(read_config(told))
         with running(gateway) as url:
             case = Case(url, gateway, provider)
+            case.route.chance = lambda: 0.5  # no request is asked twice
             case.ask(**ASK)
             case.settle()
             list(case.ask(model="a", stream=True, **ASK))

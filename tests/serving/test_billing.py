@@ -154,7 +154,7 @@ def hosted_plan() -> Plan:
 
 def test_only_logs_and_clients_see_the_wall_clock() -> None:
     """Whatever is measured or billed goes by `coe.web.clock`."""
-    shown = {"clock.py", "http/access.py", "http/openai_api.py"}
-    serving = ROOT / "coe/serving"
-    found = {str(p.relative_to(serving)) for p in serving.rglob("*.py") if "time.time" in p.read_text(encoding="utf-8")}
+    shown = {"web/clock.py", "web/access.py", "serving/http/openai_api.py"}
+    paths = [path for package in ("serving", "web") for path in (ROOT / "coe" / package).rglob("*.py")]
+    found = {str(p.relative_to(ROOT / "coe")) for p in paths if "time.time" in p.read_text(encoding="utf-8")}
     assert found == shown

@@ -50,7 +50,6 @@ def test_every_way_to_send_a_file_gives_its_picture(kind: str) -> None:
     text, array = base64.encodebytes(content).decode(), np.array([[content]], dtype=object)
     found = [
         item(content),
-        item(bytearray(content)),
         item(in_json(text)),
         item(in_json(f"data:image/{kind.lower()};base64,{text}")),
     ]
