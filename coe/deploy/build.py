@@ -36,7 +36,7 @@ from coe.deploy.node_groups import (
     gate_files,
 )
 from coe.errors import InvalidInput, Problem
-from coe.members.base import check_unchanged
+from coe.members.code import check_unchanged
 from coe.planner.diff import reasons_to_redeploy
 from coe.router.audits import AuditSampler
 from coe.serving.http.v2.messages import SERVICER

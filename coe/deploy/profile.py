@@ -34,7 +34,8 @@ from coe.cluster.labels import (
 from coe.cluster.nodes import NODE_ID_LABEL, Selector, living, possible_offers
 from coe.deploy.connection import connected
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.members.base import as_inputs, blank_batch, fingerprint, make_runner
+from coe.members.base import as_inputs, blank_batch, make_runner
+from coe.members.code import fingerprint
 from coe.members.local_hardware import cpu_name
 from coe.planner.candidates import hosted_model
 from coe.profiling.estimate import is_cpu_only, time_batches, waiting

@@ -1,4 +1,4 @@
-"""Runners: the interface of models, the known runners, and the fingerprint of a member's code and weights.
+"""Runners: the interface of models, and the known runners.
 
 A runner turns a batch of items into probabilities over the pool's classes. `RUNNERS` maps the `runner` of a member to a factory;
 a dotted path ``package.module:Class`` names one of your own, called as ``Class(member, pool, base_dir)``. Every runner that
@@ -8,17 +8,9 @@ Decisions, pacing and timing are in other modules.
 
 from __future__ import annotations
 
-import ast
-import hashlib
-import importlib
-import importlib.util
-import json
-import sys
-import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import Any
 
@@ -28,18 +20,14 @@ from numpy.typing import NDArray
 from coe.data.images import BadPicture, is_intact, made_up
 from coe.data.records import are_records, as_numbers, blank_record
 from coe.data.rounding import WHOLE_BELOW
-from coe.errors import InvalidInput, Problem, Stale
-from coe.members.hub.source import Source
-from coe.members.own_modules import OwnModules
-from coe.members.remote import forget, is_uri
-from coe.members.remote import resolved as resolved
+from coe.errors import InvalidInput, Problem
+from coe.members.code import check_unchanged, make_importable
 from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import Threshold, threshold_of
 from coe.types import IntArray, Member, Pool, Probabilities, Tokens
 from coe.utils.plugins import import_path, resolve
 
 Batch = NDArray[Any]
-CHUNK_BYTES = 2**20
 
 
 @dataclass(frozen=True)
@@ -368,180 +356,3 @@ def _output_problem(outputs: NDArray[Any], shape: tuple[int, int], may_be_missin
             row = int(bad.argmax())
             return rule, f"{outputs[row].tolist()[:4]}… in row {row} of {len(outputs)}", remedy
     return None
-
-
-# --- Code and files of the user ---------------------------------------------------------------------------------------
-
-
-_importable: list[str] = []
-"""Folders that `make_importable` has added, the current one last."""
-
-
-def make_importable(base_dir: Path) -> None:
-    """Put a folder first on the import path, so that `models.py` beside the pool file is the one imported.
-
-    Installed packages do not see the folder (`coe.members.own_modules`).
-    Modules of a folder that was added before are unloaded if this folder has modules of the same name: two pools may each have
-    their own `models.py` in one process.
-    """
-    if not base_dir.is_dir():
-        raise InvalidInput(Problem(str(base_dir), "is not a folder here", remedy="it holds the pool file and its code"))
-    folder = str(base_dir.resolve())
-    if not isinstance(sys.path_importer_cache.get(folder), OwnModules):
-        sys.path_importer_cache[folder] = OwnModules(folder)
-    if sys.path[:1] == [folder]:
-        return
-    if folder in sys.path:
-        sys.path.remove(folder)
-    sys.path.insert(0, folder)
-    importlib.invalidate_caches()
-    earlier = [f for f in _importable if f != folder]
-    own = {path.stem for path in base_dir.iterdir() if path.suffix == ".py" or path.is_dir()} if earlier else set()
-    for name, module in list(sys.modules.items()):
-        file = getattr(module, "__file__", None)
-        if file and name.partition(".")[0] in own and _is_in(file, earlier) and not _is_in(file, [folder]):
-            del sys.modules[name]
-    _importable[:] = [*earlier, folder]
-
-
-def _is_in(file: str, folders: list[str]) -> bool:
-    path = Path(file).resolve()
-    return any(path.is_relative_to(folder) for folder in folders)
-
-
-def imported(member: Member, base_dir: Path) -> Callable[..., Any]:
-    """The factory or function that `member.model` names; `InvalidInput` where there is none."""
-    if ":" not in member.model:
-        found = f"'{member.model}'" if member.model else "nothing"
-        rule = f"runner '{member.runner}' needs `model`, an import path like package.module:name"
-        raise InvalidInput(Problem(f"member '{member.name}'", rule, found))
-    make_importable(base_dir)
-    return import_path(member.model, f"model of member '{member.name}'")
-
-
-def fingerprint(member: Member, base_dir: Path) -> str:
-    """SHA-256 of what affects a member's answers: runner, model, options, threshold, and the bytes of weights and source files.
-
-    The source files are the module of `model`, that of a runner given by dotted path, and the modules of the folder that these
-    import. The predictions that a table member replays count as its weights. Other files that a function reads are left out,
-    unless the member names them as its weights.
-    """
-    make_importable(base_dir)
-    threshold = [] if member.threshold is None else [member.threshold]
-    facts = json.dumps([member.runner, member.model, member.options, *threshold], sort_keys=True, default=str)
-    paths = _files(member, base_dir)
-    try:
-        states = [path.stat() for path in paths]
-        key = facts, *((str(path), s.st_ino, s.st_size, s.st_mtime_ns) for path, s in zip(paths, states, strict=True))
-        if key in _fingerprints:
-            return _fingerprints[key]
-        digest = hashlib.sha256(facts.encode())
-        for path, state in zip(paths, states, strict=True):
-            digest.update(str(state.st_size).encode() + b":")
-            with path.open("rb") as file:
-                while part := file.read(CHUNK_BYTES):
-                    digest.update(part)
-    except OSError as error:
-        rule = f"{error.filename} cannot be read"
-        raise InvalidInput(Problem(f"member '{member.name}'", rule, error.strerror or "")) from None
-    if all(time.time() - state.st_mtime > SETTLED_S for state in states):
-        _fingerprints[key] = digest.hexdigest()
-    return digest.hexdigest()
-
-
-_fingerprints: dict[tuple[object, ...], str] = {}
-"""Fingerprints of files that this process has read: weights may be large, and every step needs them."""
-SETTLED_S = 2.0
-"""Age from which a file's time identifies its content: a newer file may be written again within the resolution of the clock."""
-
-
-def check_unchanged(member: Member, base_dir: Path) -> None:
-    """Raise `Stale` where code or weights are not those of the member's `sha256`, which plans take from the certified model."""
-    if member.sha256 is None or fingerprint(member, base_dir) == member.sha256:
-        return
-    is_copy = member.weights is not None and is_uri(member.weights) and forget(member.weights)
-    if is_copy and fingerprint(member, base_dir) == member.sha256:  # this node had an older copy
-        return
-    files = ", ".join(str(path) for path in _files(member, base_dir)) or "its options"
-    remedy = "put back what was certified, or predict, certify and plan again with the model as it is now"
-    rule = "code or weights have changed since the plan was made, so its accuracy is not known"
-    raise Stale(Problem(f"member '{member.name}'", rule, files, remedy))
-
-
-def weight_files(member: Member, base_dir: Path) -> list[Path]:
-    """The weights: a file, all files of a folder, or an ONNX graph with the external data beside it (``model.onnx.data``)."""
-    if not member.weights:
-        return []
-    return _files_at(resolved(member.weights, base_dir), member)
-
-
-def _files_at(path: Path, member: Member) -> list[Path]:
-    if path.is_dir():
-        # What is hidden or compiled is not sent to a cluster. Stored fingerprints of hub models include it below the top level.
-        depth = 1 if member.runner == "transformers" else None
-        parts = {p: p.relative_to(path).parts[:depth] for p in sorted(path.rglob("*")) if p.is_file()}
-        return [p for p, own in parts.items() if not any(n.startswith(".") or n == "__pycache__" for n in own)]
-    is_graph = member.runner in ("onnx", "transformers")
-    beside = [path.with_name(path.name + ending) for ending in (".data", "_data")] if is_graph else []
-    return [path, *(p for p in beside if p.is_file())]
-
-
-def _files(member: Member, base_dir: Path) -> list[Path]:
-    """Weights, replayed predictions and source files of a member, in that order."""
-    paths = weight_files(member, base_dir)
-    if member.runner == "transformers":
-        paths += [file for path in Source(member, base_dir).companions() for file in _files_at(path, member)]
-    if member.runner == "table" and "predictions" in member.options:
-        paths.append(resolved(str(member.options["predictions"]), base_dir))
-    if member.runner == "openai" and member.options.get("items_file"):
-        paths.append(resolved(str(member.options["items_file"]), base_dir))
-    modules = [path.partition(":")[0] for path in (member.model, member.runner) if ":" in path]
-    if member.runner == "sklearn":
-        modules += [str(name).rpartition(".")[0] for name in member.options.get("trusted", ())]
-    specs = [_spec(module, member) for module in modules]
-    return paths + _with_imports([Path(s.origin) for s in specs if s.has_location and s.origin], base_dir.resolve())
-
-
-def _with_imports(sources: list[Path], folder: Path) -> list[Path]:
-    """Source files, and those in the folder that they import, directly or indirectly."""
-    found = dict.fromkeys(sources)
-    waiting = list(found)
-    while waiting:
-        source = waiting.pop(0)
-        if source.suffix == ".py" and source.is_relative_to(folder):
-            new = [path for path in _imports(source, folder) if path not in found]
-            found.update(dict.fromkeys(new))
-            waiting += dict.fromkeys(new)
-    return list(found)
-
-
-def _imports(source: Path, folder: Path) -> Iterator[Path]:
-    """Files of the folder that a module imports anywhere in its code."""
-    try:
-        code = ast.parse(source.read_bytes())
-    except (OSError, SyntaxError, ValueError):  # reported when the file is loaded
-        return
-    for node in ast.walk(code):
-        if isinstance(node, ast.Import):
-            names, start = [alias.name for alias in node.names], folder
-        elif isinstance(node, ast.ImportFrom):
-            names = [".".join(filter(None, (node.module, alias.name))) for alias in node.names]
-            start = source.parents[node.level - 1] if node.level else folder
-        else:
-            continue
-        for name in names:
-            place = start
-            for part in name.split("."):
-                place = place / part
-                yield from (path for path in (place.with_suffix(".py"), place / "__init__.py") if path.is_file())
-
-
-def _spec(module: str, member: Member) -> ModuleSpec:
-    try:
-        spec = importlib.util.find_spec(module)
-    except (ImportError, ValueError) as error:
-        raise InvalidInput(Problem(f"member '{member.name}'", f"module {module} cannot be found", str(error))) from None
-    if spec is None:
-        remedy = "is it beside the pool file, or installed?"
-        raise InvalidInput(Problem(f"member '{member.name}'", f"module {module} cannot be found", remedy=remedy))
-    return spec

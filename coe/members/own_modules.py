@@ -23,7 +23,7 @@ from pathlib import Path
 from types import FrameType, ModuleType
 
 COE = Path(__file__).parents[1]
-NAMING = {str(COE / name) for name in ("utils/plugins.py", "members/base.py", "members/shorthand.py")}
+NAMING = {str(COE / name) for name in ("utils/plugins.py", "members/code.py", "members/shorthand.py")}
 """Where `coe` looks for modules that `coe.yaml` names."""
 LIBRARY = sysconfig.get_path("stdlib")
 PACKAGES = {"site-packages", "dist-packages"}

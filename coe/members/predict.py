@@ -16,8 +16,9 @@ from coe.data.labels import certain, spelled
 from coe.data.records import as_frame, column_name
 from coe.data.rounding import refuse_joined
 from coe.errors import CoeError, InvalidInput, Problem
-from coe.members.base import BatchReply, Checked, fingerprint, make_runner
+from coe.members.base import BatchReply, Checked, make_runner
 from coe.members.class_order import refuse_other_order
+from coe.members.code import fingerprint
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable, Sample
 

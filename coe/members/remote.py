@@ -3,7 +3,7 @@
     https://…    s3://… and gs://…, as Ray reads them (extra `remote`)    hf://owner/model[@revision]/file    file:///shared/…
 
 A URI must always mean the same content: give a changed model a new name. Every node compares its download with the hash in the
-plan (`coe.members.base.check_unchanged`), so that a file that was replaced is refused and never served.
+plan (`coe.members.code.check_unchanged`), so that a file that was replaced is refused and never served.
 """
 
 from __future__ import annotations

@@ -25,8 +25,10 @@ from coe.cost import rentals
 from coe.cost.estimate import HEADROOM, CoreTimes, as_measured, estimated, simulated_speed, speed_of
 from coe.cost.machines import HERE
 from coe.errors import InvalidInput, Problem
-from coe.members.base import Batch, as_inputs, fingerprint, make_runner, resolved
+from coe.members.base import Batch, as_inputs, make_runner
+from coe.members.code import fingerprint
 from coe.members.local_hardware import cpu_name, on_cpu
+from coe.members.remote import resolved
 from coe.planner.candidates import hosted_model
 from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
 from coe.profiling.stopwatch import CallTime, time_call

@@ -14,7 +14,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import fingerprint, make_runner
+from coe.members.base import make_runner
+from coe.members.code import fingerprint
 from coe.planner.candidates import hosted_model
 from coe.planner.columns import HOSTED
 from coe.profiling.measure import measure

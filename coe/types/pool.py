@@ -55,7 +55,7 @@ class Member(ExtendedModel):
     """Keyword arguments for the factory."""
     description: str = ""
     sha256: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")] | None = None
-    """The fingerprint (`coe.members.base.fingerprint`) that the loaded member must have; plans carry the certified one."""
+    """The fingerprint (`coe.members.code.fingerprint`) that the loaded member must have; plans carry the certified one."""
     threshold: OpenFraction | Annotated[dict[str, OpenFraction], Field(min_length=1, max_length=1)] | None = None
     """A class, and the probability from which it is the answer; a number alone is for the class 1, true or yes of two."""
 

@@ -13,7 +13,7 @@ from ray.serve.schema import ServeDeploySchema
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.build import _check_keys, header, serve_config
 from coe.errors import InvalidInput, Stale
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.serving.app import CascadeArgs, build
 from coe.serving.member import loaded
 from coe.storage.files import to_yaml

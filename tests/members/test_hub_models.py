@@ -19,7 +19,7 @@ import transformers
 
 from coe.data import images
 from coe.errors import InvalidInput
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.members.hub import engines
 from coe.members.hub.lengths import groups
 from coe.members.shorthand import member_from

@@ -12,7 +12,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from coe.members.base import make_importable, make_runner
+from coe.members.base import make_runner
+from coe.members.code import make_importable
 from coe.types import Member, Pool
 
 

@@ -13,7 +13,8 @@ import pytest
 
 from coe.data.dataset import DataSet, read_data
 from coe.errors import InvalidInput
-from coe.members.base import fingerprint, make_runner
+from coe.members.base import make_runner
+from coe.members.code import fingerprint
 from coe.members.predict import predict
 from coe.serving.http.predict_api import parsed_items
 from coe.storage.files import read_predictions, write_predictions

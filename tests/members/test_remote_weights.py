@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from coe.errors import InvalidInput, Stale, Unavailable
-from coe.members.base import check_unchanged, fingerprint
+from coe.members.code import check_unchanged, fingerprint
 from coe.members.remote import fetched
 from coe.types import Member
 

@@ -12,7 +12,7 @@ import coe
 from coe.deploy.contents import contents
 from coe.errors import InvalidInput
 from coe.members.asked_again import FEW_ROWS
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.project.classifiers import predictions
 
 MODELS = """

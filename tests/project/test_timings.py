@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import Infeasible
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.profiling.timing_sample import lengths
 from coe.project.classifiers import timings
 from coe.report.money import usd_range

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from coe.data import images
 from coe.data.labels import listed, softmax, spelled
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs

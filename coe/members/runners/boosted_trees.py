@@ -24,8 +24,9 @@ from numpy.typing import NDArray
 from coe.data.labels import known_by_order, listed, pool_classes, spelled, spread
 from coe.data.records import cells_of, column_name
 from coe.errors import InvalidInput, Problem
-from coe.members.base import Batch, BatchReply, Runner, resolved
+from coe.members.base import Batch, BatchReply, Runner
 from coe.members.features import NUMBERS, Cells, Features, named
+from coe.members.remote import resolved
 from coe.members.runners.categories import Categories
 from coe.types import IntArray, Member, Pool, Probabilities
 

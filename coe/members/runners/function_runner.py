@@ -15,7 +15,8 @@ import numpy as np
 from coe.data.images import decoded
 from coe.data.labels import named
 from coe.data.records import as_dicts
-from coe.members.base import Batch, Runner, imported
+from coe.members.base import Batch, Runner
+from coe.members.code import imported
 from coe.types import Member, Pool, Probabilities
 
 

@@ -27,8 +27,10 @@ from numpy.typing import NDArray
 
 from coe.data.labels import Logits, Scores, known_by_order, pool_classes, spread, with_names
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, BatchReply, Runner, resolved, weight_files
+from coe.members.base import Batch, BatchReply, Runner
+from coe.members.code import weight_files
 from coe.members.local_hardware import on_cpu
+from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
 from coe.members.runners.onnx_inputs import GraphInputs, agrees
 from coe.types import IntArray, Member, Pool, Probabilities

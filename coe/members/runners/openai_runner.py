@@ -39,7 +39,8 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.llm.base_url import CHAT, OpenAIAddress
 from coe.llm.dialect import Dialect, plain_text
 from coe.llm.retry_after import retry_after_s
-from coe.members.base import Batch, BatchReply, Runner, resolved, row_numbers
+from coe.members.base import Batch, BatchReply, Runner, row_numbers
+from coe.members.remote import resolved
 from coe.members.runners.reply_parsing import Read, reader
 from coe.members.shorthand import OpenAIOptions
 from coe.types import Member, Pool, Probabilities

@@ -12,7 +12,8 @@ import numpy as np
 
 from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem
-from coe.members.base import Batch, BatchReply, Runner, resolved, row_numbers
+from coe.members.base import Batch, BatchReply, Runner, row_numbers
+from coe.members.remote import resolved
 from coe.storage.files import read_predictions
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable

@@ -29,7 +29,9 @@ from numpy.typing import NDArray
 from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spread
 from coe.data.records import as_frame, cells_of, columns_called
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, BatchReply, Runner, make_importable, resolved
+from coe.members.base import Batch, BatchReply, Runner
+from coe.members.code import make_importable
+from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier, places_in
 from coe.members.runners.sklearn_categories import encoded_features
 from coe.storage.files import write_atomically

@@ -13,8 +13,10 @@ import numpy as np
 
 from coe.data.labels import Logits
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, Runner, imported, resolved
+from coe.members.base import Batch, Runner
+from coe.members.code import imported
 from coe.members.local_hardware import on_cpu
+from coe.members.remote import resolved
 from coe.types import Member, Pool, Probabilities
 
 try:

@@ -15,7 +15,7 @@ from coe.cascade.written import CLAIM, WrittenCascade, WrittenTier
 from coe.cost.calls import CallCosts
 from coe.data.labels import in_yaml
 from coe.errors import CannotCertify, InvalidInput, Problem
-from coe.members.base import make_importable
+from coe.members.code import make_importable
 from coe.planner.call_prices import call_prices
 from coe.project.by_class import is_balanced, named
 from coe.project.cache import digest

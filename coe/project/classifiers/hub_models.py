@@ -14,7 +14,8 @@ from coe.cascade.search import search
 from coe.cascade.space import Space
 from coe.data.dataset import DataSet
 from coe.errors import CoeError, gathered
-from coe.members.base import fingerprint, make_runner
+from coe.members.base import make_runner
+from coe.members.code import fingerprint
 from coe.members.first_look import FirstLook, compared, first_look
 from coe.members.hub.source import Source
 from coe.project.cache import ProjectCache, digest

@@ -16,7 +16,7 @@ from coe.cost.hosted import listed_price, no_price, refuse_half_price
 from coe.data.dataset import DataSet, read_data
 from coe.data.formats import is_table
 from coe.errors import CoeError, InvalidInput, Problem, gathered
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.members.shorthand import member_from
 from coe.members.trained_columns import trained_columns
 from coe.planner.candidates import HOSTED_RUNNER

@@ -23,7 +23,7 @@ from coe.data.records import as_dicts
 from coe.errors import CoeError, InvalidInput, gathered
 from coe.members import library_answers
 from coe.members.asked_again import asked_again
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.members.majority import no_better_than_majority
 from coe.members.predict import predict
 from coe.planner.candidates import HOSTED_RUNNER

@@ -20,7 +20,7 @@ from coe.cost.estimate import GIVEN_MACHINE, HOP_S, TIMED_ON_ONE_CORE, CoreTimes
 from coe.cost.machines import is_here
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members import local_hardware
-from coe.members.base import fingerprint
+from coe.members.code import fingerprint
 from coe.planner.candidates import hosted_model
 from coe.planner.columns import HOSTED
 from coe.profiling.estimate import core_times, is_cpu_only, library_versions, profiles_on

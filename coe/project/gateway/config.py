@@ -18,7 +18,7 @@ from coe.errors import InvalidInput, Problem
 from coe.gateway.config import OPENAI, GatewayConfig, LanguageModel, key_of, read_config
 from coe.gateway.judges import judge_for
 from coe.gateway.routes.route import Route, route_from
-from coe.members.base import make_importable
+from coe.members.code import make_importable
 from coe.project.file import FILE, ServiceSettings
 from coe.project.served_entries import gateway_entry
 from coe.types import TokenPrice

@@ -22,7 +22,8 @@ from coe.cluster.labels import (
 )
 from coe.data.labels import Logits
 from coe.errors import InvalidInput
-from coe.members.base import Checked, Runner, fingerprint, make_runner
+from coe.members.base import Checked, Runner, make_runner
+from coe.members.code import fingerprint
 from coe.members.paced import Paced
 from coe.members.predict import answered
 from coe.members.shorthand import member_from

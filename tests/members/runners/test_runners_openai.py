@@ -17,7 +17,7 @@ from pydantic import ValidationError
 
 from coe.data.dataset import content_hashes, read_data
 from coe.errors import InvalidInput, Unavailable
-from coe.members import base
+from coe.members import base, code
 from coe.members.base import Checked, make_runner
 from coe.members.fees import item_fees_usd
 from coe.members.predict import answered, predict
@@ -476,9 +476,9 @@ def test_items_may_be_row_numbers_into_a_file_of_texts(tmp_path: Path) -> None:
 
     assert loaded().predict(np.array([[2.0], [0.0], [1.0]], dtype=np.float32)).argmax(axis=1).tolist() == [1, 0, 0]
     assert said(endpoint.bodies[-1]) in ("red", "grün", "green")
-    before = base.fingerprint(entry, tmp_path)
+    before = code.fingerprint(entry, tmp_path)
     file.write_text(json.dumps(["red", "green"]))
-    assert base.fingerprint(entry, tmp_path) != before
+    assert code.fingerprint(entry, tmp_path) != before
     with pytest.raises(InvalidInput, match=r"row numbers must be whole and in 0..1, got 2.0"):
         loaded().predict(np.array([[2.0]]))
     with pytest.raises(InvalidInput, match="is for items that are row numbers, and the pool's are texts"):

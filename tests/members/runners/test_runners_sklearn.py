@@ -12,7 +12,8 @@ import pytest
 
 from coe.data.dataset import read_data
 from coe.errors import InvalidInput
-from coe.members.base import fingerprint, make_runner
+from coe.members.base import make_runner
+from coe.members.code import fingerprint
 from coe.members.predict import answered, predict
 from coe.types import Member, Pool
 from coe.types.tables import PredictionTable

@@ -12,7 +12,8 @@ import numpy as np
 import pytest
 
 from coe.errors import InvalidInput
-from coe.members.base import fingerprint, make_runner
+from coe.members.base import make_runner
+from coe.members.code import fingerprint
 from coe.types import Member, Pool
 
 pytestmark = pytest.mark.slow
