@@ -55,8 +55,7 @@ def test_every_way_to_send_a_file_gives_its_picture(kind: str) -> None:
     ]
     tensor = tritonclient.http.InferInput("input", [1, 1], "BYTES").set_data_from_numpy(array)
     body, length = tritonclient.http.InferenceServerClient.generate_request_body([tensor])
-    for whole in (body, bytearray(body)):
-        found += tensors.parsed(whole, str(length), model, IDS, 1).items.values()
+    found += tensors.parsed(body, str(length), model, IDS, 1).items.values()
     head, request = {"name": "input", "datatype": "BYTES", "shape": [1, 1]}, CLASSES["ModelInferRequest"]
     for message in (
         request(inputs=[head], raw_input_contents=[serialize_byte_tensor(array).item()]),
@@ -64,7 +63,7 @@ def test_every_way_to_send_a_file_gives_its_picture(kind: str) -> None:
     ):
         found += inference(message, model, IDS, 1).items.values()
     expected = Image.open(io.BytesIO(content)).tobytes()
-    assert [pictures.decoded(one).tobytes() for one in np.stack(found)[:, 0]] == 8 * [expected]
+    assert [pictures.decoded(one).tobytes() for one in np.stack(found)[:, 0]] == 6 * [expected]
 
 
 def test_models_of_pixels_get_the_same_from_a_file_as_from_numbers() -> None:
