@@ -36,20 +36,20 @@ def class_label_names(path: Path) -> dict[str, list[str]]:
 
 
 def with_unlabelled(
-    y: IntArray, found: tuple[str, ...], names: Sequence[str], cell: Callable[[int], str]
+    y: IntArray, found: tuple[str, ...], names: Sequence[str], cell: Callable[[int], str], needs_labels: bool = True
 ) -> tuple[IntArray, tuple[str, ...]]:
     """Class indices, `UNLABELLED` among them, and the remaining classes, from labels that were read as the classes `found`.
 
-    Raises `InvalidInput` for an index without a name, and where no row has a label.
+    Raises `InvalidInput` for an index without a name, and where labels are needed and no row has one.
     """
     if not all(text.removeprefix("-").isdecimal() for text in found):  # the column was rewritten since
         return y, found
-    index = np.array([int(text) for text in found], dtype=np.int64)[y]
+    index = np.array([*map(int, found), UNLABELLED], dtype=np.int64)[y]
     for row in np.flatnonzero((index < UNLABELLED) | (index >= len(names)))[:1].tolist():
         rule = f"must be -1 or the index of one of the file's {len(names)} classes: {listed(names)}"
         raise InvalidInput(Problem(cell(row), rule, str(index[row]), "correct the label, or the column's ClassLabel"))
     is_labelled = index != UNLABELLED
-    if not is_labelled.any():
+    if needs_labels and not is_labelled.any():
         rule = "is -1 in every row, which means unlabelled in a Hugging Face data set"
         raise InvalidInput(Problem(cell(0), rule, remedy="take a split with labels, such as validation"))
     if is_labelled.all():

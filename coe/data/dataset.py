@@ -87,7 +87,8 @@ class DataSummary:
 
     def __str__(self) -> str:
         column = f" in column '{self.label}'" if self.label else ""
-        lines = [f"{self.name}: {self.rows:,} rows of {self.item}, {self.classes} classes{column}"]
+        labels = f"{self.classes} classes{column}" if self.classes else "without labels"
+        lines = [f"{self.name}: {self.rows:,} rows of {self.item}, {labels}"]
         if self.unread:
             lines.append(f"columns that no model reads: {', '.join(self.unread)}")
         if self.set_aside:
@@ -180,7 +181,7 @@ class DataSet:
         """Each distinct content once, by the rules of `CountedOnce`; a sample of traffic unchanged."""
         if self.sample == "traffic":
             return self
-        once = CountedOnce.of(content_hashes(self.x), self.y, self.splits, self.groups)
+        once = _counted_once(content_hashes(self.x), self)
         return replace(self.rows(once.rows), y=once.labels, splits=once.splits)
 
     def in_classes(self, classes: tuple[str, ...]) -> DataSet:
@@ -215,6 +216,7 @@ def read_data(
     read_by: Sequence[Sequence[str]] = (),
     as_files: bool = False,
     group: str | None = None,
+    needs_labels: bool = True,
 ) -> DataSet:
     """Labelled data from CSV, Parquet, JSON Lines, NPZ (x, y), or a folder with a folder of pictures for each class.
 
@@ -229,6 +231,7 @@ def read_data(
     as_files: pictures stay files, which each model decodes. Otherwise those of one size become (3, height, width) in 0..1.
     group: the column (or array) that says which rows belong together, such as `patient_id`. A group lies in one split, and
     certificates hold for new groups. Groups that occur in `trained_on` are left out.
+    needs_labels: if False, labels may be missing, and such rows have -1 in `y`.
 
     Raises `InvalidInput` that names file, row and column, and `Unavailable` for a format whose package is missing.
 
@@ -237,7 +240,7 @@ def read_data(
     873 calibration, 1,469 certification, 658 test
     """
     path = Path(path)
-    rows = read_rows(path, label, read_by=read_by, as_files=as_files, group=group)
+    rows = read_rows(path, label, read_by=read_by, as_files=as_files, group=group, needs_labels=needs_labels)
     content = content_hashes(rows.x)
     given = rows.splits is not None
     splits = rows.splits if rows.splits is not None else np.full(len(content), "test")
@@ -255,15 +258,16 @@ def read_data(
     )
     training = [read_rows(Path(other), label, like=rows, group=group) for other in trained_on]
     is_labelled = rows.y != UNLABELLED
-    known = is_labelled & (_known(content, training, sample) | _in_known_group(rows, training))
-    kept = np.flatnonzero(is_labelled & ~known)
+    counts = is_labelled | (not needs_labels)
+    known = counts & (_known(content, training, sample) | _in_known_group(rows, training))
+    kept = np.flatnonzero(counts & ~known)
     data = data.rows(kept)
     if data.groups is not None and (divided := divided_group(data.groups, data.splits)):
         remedy = "leave the splits out of the file, and they are drawn by group"
         raise InvalidInput(Problem(f"{path}: {rows.group}", "each group must lie in one split", divided, remedy))
     copies = disputed = 0
     if sample == "distinct":
-        once = CountedOnce.of(content[kept], data.y, data.splits, data.groups)
+        once = _counted_once(content[kept], data)
         copies, disputed = len(kept) - len(once.rows), once.disputed
         data, kept = replace(data.rows(once.rows), y=once.labels, splits=once.splits), kept[once.rows]
     if not len(data):
@@ -272,7 +276,7 @@ def read_data(
     if not given:
         data = replace(data, splits=drawn_splits(content[kept], seed, groups=data.groups))
     by_class = dict(zip(rows.classes or (), np.bincount(rows.y[is_labelled]).tolist(), strict=False))
-    repeated = (repeated_id(name, cells, kept, data.y) for name, cells in rows.possible_ids.items())
+    repeated = (repeated_id(name, cells, kept, np.maximum(data.y, 0)) for name, cells in rows.possible_ids.items())
     found = DataSummary(
         name=path.name,
         rows=len(rows.x),
@@ -290,10 +294,22 @@ def read_data(
         group=rows.group,
         groups=0 if data.groups is None else len(np.unique(data.groups)),
         repeated_ids=() if group else tuple(filter(None, repeated)),
-        unlabelled=int((~is_labelled).sum()),
+        unlabelled=int((~counts).sum()),
         minus_one=by_class.get("-1", 0) if "0" in by_class and "-2" not in by_class else 0,
     )
     return replace(data, found=found)
+
+
+def _counted_once(content: NDArray[np.str_], data: DataSet) -> CountedOnce:
+    """Each distinct content once. A copy without a label takes that of another copy."""
+    y = data.y
+    if (y == UNLABELLED).any():
+        place = np.unique(content, return_inverse=True)[1]
+        known = np.full(len(y), UNLABELLED)
+        np.maximum.at(known, place, y)
+        y = np.where(y == UNLABELLED, known[place], y)
+    once = CountedOnce.of(content, y - UNLABELLED, data.splits, data.groups)
+    return replace(once, labels=once.labels + UNLABELLED)
 
 
 def drawn_splits(

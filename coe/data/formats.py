@@ -17,11 +17,11 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.class_label import class_label_names, with_unlabelled
+from coe.data.class_label import UNLABELLED, class_label_names, with_unlabelled
 from coe.data.csv_files import read_csv
 from coe.data.groups import group_ids, names_entity
-from coe.data.images import files_by_class, read_files, read_pixels
-from coe.data.label_column import few, label_column, no_such_column
+from coe.data.images import files_by_class, image_files, read_files, read_pixels
+from coe.data.label_column import CERTAIN, few, label_column, no_such_column
 from coe.data.labels import one_each, spelled
 from coe.data.one_hot import as_indices, with_one_label
 from coe.data.records import PLACEHOLDERS, NoCell, column_name, column_of, records
@@ -103,12 +103,14 @@ def read_rows(
     *,
     as_files: bool = False,
     group: str | None = None,
+    needs_labels: bool = True,
 ) -> Rows:
     """The rows of a file or folder of any known format. `label` names the column of the labels.
 
     read_by: the columns that each model was trained on, where all models know them; others are left out.
     as_files: pictures stay files, even if all have one size.
     group: the column of the groups, or their array in an NPZ file. It is a feature only where `read_by` has it.
+    needs_labels: if False, rows without a label get `UNLABELLED`, and only a column with a plain name is taken for the labels.
 
     With `like`, only the features of those rows are read, in their order, and labels may be missing.
     Raises `InvalidInput` that names file, row and column, and `Unavailable` where a format needs a package that is missing.
@@ -118,14 +120,14 @@ def read_rows(
         if group is not None:
             remedy = "save the images as the array x of an NPZ file, beside y and an array of their groups"
             raise InvalidInput(Problem(str(path), f"is a folder, and has no column '{group}' of groups", remedy=remedy))
-        rows = _pictures(path, as_files or (like is not None and like.x.dtype.kind == "O"))
+        rows = _pictures(path, as_files or (like is not None and like.x.dtype.kind == "O"), needs_labels)
         if like is not None and like.x.dtype.kind == "f" and rows.x.dtype.kind == "O":
             rule = "must hold pictures of one size, as the data do, and not too many to compare their pixels"
             raise InvalidInput(Problem(str(path), rule, remedy="or take them out of the data yourself"))
         return rows
     ending = _ending(path)
     if ending == "npz":
-        return _arrays(path, like is None, group)
+        return _arrays(path, like is None, group, needs_labels)
     if ending not in TABLES:
         read_text(path) if not path.exists() else None  # raises the error for a missing file
         known = ", ".join(f".{name}" for name in (*TABLES, "npz"))
@@ -137,10 +139,9 @@ def read_rows(
     if like is not None:
         return replace(_from_columns_like(path, columns, like), groups=groups)
     label = None if label is None else spelled(label)
-    rows = _from_columns(path, columns, place, label, read_by, group, is_csv=ending in CSV)
-    if ending == "parquet" and (names := class_label_names(path).get(rows.label)):
-        assert rows.classes is not None
-        y, classes = with_unlabelled(rows.y, rows.classes, names, partial(_cell, place, rows.label))
+    rows = _from_columns(path, columns, place, label, read_by, group, is_csv=ending in CSV, needs_labels=needs_labels)
+    if ending == "parquet" and rows.classes and (names := class_label_names(path).get(rows.label)):
+        y, classes = with_unlabelled(rows.y, rows.classes, names, partial(_cell, place, rows.label), needs_labels)
         rows = replace(rows, y=y, classes=classes)
     return replace(rows, groups=groups)
 
@@ -307,9 +308,10 @@ def _from_columns(
     group: str | None,
     *,
     is_csv: bool,
+    needs_labels: bool,
 ) -> Rows:
     """Labels, ids, splits and features, each from its columns."""
-    columns = with_one_label(columns, label, partial(_cell, place))
+    columns = with_one_label(columns, label, partial(_cell, place)) if needs_labels or label else columns
     wanted = {name for names in read_by for name in names}
     alike = {column_name(name) for name in wanted - columns.keys()}
     read = [name for name in columns if (name in wanted or column_name(name) in alike) and name != label]
@@ -317,14 +319,17 @@ def _from_columns(
     if label is not None and label == group:
         remedy = "name a column of ids, such as those of patients"
         raise InvalidInput(Problem(str(path), "cannot have its labels as groups", f"'{group}' for both", remedy))
-    if label is None and read and len(rest := columns.keys() - {*read, group}) == 1:
+    if label is None and not needs_labels:
+        label = next((named[name] for name in CERTAIN if name in named), None)
+    elif label is None and read and len(rest := columns.keys() - {*read, group}) == 1:
         (label,) = rest
-    if label is None:
+    elif label is None:
         texts = [name for name in named.values() if _holds_texts(columns[name])]
         label = label_column(path, {name: columns[name] for name in named.values()}, texts, ITEM_IDS)
     elif label not in columns:
         raise InvalidInput(no_such_column(path, columns, label))
-    y, classes = _classes(columns[label], partial(_cell, place, label))
+    cells = [None] * len(next(iter(columns.values()))) if label is None else columns[label]
+    y, classes = (_classes if needs_labels else _some_classes)(cells, partial(_cell, place, label or ""))
     ids = next((named[name] for name in ITEM_IDS if name in named and named[name] != label), None)
     split = named.get("split")
     unknown = next((row for row, name in enumerate(columns[split]) if name not in SPLITS), None) if split else None
@@ -356,7 +361,7 @@ def _from_columns(
         classes=classes,
         items=items if items is not None and len(np.unique(items)) == len(items) else None,
         splits=None if split is None else np.array([str(cell) for cell in columns[split]], dtype=np.str_),
-        label=label,
+        label=label or "",
         features=features,
         columns=typed,
         unread=tuple(name for name in own if name not in features),
@@ -407,6 +412,14 @@ def _classes(cells: Cells, cell: Place) -> tuple[IntArray, tuple[str, ...]]:
         classes = sorted(names)
     index = {name: number for number, name in enumerate(classes)}
     return np.array([index[text] for text in texts], dtype=np.int64), tuple(classes)
+
+
+def _some_classes(cells: Cells, cell: Place) -> tuple[IntArray, tuple[str, ...]]:
+    """As `_classes`, with `UNLABELLED` for empty cells."""
+    rows = [row for row, value in enumerate(cells) if value is not None and spelled(value) not in ("", "nan")]
+    y = np.full(len(cells), UNLABELLED, dtype=np.int64)
+    y[rows], classes = _classes([cells[row] for row in rows], lambda row: cell(rows[row]))
+    return y, classes
 
 
 def _features(
@@ -547,9 +560,10 @@ def _holds_texts(cells: Cells) -> bool:
 # --- Arrays -----------------------------------------------------------------------------------------------------------
 
 
-def _arrays(path: Path, is_labelled: bool, group: str | None) -> Rows:
+def _arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool) -> Rows:
     """An NPZ file with x and y, and optionally items, splits, classes, and the array of the groups."""
     arrays = read_npz(path)
+    is_labelled = is_data and (needs_labels or "y" in arrays)
     lacking = [name for name in (("x", "y") if is_labelled else ("x",)) if name not in arrays]
     if lacking:
         there = ", ".join(sorted(arrays)) or "none"
@@ -560,14 +574,15 @@ def _arrays(path: Path, is_labelled: bool, group: str | None) -> Rows:
     if group in ("x", "y") or (group in arrays and arrays[group].shape != x.shape[:1]):
         rule = "must be an array of its own with the group of each item of x"
         raise InvalidInput(Problem(f"{path}: {group}", rule, f"shape {arrays[group].shape}"))
-    groups = _groups(path, arrays, group, lambda name, row: f"{path}: {name}[{row}]", is_training=not is_labelled)
+    groups = _groups(path, arrays, group, lambda name, row: f"{path}: {name}[{row}]", is_training=not is_data)
     others = {name: array for name, array in arrays.items() if name not in (*ARRAYS, group)}
     if is_labelled:
         arrays["y"] = as_indices(arrays["y"])
     if is_labelled and arrays["y"].dtype.kind == "f" and (arrays["y"] % 1 == 0).all():
         arrays["y"] = arrays["y"].astype(np.int64)
     if not is_labelled:
-        arrays = {"y": np.zeros(x.shape[:1], dtype=np.int64)}
+        kept = {name: arrays[name] for name in ("items", "splits") if is_data and name in arrays}
+        arrays = {"y": np.zeros(x.shape[:1], dtype=np.int64), **kept}
     problems = list(_array_problems(str(path), x, arrays))
     if problems:
         raise InvalidInput(problems)
@@ -579,11 +594,11 @@ def _arrays(path: Path, is_labelled: bool, group: str | None) -> Rows:
         y, classes = _classes(y, lambda row: f"{path}: y[{row}]")
     return Rows(
         x if x.dtype.kind == "U" else x.astype(np.float32),
-        y.astype(np.int64),
+        y.astype(np.int64) if is_labelled else np.full(len(x), UNLABELLED),
         classes,
         arrays["items"].astype(np.str_) if "items" in arrays else None,
         arrays["splits"].astype(np.str_) if "splits" in arrays else None,
-        "y",
+        "y" if is_labelled else "",
         set_aside=dict.fromkeys(others, "not read"),
         group=group or "",
         groups=groups,
@@ -637,11 +652,14 @@ def _array_problems(path: str, x: NDArray[Any], arrays: dict[str, NDArray[Any]])
 # --- Pictures ---------------------------------------------------------------------------------------------------------
 
 
-def _pictures(folder: Path, as_files: bool) -> Rows:
+def _pictures(folder: Path, as_files: bool, needs_labels: bool) -> Rows:
     """Pictures in a folder for each class: their pixels where all have one size, unless `as_files`; else their files."""
-    files = files_by_class(folder)
+    loose = [] if needs_labels else image_files(folder)
+    files = {"": loose} if loose else files_by_class(folder)
     paths = [path for group in files.values() for path in group]
     pixels = None if as_files else read_pixels(paths)
     y, classes = one_each(np.repeat(np.arange(len(files)), [len(group) for group in files.values()]), list(files))
+    if loose:
+        y, classes = np.full(len(y), UNLABELLED), ()
     items = np.array([str(path.relative_to(folder)) for path in paths], dtype=np.str_)
     return Rows(read_files(folder, paths) if pixels is None else pixels, y, classes, items)

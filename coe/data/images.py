@@ -91,13 +91,17 @@ def made_up(number: int) -> bytes:
     return as_png(_pillow().fromarray(shades.astype(np.uint8)))
 
 
-def files_by_class(folder: Path) -> dict[str, list[Path]]:
-    """Name of a class -> the pictures in its folder. Raises `InvalidInput` for fewer than two classes, and for an empty one."""
+def image_files(folder: Path) -> list[Path]:
+    """The images directly in a folder, without the files ``._NAME`` that a Mac adds to its archives."""
     pillow = _pillow()
     endings = {ending for ending, kind in pillow.registered_extensions().items() if kind in pillow.OPEN}
-    # a Mac adds a folder __MACOSX to its archives, and a file ._NAME for each picture
+    return [p for p in sorted(folder.iterdir()) if p.suffix.lower() in endings and not p.name.startswith("._")]
+
+
+def files_by_class(folder: Path) -> dict[str, list[Path]]:
+    """Name of a class -> the pictures in its folder. Raises `InvalidInput` for fewer than two classes, and for an empty one."""
     files = {
-        kind.name: [p for p in sorted(kind.iterdir()) if p.suffix.lower() in endings and not p.name.startswith("._")]
+        kind.name: image_files(kind)
         for kind in sorted(folder.iterdir())
         if kind.is_dir() and not kind.name.startswith((".", "__MACOSX"))
     }

@@ -13,7 +13,10 @@ from numpy.typing import NDArray
 from coe.data.labels import in_yaml
 from coe.errors import InvalidInput, Problem
 
-PLAIN = ("label", "labels", "target", "class")
+CERTAIN = ("label", "labels", "target")
+"""Names that mean labels even where the data need none."""
+WITHOUT_LABELS = "if the rows have no labels, write `differs: at most 1%` under `promise`, in place of `accuracy`"
+PLAIN = (*CERTAIN, "class")
 """Names of which one leaves no doubt; but for `class`, which may be that of a cabin."""
 USUAL = ("category", "letter", "y")
 """Usual names that are as often those of a feature, such as the category of goods."""
@@ -39,6 +42,10 @@ def label_column(path: Path, columns: Mapping[str, Cells], texts: Collection[str
 
     Raises `InvalidInput` where several may be, with the line for ``coe.yaml`` that names the likeliest.
     """
+    if not columns:
+        raise InvalidInput(
+            Problem(str(path), "has only columns that the models read, and no labels", remedy=WITHOUT_LABELS)
+        )
     able = [name for name in columns if name.strip().lower() not in ids]
     found = list(_by_name(columns, able))
     likeliest = _likeliest({name: columns[name] for name in found or able or columns})
@@ -50,6 +57,7 @@ def label_column(path: Path, columns: Mapping[str, Cells], texts: Collection[str
         return found[0]
     rule = "has several columns that may hold the labels" if found else "has no column that is plainly the labels"
     remedy = f"name it: `data: {{file: {quoted(path.name)}, label: {quoted(likeliest)}}}`"
+    remedy = remedy if found else f"rows without labels need the promise differs; if it has labels, {remedy}"
     raise InvalidInput(Problem(str(path), rule, few(found or columns), remedy))
 
 
