@@ -243,7 +243,8 @@ REFUSED = {
     "no label": (
         "f0,f1\n1,2\n3,4",
         {},
-        "d.csv: has no column that is plainly the labels, got f0, f1; name it: `data: {file: d.csv, label: f1}`",
+        "d.csv: has no column that is plainly the labels, got f0, f1; rows without labels need the promise differs; "
+        "if it has labels, name it: `data: {file: d.csv, label: f1}`",
     ),
     "the likeliest labels": (
         "age,left,city,size\n30,0,1,2\n40,1,2,2\n50,0,3,2",
