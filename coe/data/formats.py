@@ -581,7 +581,7 @@ def _arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool) ->
     if is_labelled and arrays["y"].dtype.kind == "f" and (arrays["y"] % 1 == 0).all():
         arrays["y"] = arrays["y"].astype(np.int64)
     if not is_labelled:
-        kept = {name: arrays[name] for name in ("items", "splits") if is_data and name in arrays}
+        kept: dict[str, Any] = {name: arrays[name] for name in ("items", "splits") if is_data and name in arrays}
         arrays = {"y": np.zeros(x.shape[:1], dtype=np.int64), **kept}
     problems = list(_array_problems(str(path), x, arrays))
     if problems:
