@@ -20,6 +20,7 @@ validation: {links: {anchors: warn}}
 nav:
   - The guide: README.md
   - Does it pay?: does-it-pay.md
+  - Start from one model: students.md
   - First cascade: first-cascade.md
   - Models from the hub: hub.md
   - Language models:

@@ -38,6 +38,7 @@ WITH_DATA = {
     "freeze": "images_cifar10",
     "check": "tabular_letter",
     "hub": "text_banking77",
+    "students": "",
     "llm_speed": "",
     "llm_placement": "",
 }

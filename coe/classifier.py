@@ -31,6 +31,8 @@ from coe.cascade.counts import PairedCounts, labels_enough
 from coe.cascade.decide import decide
 from coe.cascade.probabilities import prepared
 from coe.cascade.search import search
+from coe.cascade.thresholds import threshold_front
+from coe.cost.calls import call_costs
 from coe.data.dataset import content_hashes, drawn_splits
 from coe.data.groups import group_names
 from coe.data.labels import listed, one_each, spelled, spread
@@ -43,12 +45,14 @@ from coe.project.classifiers.results import LOOKS
 from coe.project.file import FILE, ProjectFile, read_project
 from coe.storage import files
 from coe.storage.permissions import private_folder
+from coe.students.in_memory import students_of
 from coe.types import BEST, Cascade, Certificate, Costs, IntArray, Looks, Probabilities, Tier
 from coe.types.tables import CountedOnce, Outputs, PredictionTable, group_caps
 
 try:
     import joblib
     from sklearn.base import BaseEstimator, ClassifierMixin, is_classifier
+    from sklearn.frozen import FrozenEstimator
     from sklearn.model_selection import StratifiedGroupKFold, cross_val_score
     from sklearn.utils import Bunch, _safe_indexing, check_array, check_random_state, column_or_1d, get_tags
     from sklearn.utils.multiclass import check_classification_targets
@@ -86,11 +90,13 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
     Parameters
     ----------
-    estimators : list of classifiers, or of (name, classifier)
+    estimators : list of classifiers, or of (name, classifier); or one fitted classifier
         They are cloned and trained, and may be pipelines. Those that stay as they were fitted (`FrozenEstimator`, ``prefit``)
-        get a warning: the certificate holds only if `fit` gets no row that they were trained on.
+        get a warning: the certificate holds only if `fit` gets no row that they were trained on. With one fitted classifier,
+        ``fit(X)`` needs no `y`: it trains cheap students on that model's answers.
     max_loss : float
-        Accuracy that may be lost against the reference; 0.01 is one percentage point.
+        Accuracy that may be lost against the reference; 0.01 is one percentage point. Without `y`, the share of rows on
+        which the answer may differ from the model's.
     max_class_loss : float, or mapping of labels to floats, optional
         The most by which the share that is found of a class may be below the reference's: for every class, or for those named.
         It is certified with the accuracy, which says little about a rare class.
@@ -137,10 +143,12 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     """Rows that no estimator was trained on, with their labels and splits."""
     _held_groups: NDArray[np.str_] | None = None
     """The group of each of these rows."""
+    _is_label_free = False
+    """True after a `fit` without `y`: the reference's answers are then the labels."""
 
     def __init__(
         self,
-        estimators: Sequence[Any],
+        estimators: Any,
         *,
         max_loss: float = 0.01,
         max_class_loss: float | Mapping[Any, float] | None = None,
@@ -159,14 +167,21 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
     # --- Training -----------------------------------------------------------------------------------------------------
 
-    def fit(self, X: Any, y: Any, groups: Any = None) -> Self:  # noqa: N803  # scikit-learn's name
+    def fit(self, X: Any, y: Any = None, groups: Any = None) -> Self:  # noqa: N803  # scikit-learn's name
         """Train the estimators, search the cascades of them, and certify the cheapest that is good enough.
 
+        y : array-like of shape (n_samples,), optional
+            The labels. Without them `estimators` must be one fitted classifier, and X should be new to it.
         groups : array-like of shape (n_samples,), optional
             The group of each row, such as its patient, where rows are not independent. Each group is used for only one of
             training, search and certificate, and the certificate holds for new groups.
         """
         named = self._checked()
+        self._is_label_free = (
+            y is None and len(named) == 1 and all(hasattr(each, "classes_") for each in named.values())
+        )
+        if self._is_label_free:
+            return self._fit_students(named, X, groups)
         validate_data(self, X, y, skip_check_array=True)
         X = _as_rows(X)  # noqa: N806
         y = column_or_1d(y, warn=True)
@@ -189,11 +204,38 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             return self._train_reference(named, X, y, groups, too_few)
         rows = np.flatnonzero(in_training)
         self._train(named, _safe_indexing(X, rows), y[rows])
+        return self._choose(*self._hold_back(X, once, groups), caps, 1 - shares.get("train", 0.0))
+
+    def _fit_students(self, named: Mapping[str, Any], x: Any, groups: Any) -> Self:
+        """Train students on the answers of the one fitted model, and certify how often a cascade of them differs from it."""
+        if self.costs is not None:
+            raise ValueError("costs cannot be given without y, since the students are not known before; they are timed")
+        validate_data(self, x, skip_check_array=True)
+        ((name, frozen),), x = named.items(), _as_rows(x)
+        model = unfrozen(frozen)
+        self.classes_, answers = np.sort(model.classes_), np.asarray(model.predict(x))
+        groups = _checked_groups(groups, len(answers))
+        in_training, once = self._parts(x, np.searchsorted(self.classes_, answers), groups, SHARES)
+        other = once.splits != "certification"
+        caps = () if groups is None else group_caps(groups[once.rows][other], once.labels[other], len(self.classes_))
+        why = self._too_few(len(answers), once, groups, max((1, *caps)), SHARES["certification"])
+        if len(np.unique(answers[in_training])) < 2:
+            why = why or "The model gives the same answer to all training rows, so students can learn nothing."
+        if why:
+            return self._train_reference({name: FrozenEstimator(model)}, x, answers, groups, why)
+        rows, seed = np.flatnonzero(in_training), int(check_random_state(self.random_state).randint(2**31 - 1))
+        self.named_estimators_ = Bunch(
+            **students_of(model, _safe_indexing(x, rows), answers[rows], seed), **{name: model}
+        )
+        return self._choose(*self._hold_back(x, once, groups), caps, 1 - SHARES["train"])
+
+    def _hold_back(self, x: Any, once: CountedOnce, groups: NDArray[np.str_] | None) -> tuple[Any, CountedOnce]:
+        """Keep the rows that nothing is trained on, and return them."""
         is_held = once.splits != "train"
         held = CountedOnce(once.rows[is_held], once.labels[is_held], once.splits[is_held], once.disputed)
-        self._held_back = _safe_indexing(X, held.rows), held
+        self._held_back = _safe_indexing(x, held.rows), held
         self._held_groups = None if groups is None else groups[held.rows]
-        return self._choose(*self._held_back, caps, 1 - shares.get("train", 0.0))
+        return self._held_back
 
     def _train(self, named: Mapping[str, Any], x: Any, y: NDArray[Any]) -> None:
         """Fit the estimators that are not frozen. ValueError for one whose classes are not those of `y`."""
@@ -239,8 +281,11 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             groups=self._held_groups,
             caps=caps,
         )
-        limits = self._class_limits()
-        front = search(table, self._costs(x), self.reference, self.max_loss, 1 - self.confidence, max_class_loss=limits)
+        limits, costs, delta = self._class_limits(), self._costs(x), 1 - self.confidence
+        if self._is_label_free:
+            front = threshold_front(table, call_costs(costs, table), table.members[-1], self.max_loss, delta, limits)
+        else:
+            front = search(table, costs, self.reference, self.max_loss, delta, max_class_loss=limits)
         self.cascade_ = certify(front, table)
         compared = self.cascade_.compared
         assert compared is not None
@@ -408,7 +453,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             raise InvalidInput(Problem("save", rule, "too few to hold any back", remedy))
         folder = Path(folder)
         x, held = self._held_back
-        data, rows = as_file(x, held.labels, held.splits, self.classes_, HELD_BACK, self._held_groups)
+        data, rows = as_file(
+            x, None if self._is_label_free else held.labels, held.splits, self.classes_, HELD_BACK, self._held_groups
+        )
         path = folder / FILE
         is_there = path.exists()
         if is_there:
@@ -428,7 +475,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     def _project(self, models: Mapping[str, Any], data: Mapping[str, str]) -> str:
         """The text of a coe.yaml."""
         reference = self.cascade_.compared.reference if self.cascade_.compared else BEST
-        accuracy = f"within {100 * self.max_loss:.6g}% of {reference}"
+        guarantee = "differs: at most {:.6g}% from {}" if self._is_label_free else "accuracy: within {:.6g}% of {}"
         limits = self._class_limits()
         each_class = "" if limits is None else f"  each_class: {json.dumps(limits)}\n"
         return (
@@ -437,7 +484,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             f"{files.to_yaml({'data': data['file'] if len(data) == 1 else dict(data)})}"
             "machines: [aws/c7i.large, aws/c7i.xlarge]\n"
             f"promise:                              # set your own load and latency\n"
-            f"  accuracy: {accuracy}\n"
+            f"  {guarantee.format(100 * self.max_loss, reference)}\n"
             f"{each_class}"
             f"  confidence: {100 * self.confidence:.6g}%\n"
             "  p99: 200 ms\n"
@@ -476,8 +523,9 @@ def _warn_of_prefit(named: Mapping[str, Any]) -> None:
         )
 
 
-def _named(estimators: Sequence[Any]) -> dict[str, Any]:
+def _named(estimators: Any) -> dict[str, Any]:
     """Estimators by name. Those without one are named after their class: ``logisticregression``, or ``svc-1`` and ``svc-2``."""
+    estimators = [estimators] if hasattr(estimators, "fit") else estimators
     pairs = [e if isinstance(e, tuple) and len(e) == 2 else (None, e) for e in estimators]
     if not pairs:
         raise ValueError("estimators must name at least one classifier")

@@ -26,7 +26,14 @@ ROOT = Path(__file__).parent.parent
 PAGES = sorted([*(ROOT / "docs").glob("*.md"), *(ROOT.glob("*.md")), *(ROOT / "deployments").glob("*/*.md")])
 
 
-@pytest.mark.parametrize("page", [p for p in PAGES if ">>> " in p.read_text(encoding="utf-8")], ids=lambda p: p.name)
+@pytest.mark.parametrize(
+    "page",
+    [
+        pytest.param(page, id=page.name, marks=[pytest.mark.slow] if ".fit(X[" in text else [])
+        for page in PAGES
+        if ">>> " in (text := page.read_text(encoding="utf-8"))
+    ],
+)
 def test_python_lines_give_what_is_printed_below_them(page: Path) -> None:
     result = doctest.testfile(str(page), module_relative=False)
     assert result.attempted > 5

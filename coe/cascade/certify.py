@@ -23,6 +23,7 @@ from coe.cascade.counts import (
     PairedCounts,
     class_losses,
     class_shows,
+    has_classes,
     labels_enough,
     of_class,
     reference_answers,
@@ -290,7 +291,9 @@ class _Promise:
         classes = class_losses(answer, sample, self.reference, self.classes)
         if passed is None:
             passed = observed.shows(self.epsilon, level) and all(class_shows(each, level) for each in classes)
-        is_blind = self.claim != "disagreement" and missed_class(answer, sample, self.reference) is not None
+        is_blind = has_classes(self.claim, sample, self.reference) and bool(
+            missed_class(answer, sample, self.reference)
+        )
         return _Test(observed, classes, level, passed, is_blind)
 
 

@@ -33,6 +33,12 @@ from coe.types.tables import PredictionTable
 _MAX_LABELS = 1_000_000
 
 
+def has_classes(claim: Claim, table: PredictionTable, reference: str) -> bool:
+    """True where the labels may be read for the recall of classes. For `disagreement` they must be the reference's answers."""
+    theirs = reference_answers(table, reference)
+    return claim != "disagreement" or bool(((theirs == table.labels) | (theirs < 0)).all())
+
+
 def p_value(observed: int, items: int, epsilon: float) -> float:
     """P(Bin(items, epsilon) <= observed): the probability of so few losses if the rate were epsilon."""
     return float(bdtr(observed, items, epsilon))

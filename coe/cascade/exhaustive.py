@@ -18,7 +18,7 @@ import numpy as np
 
 from coe.cascade.calibrate import with_bar
 from coe.cascade.candidates import spread
-from coe.cascade.counts import PairedCounts, class_losses
+from coe.cascade.counts import PairedCounts, class_losses, has_classes
 from coe.cascade.evaluate import for_table, missed_class, route, stats_of
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.sweep import (
@@ -253,7 +253,9 @@ class Work(PreparedSample):
             cost_per_1k=1000 * self.sample.mean(self._cost_of(cascade, routing.asked)),
             losses=observed.losses,
             gains=observed.gains,
-            missed=None if claim == "disagreement" else missed_class(routing.answer, self.raw, self.reference),
+            missed=missed_class(routing.answer, self.raw, self.reference)
+            if has_classes(claim, self.raw, self.reference)
+            else None,
             classes=class_losses(routing.answer, self.raw, self.reference, self.limits),
             strata=observed.strata,
             groups=observed.groups,

@@ -13,7 +13,7 @@ from functools import partial
 import numpy as np
 
 from coe.cascade.candidates import along, by_cost, in_test_order, pareto, path_pays, safety, shows
-from coe.cascade.counts import PairedCounts, reference_answers
+from coe.cascade.counts import PairedCounts, has_classes, reference_answers
 from coe.cascade.evaluate import for_table
 from coe.cascade.exhaustive import Found, Work
 from coe.cascade.path import safe_to_cheap
@@ -77,12 +77,15 @@ def search(
         costs = costs.rows(predictions.splits == split)
     if reference == BEST and BEST not in sample.members:
         reference = most_accurate(sample)
-    limits = _class_limits(max_class_loss, predictions, claim)
+    limits = class_limits(max_class_loss, predictions, has_classes(claim, predictions, reference))
     work = Work.of(sample, costs, reference, space or Space(), temperatures or {}, limits, delta)
     found = work.explored(claim, threads, progress)
     if sample.prevalence:  # the sweep counts rows: once those of the sample, and once as many as come in service
         found = found.beside(work.as_in_service().explored(claim, threads, None))
-    if claim == "disagreement":  # an answer that differs from the reference's is then a loss, whatever the label
+    relabelled = sample
+    if not has_classes(
+        claim, sample, reference
+    ):  # an answer that differs from the reference's is then a loss, whatever the label
         theirs = reference_answers(sample, reference)
         relabelled = replace(sample, labels=np.where(theirs < 0, sample.labels, theirs))
         again = Work.of(relabelled, costs, reference, work.space, work.temperatures).explored(claim, threads, None)
@@ -92,13 +95,12 @@ def search(
         found = replace(
             found, by_right=(*found.by_right, *extra), evaluated=found.evaluated + len(extra), method=with_extra
         )
-    taught = relabelled if claim == "disagreement" else sample
-    path = safe_to_cheap(taught, work.cost, reference, max_loss)
+    path = safe_to_cheap(relabelled, work.cost, reference, max_loss)
     return _front(work, found, path, max_loss, delta, claim, split)
 
 
-def _class_limits(
-    given: float | Mapping[str, float] | None, predictions: PredictionTable, claim: Claim
+def class_limits(
+    given: float | Mapping[str, float] | None, predictions: PredictionTable, may_read_labels: bool
 ) -> dict[str, float]:
     """Class -> the most that may be lost of it. `InvalidInput` for classes that no row has, and for claims without labels."""
     if given is None:
@@ -111,8 +113,12 @@ def _class_limits(
             raise InvalidInput(Problem("max_class_loss", "names a class that no row has", f"'{name}'", known))
         if not 0 < limit < 1:
             raise InvalidInput(Problem("max_class_loss", "must lie between 0 and 1, ends excluded", f"{limit:g}"))
-    if claim == "disagreement":
-        raise InvalidInput(Problem("max_class_loss", "needs labels, and the claim 'disagreement' reads none"))
+    if not may_read_labels:
+        rule, remedy = (
+            "needs labels, and the claim 'disagreement' reads none",
+            "give the reference's answers as the labels",
+        )
+        raise InvalidInput(Problem("max_class_loss", rule, remedy=remedy))
     return limits
 
 
@@ -164,7 +170,7 @@ def _front(
         candidates=candidates,
         path=pooled if path_pays(of_candidates, of_path, alone.cost_per_1k, delta) else (),
         chosen=chosen,
-        verdict=verdict(chosen, alone, singles, epsilon, work.costs.unit, first),
+        verdict=verdict(chosen, alone, singles, epsilon, work.costs.unit, first, claim),
         chosen_on=items_of(work.raw),
     )
 

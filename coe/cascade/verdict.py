@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from coe.types import FloatArray, FrontPoint
+from coe.types import Claim, FloatArray, FrontPoint
 from coe.types.cascades import PassedOver, cost_in_words, saving_in_words
 from coe.types.tables import PredictionTable
 
@@ -28,6 +28,7 @@ def verdict(
     epsilon: float,
     unit: str,
     cheapest: FrontPoint | None = None,
+    claim: Claim = "excess",
 ) -> str:
     """The chosen cascade compared with the reference `alone`, and any single model that was cheaper and no worse.
 
@@ -37,14 +38,18 @@ def verdict(
     items = f"the {alone.stats.items:,} items searched"
     if chosen is alone:
         every = " that finds every class" if cheapest is not None and cheapest.missed is not None else ""
-        text = (
-            f"Nothing cheaper than {reference} ({theirs} per 1,000 queries){every} is shown to stay within {epsilon:.2%} of its "
-            f"accuracy on {items}."
+        kept = (
+            f"differ on at most {epsilon:.2%} of"
+            if claim == "disagreement"
+            else f"stay within {epsilon:.2%} of its accuracy on"
         )
+        text = f"Nothing cheaper than {reference} ({theirs} per 1,000 queries){every} is shown to {kept} {items}."
     else:
         costs = chosen.cost_per_1k, alone.cost_per_1k
         saving = saving_in_words(chosen.cascade.in_words, reference, *costs, unit, 1 - chosen.stats.accepted[-1])
         text = f"{saving} Accuracy on {items}: {chosen.stats.accuracy:.1%}, {reference} {alone.stats.accuracy:.1%}."
+        if claim == "disagreement":
+            text = f"{saving} It differs from {reference} on {chosen.losses} of {items}."
     if cheapest is not None and cheapest.missed is not None:
         text += f" {PassedOver(cascade=cheapest.cascade.in_words, missed=cheapest.missed, reference=reference)}"
     cheaper = (s for s in singles if s.cost_per_1k < chosen.cost_per_1k and s.missed is None)
@@ -52,6 +57,4 @@ def verdict(
     if rival is None:
         return text
     price = cost_in_words(rival.cost_per_1k, unit)
-    return (
-        f"{text} {rival.cascade.in_words} alone costs {price} and was no less accurate there, but that may be chance."
-    )
+    return f"{text} {rival.cascade.in_words} alone costs {price} and did no worse there, but that may be chance."

@@ -22,10 +22,9 @@ from coe.cascade.seen import items_of
 from coe.cascade.space import Space
 from coe.cost.calls import CallCosts
 from coe.errors import InvalidInput
-from coe.types import Cascade, Claim, Front, FrontPoint, Looks, Tier, Workload
+from coe.types import Cascade, Front, FrontPoint, Looks, Tier, Workload
 from coe.types.tables import PredictionTable
 
-CLAIM: Claim = "excess"
 MAX_SETTINGS = 200
 """The most combinations of rules and thresholds that are evaluated."""
 
@@ -78,18 +77,18 @@ class WrittenCascade:
 
     def front(self, epsilon: float) -> Front:
         """The front for a loss of at most `epsilon`. The cascade is a candidate even if it is inaccurate or expensive."""
-        work, delta = self._work, self._workload.delta
+        work, delta, claim = self._work, self._workload.delta, self._workload.claim
         usable = [point for point in self._points if point.missed is None] or self._points
-        safest = max(usable, key=lambda point: safety(point, CLAIM, epsilon))
-        chosen = next((point for point in usable if shows(point, CLAIM, epsilon, delta)), safest)
+        safest = max(usable, key=lambda point: safety(point, claim, epsilon))
+        chosen = next((point for point in usable if shows(point, claim, epsilon, delta)), safest)
         is_reference = chosen.cascade.members == (work.reference,)
         return Front(
             reference=work.reference,
             epsilon=epsilon,
             delta=delta,
-            claim=CLAIM,
+            claim=claim,
             max_class_loss=dict(work.limits) or None,
-            strata_limits=PairedCounts.on(chosen, CLAIM).limits_for(epsilon),
+            strata_limits=PairedCounts.on(chosen, claim).limits_for(epsilon),
             split=SPLIT,
             items=len(work.sample),
             method="written",
@@ -99,7 +98,7 @@ class WrittenCascade:
             cost_source=work.costs.source,
             points=pareto([*self._singles, *self._points]),
             singles=self._singles,
-            candidates=() if is_reference else in_test_order(usable, chosen, CLAIM, epsilon) or (safest,),
+            candidates=() if is_reference else in_test_order(usable, chosen, claim, epsilon) or (safest,),
             chosen=chosen,
             verdict=f"{chosen.cascade.in_words}, as written.",
             chosen_on=items_of(work.raw),
@@ -119,4 +118,4 @@ class WrittenCascade:
         return losses[at] if at < len(losses) else None
 
     def _judged(self, cascades: Iterable[Cascade]) -> tuple[FrontPoint, ...]:
-        return tuple(sorted((self._work.judged(cascade, CLAIM) for cascade in cascades), key=by_cost))
+        return tuple(sorted((self._work.judged(cascade, self._workload.claim) for cascade in cascades), key=by_cost))

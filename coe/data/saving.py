@@ -21,7 +21,7 @@ ITEM, SPLIT = "item", "split"
 
 def as_file(
     x: Any,
-    y: IntArray,
+    y: IntArray | None,
     splits: NDArray[np.str_],
     classes: NDArray[Any],
     stem: str,
@@ -29,15 +29,18 @@ def as_file(
 ) -> tuple[dict[str, str], bytes]:
     """The entry `data` of a `coe.yaml` with the file's name, and the file's content.
 
-    x: numbers, texts, or a DataFrame of mixed columns with gaps. Raises `InvalidInput` for cells that no file holds.
+    x: numbers, texts, or a DataFrame of mixed columns with gaps.    y: None for rows without labels.
+
+    Raises `InvalidInput` for cells that no file holds.
     """
     names = np.array(list(map(spelled, classes)))
     arrays = _plain(x)
     if arrays is None:
-        return _table(x, names[y], splits, stem, groups)
+        return _table(x, np.full(len(splits), None) if y is None else names[y], splits, stem, groups)
     content = io.BytesIO()
     more: dict[str, Any] = {} if groups is None else {"groups": groups}
-    np.savez_compressed(content, x=arrays, y=y, splits=splits, classes=names, **more)
+    labels: dict[str, Any] = {} if y is None else {"y": y, "classes": names}
+    np.savez_compressed(content, x=arrays, splits=splits, **more, **labels)
     return {"file": f"{stem}.npz", **({"group": "groups"} if more else {})}, content.getvalue()
 
 

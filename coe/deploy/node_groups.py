@@ -227,6 +227,7 @@ def extras(plan: AnyPlan) -> list[str]:
         return []
     runners = {plan.pool.member(p.member).runner for p in plan.placements}
     needed = runners & {"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "torch", "transformers"}
+    needed |= {"students"} if "encoder" in runners else set()
     needed |= {extra for p in plan.placements for extra in extras_of(plan.pool.member(p.member), plan.pool)}
     return sorted(needed | ({"torch"} if gate_files(plan) else set()))
 

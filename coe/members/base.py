@@ -88,6 +88,12 @@ class Runner(ABC):
         del member, base_dir
         return ()
 
+    @classmethod
+    def own_classes(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
+        """The classes that a model's file names, in its own order; for data without labels."""
+        del member, base_dir
+        return ()
+
     def further_classes(self) -> tuple[str, ...]:
         """The model's classes that the pool lacks, where they are known before `load`."""
         return ()
@@ -158,6 +164,7 @@ RUNNERS: dict[str, str | Factory] = {
     "transformers": "coe.members.runners.transformers_runner:TransformersRunner",
     "endpoint": "coe.members.runners.endpoint_runner:EndpointRunner",
     "openai": "coe.members.runners.openai_runner:OpenAIRunner",
+    "encoder": "coe.members.runners.encoder_runner:EncoderRunner",
     "table": "coe.members.runners.replay_runner:TableRunner",
 }
 """Short name -> dotted path, imported when it is needed: most runners need a package of their own."""

@@ -43,10 +43,11 @@ def predict(
     keep: Callable[[PredictionTable], None] | None = None,
     *,
     known: PredictionTable | None = None,
+    has_labels: bool = True,
 ) -> PredictionTable:
     """Ask every member of the pool about every item. `progress` gets (answers so far, answers in all), and `keep` the answers of
     each member as soon as it has given them all. `known` holds probabilities of some members for some items,
-    which are not asked again.
+    which are not asked again. Without `has_labels` the labels are placeholders, and answers are not compared with them.
 
     Of items with equal content only one is used, unless the data are a sample of traffic.
 
@@ -101,7 +102,8 @@ def predict(
             if progress is not None:
                 progress((column + 1) * n - len(left) + part.stop, n * m)
         own = answers[:, column]
-        refuse_other_order(member, runner.inner.in_order, own, data.y, pool.classes, runner.inner.is_by_name)
+        if has_labels:
+            refuse_other_order(member, runner.inner.in_order, own, data.y, pool.classes, runner.inner.is_by_name)
         probs[own == MISSING_VOTE, column] = 0.0
         if keep is not None:
             keep(table(slice(column, column + 1)))

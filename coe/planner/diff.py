@@ -104,7 +104,8 @@ def _promises(before: Plan, after: Plan) -> Iterator[PlanChange]:
             lambda p: f"{p.workload.latency_quantile:.0%} within {p.workload.latency_s:g} s",
         ),
         ("latency bound", lambda p: f"{p.latency_bound_s:.3f} s"),
-        ("accuracy", lambda p: f"{p.stats.accuracy:.2%}"),
+        ("accuracy", lambda p: "" if p.workload.is_label_free else f"{p.stats.accuracy:.2%}"),
+        ("differs", lambda p: f"{1 - p.stats.accuracy:.2%}" if p.workload.is_label_free else ""),
         ("reach", lambda p: ", ".join(f"{r:.1%}" for r in p.stats.reach)),
         (
             "certificate",

@@ -18,7 +18,16 @@ from coe.types import Offer, Prices, Workload
 from coe.types.workloads import LATENCIES
 
 _SHORT = {"load": "rate_per_s", "rate": "rate_per_s", "latency": "latency_s"}
-_CERTIFIED = ("accuracy", "confidence", "reference", "max_accuracy_loss", "max_class_loss", "delta")
+_CERTIFIED = (
+    "accuracy",
+    "differs",
+    "is_label_free",
+    "confidence",
+    "reference",
+    "max_accuracy_loss",
+    "max_class_loss",
+    "delta",
+)
 """Promises that affect the choice and the certificate of cascades: a change would need a plan with other cascades."""
 _WHERE = "what if"
 _QUOTA = "quota."

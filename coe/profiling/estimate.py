@@ -34,6 +34,7 @@ from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
 from coe.profiling.stopwatch import CallTime, time_call
 from coe.profiling.timing_sample import lengths, representative
 from coe.types import Member, Pool, Prices, Profile, Profiles
+from coe.types.pool import STUDENTS
 
 BATCH_SIZES = (1, 4, 16, 64)
 ENOUGH_RUNS, ENOUGH_S = 12, 0.2
@@ -214,6 +215,8 @@ def _mean_s(runs: Sequence[CallTime]) -> float:
 
 def is_cpu_only(member: Member, folder: Path) -> bool:
     """True where the runner never uses a GPU. False for functions and runners of your own, which may use one themselves."""
+    if str(member.weights).startswith(f"{STUDENTS}/"):  # int8 graphs gain nothing on a GPU
+        return True
     if member.runner == "onnx" and member.weights:  # trees and other classical models stay on the CPU
         return b"ai.onnx.ml" in resolved(member.weights, folder).read_bytes()
     return member.runner in CPU_ONLY

@@ -37,6 +37,7 @@ from coe.storage import files
 from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Scaling, Tracing, Workload
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
+from coe.types.pool import STUDENT
 from coe.types.redis_address import RedisAddress
 from coe.types.workloads import LATENCIES
 
@@ -72,10 +73,32 @@ def _accuracy(value: object) -> object:
     return {"within": found[1], **({"of": found[2]} if found[2] else {})}
 
 
+class Differs(FrozenModel):
+    """The share of queries that a cascade may answer differently from a model. Short: ``at most 1% from large``."""
+
+    at_most: Share
+    """The share of the queries."""
+    of: Name = BEST
+    """The reference model; needed only where there are several."""
+
+
+def _differs(value: object) -> object:
+    """``at most 1% from large`` or ``1%`` as a mapping; mappings are left to pydantic."""
+    if not isinstance(value, str | float):
+        return value
+    found = re.fullmatch(r"\s*(?:(?:on\s+)?at most\s+|within\s+)?(.+?)(?:\s+(?:from|of)\s+(\S+))?\s*", str(value))
+    if found is None:
+        raise ValueError("must be written like 'at most 1% from MODEL'")
+    return {"at_most": value if isinstance(value, float) else found[1], **({"of": found[2]} if found[2] else {})}
+
+
 class Promise(FrozenModel):
     """The promises that the service has to keep."""
 
     accuracy: Annotated[Accuracy, BeforeValidator(_accuracy)] = Accuracy()
+    differs: Annotated[Differs, BeforeValidator(_differs)] | None = None
+    """In place of `accuracy`, for data without labels: the most queries with another answer than the reference model's. Classes
+    in `each_class` are then the reference's answers."""
     each_class: ClassLimits = None
     """The most by which the share that is found of each class may be below the reference's: `within 5 points`, or
     `{fraud: within 2 points}` for some. Accuracy alone says little about a rare class."""
@@ -98,6 +121,8 @@ class Promise(FrozenModel):
     def _one_latency(self) -> Self:
         if len(self._latencies()) != 1:
             raise ValueError("needs one latency, such as p99: 200 ms")
+        if self.differs is not None and "accuracy" in self.model_fields_set:
+            raise ValueError("has both accuracy and differs; remove accuracy, since differs limits its loss, too")
         return self
 
     def _latencies(self) -> list[tuple[float, float]]:
@@ -113,7 +138,8 @@ class Promise(FrozenModel):
             latency_s=latency_s,
             latency_quantile=quantile,
             reference=reference,
-            max_accuracy_loss=self.accuracy.within,
+            max_accuracy_loss=self.accuracy.within if self.differs is None else self.differs.at_most,
+            is_label_free=self.differs is not None,
             max_class_loss=max_class_loss,
             delta=round(1 - self.confidence, 12),
             on_demand_floor=1 - self.spot,
@@ -122,10 +148,30 @@ class Promise(FrozenModel):
         )
 
 
-class Data(ExtendedModel):
-    """Labelled rows that no model was trained on. Short: the file's name."""
+def _classes(value: object) -> object:
+    """Names of classes as texts. YAML reads `yes` and `no` as truth values, whose spelling is then unknown."""
+    if not isinstance(value, list | tuple) or any(
+        isinstance(name, bool | list | dict) or name is None for name in value
+    ):
+        raise ValueError('must be a list of names, with words such as yes and no in quotes: ["no", "yes"]')
+    if len(value) == 1 or len(set(map(str, value))) < len(value):
+        raise ValueError("must be at least two names, each of them once")
+    return tuple(map(str, value))
 
-    added: ClassVar[tuple[str, ...]] = ("group",)
+
+def _students(value: object) -> bool | tuple[str, ...]:
+    names = [value] if isinstance(value, str) else value
+    if isinstance(names, list | tuple) and all(isinstance(name, str) for name in names):
+        return tuple(names)
+    if not isinstance(value, bool):
+        raise ValueError("must be true, false, or a list of recipes such as [ngrams]")
+    return value
+
+
+class Data(ExtendedModel):
+    """Rows that no model was trained on, with labels unless the promise is `differs`. Short: the file's name."""
+
+    added: ClassVar[tuple[str, ...]] = ("group", "classes")
     file: str
     """CSV, Parquet, JSON Lines, NPZ, or a folder with a folder of pictures for each class."""
     label: str | None = None
@@ -137,6 +183,8 @@ class Data(ExtendedModel):
     group: str | None = None
     """The column (in an NPZ file, the array) that says which rows belong together, such as `patient_id`. A group stays in one
     split, and the certificate holds for new groups. Without it rows are taken for independent."""
+    classes: Annotated[tuple[str, ...], BeforeValidator(_classes)] = ()
+    """With `differs`: the names of the classes, in the reference model's order. Needed where its file does not have them."""
 
 
 def _code(place: str) -> str:
@@ -170,7 +218,7 @@ class ServiceSettings(FrozenModel):
     scaling: Scaling | None = None
     """Rules by which replicas follow the load; without them their number is the plan's."""
     audits: Audits | None = None
-    """Shadow audits of early answers by the last tier."""
+    """Shadow audits of early answers by the last tier. With `differs` they are on by default; `null` turns them off."""
     ledger: LedgerLimits = LedgerLimits()
     """Size and lifetime of the files in which every answer and call is recorded."""
     billing: BillingSettings = BillingSettings()
@@ -231,6 +279,11 @@ class ProjectFile(FrozenModel):
     """The accuracy, the latency and the load that the service has to keep."""
     cascade: Annotated[tuple[TierEntry, ...], BeforeValidator(as_tuple)] = ()
     """The tiers of a cascade of your own, such as `[{ask: [a, b], answer_if: all agree}, large]`. By default it is searched."""
+    students: (
+        Annotated[bool | tuple[str, ...], PlainValidator(_students, json_schema_input_type=bool | list[str])] | None
+    ) = None
+    """`true` trains cheap models on the reference model's answers; a list names their recipes. That is the default with
+    `differs` and one model."""
     escalate_on: Literal["uncertainty", "disagreement"] = "uncertainty"
     """`disagreement` restricts the search to tiers that answer when their models agree, whatever their probabilities."""
     placement: dict[Name, Places] = Field(default_factory=dict)
@@ -249,19 +302,55 @@ class ProjectFile(FrozenModel):
     most_tiers: Literal[2, 3] = 2
     """The most tiers of the cascades that are searched."""
 
+    @property
+    def is_label_free(self) -> bool:
+        """True where the guarantee is about answers that differ from the reference's."""
+        return self.promise is not None and self.promise.differs is not None
+
+    @property
+    def trains_students(self) -> bool:
+        """True where cheap models are trained on the reference's answers."""
+        return self.is_label_free and len(self.models) == 1 if self.students is None else bool(self.students)
+
+    @property
+    def recipes(self) -> tuple[str, ...]:
+        """The recipes that `students` names; empty for all that apply."""
+        return self.students if isinstance(self.students, tuple) else ()
+
+    @property
+    def reference(self) -> str:
+        """The reference model that the promise names, or the only model; else `best`."""
+        named = BEST if self.promise is None else (self.promise.differs or self.promise.accuracy).of
+        return next(iter(self.models)) if named == BEST and len(self.models) == 1 else named
+
     @model_validator(mode="after")
     def _is_a_project(self) -> Self:
         if self.routes and (self.prevalence or self.mistakes):
             raise ValueError("prevalence and mistakes are about classes, which routes of language models do not have")
-        if self.routes and (keys := sorted({"cascade", "escalate_on", "placement"} & self.model_fields_set)):
+        if self.routes and (
+            keys := sorted({"cascade", "escalate_on", "placement", "students"} & self.model_fields_set)
+        ):
             raise ValueError(f"{keys[0]}: is for classifiers, not for routes of language models; remove it")
+        if self.is_label_free and (self.prevalence or self.mistakes):
+            raise ValueError(
+                "prevalence and mistakes need labels: remove them, or promise accuracy in place of differs"
+            )
+        if self.data is not None and self.data.classes and not self.is_label_free:
+            raise ValueError("data.classes: is for the promise differs; remove it, since the labels name the classes")
+        if self.trains_students and (taken := [name for name in self.models if name.startswith(STUDENT)]):
+            raise ValueError(
+                f"models.{taken[0]}: names that begin with {STUDENT} are those of students; choose another"
+            )
         named = {f"timings.{name}": name for name in self.timings if isinstance(self.timings, dict)}
         named |= {f"placement.{name}": name for name in self.placement}
         named |= {
             f"cascade[{n}].ask[{m}]": name for n, tier in enumerate(self.cascade) for m, name in enumerate(tier.ask)
         }
-        if self.promise is not None and self.promise.accuracy.of != BEST:
-            named["promise.accuracy"] = self.promise.accuracy.of
+        named = {
+            where: name for where, name in named.items() if not (self.trains_students and name.startswith(STUDENT))
+        }
+        if self.reference != BEST:
+            named["promise.differs" if self.is_label_free else "promise.accuracy"] = self.reference
         for where, name in named.items():
             if name not in self.models:
                 near = difflib.get_close_matches(name, self.models, n=1)

@@ -26,6 +26,7 @@ from coe.project.shutdown import down
 from coe.storage import files
 from coe.types import Fleet, FleetNode, Offer
 from coe.types.access import address as url_address
+from coe.types.pool import STUDENTS
 from coe.utils.release import release_id
 
 CONFIG = "serve.yaml"
@@ -206,7 +207,10 @@ def forget_packages(project: ProjectFolder, code: Mapping[str, str]) -> None:
 
 def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) -> Contents:
     """The files of the project that travel to other machines, without `others`."""
-    return contents(project.folder, named, [*not_served(project), *(project.folder / name for name in others if name)])
+    unused = (path for path in project.folder.glob(f"{STUDENTS}/*") if f"{STUDENTS}/{path.name}" not in str(named))
+    return contents(
+        project.folder, named, [*not_served(project), *unused, *(project.folder / name for name in others if name)]
+    )
 
 
 def not_served(project: ProjectFolder) -> list[Path]:

@@ -80,7 +80,8 @@ def _front(front: Front) -> Any:
     axis.set_xlabel(f"{unit} per 1,000 queries", color=ink("soft"), fontsize=9.5)
     prices = textwrap.fill(f"Prices: {front.cost_source}", 115)
     axis.text(0, -0.2, prices, transform=axis.transAxes, color=ink("soft"), fontsize=7.5, va="top", linespacing=1.4)
-    axis.set_ylabel(f"accuracy, % of {front.items:,} {front.split} items", color=ink("soft"), fontsize=9.5)
+    measure = "agreement" if front.claim == "disagreement" and front.alone.stats.accuracy == 1 else "accuracy"
+    axis.set_ylabel(f"{measure}, % of {front.items:,} {front.split} items", color=ink("soft"), fontsize=9.5)
     axis.margins(x=0.1, y=0.12)
     ruled(axis)
     handles, names = axis.get_legend_handles_labels()

@@ -127,11 +127,10 @@ def _each_card(report: Report) -> Iterator[str]:
         yield _card("paid a month", dollars(report.month.usd), f"{per_1k} per 1,000 queries", "")
     tone = {p.name: {True: "good", False: "bad", None: ""}[p.kept] for p in report.promises}
     cascade = next((a for a in report.accuracy if a.role == "cascade"), None)
-    if cascade is not None:
-        promise = next(p for p in report.promises if p.name == "accuracy")
-        yield _card(
-            "accuracy", formatting.percent(cascade.accuracy, 2), f"promised {promise.promised}", tone["accuracy"]
-        )
+    for promise in report.promises:
+        if cascade is not None and promise.name in ("accuracy", "differs"):
+            share = formatting.percent(cascade.accuracy if promise.name == "accuracy" else 1 - cascade.accuracy, 2)
+            yield _card(promise.name, share, f"promised {promise.promised}", tone[promise.name])
     latency = report.latency
     if latency is not None:
         share = f"{100 * latency.quantile:.4g}%"

@@ -148,6 +148,8 @@ class LiveView(FrozenModel):
     is_certified: bool = False
     tried: tuple[Tried, ...] = ()
     """What the cascade was chosen from."""
+    measure: str = "accuracy"
+    """`agreement` where the reference's answers stand in for labels."""
     least_accuracy: float | None = None
     """The accuracy among these that keeps the promise; None where the reference is not among them."""
     course: tuple[LiveMoment, ...] = ()

@@ -71,6 +71,7 @@ def live_view(
         audits=audits or audits_so_far(running, everything.calls),
         certificate=certificate,
         accuracy=accuracy_in_words(plan),
+        measure=plan.workload.measure,
         is_certified=plan.cascade.certificate is not None,
         tried=plan.tried,
         least_accuracy=_least_accuracy(plan),
@@ -177,6 +178,8 @@ def _least_accuracy(plan: Plan) -> float | None:
 def accuracy_in_words(plan: Plan) -> str:
     """``98.9% right; at most 1.50 points less accurate than large, 95% sure``."""
     right, claim = f"{formatting.percent(plan.stats.accuracy)} right on labelled rows", plan.cascade.certificate
+    if plan.workload.is_label_free and claim is not None:
+        right = f"{claim.losses:,} of {claim.items:,} held-out answers differed"
     return f"{right}; {claimed(claim)}, {1 - claim.delta:.0%} sure" if claim is not None else f"{right}; not certified"
 
 

@@ -187,7 +187,8 @@ def _accuracy(report: Report) -> str:
         found.append(bar(name, parts, formatting.percent(row.accuracy, 2), marks, dot))
     promised = "" if floor is None else f" The upright line is promised: {formatting.percent(floor, 2)}."
     return bars(
-        found, note=f"Accuracy on the same queries, with 95% intervals, from {formatting.percent(left, 0)}.{promised}"
+        found,
+        note=f"{report.measure.title()} on the same queries, with 95% intervals, from {formatting.percent(left, 0)}.{promised}",
     )
 
 

@@ -41,6 +41,8 @@ def accuracy_rows(plan: Plan, asked: CompactQueries, table: PredictionTable | No
             )
         )
     replayed = table if asked.are_recorded() else None
+    if plan.workload.is_label_free:  # the reference agrees with itself
+        return tuple(rows)
     if plan.baseline is not None:
         baseline = plan.baseline.member
         if replayed is not None and baseline in replayed.members:
@@ -159,7 +161,7 @@ def claimed(certificate: Certificate) -> str:
         by_class = f", and finds {certificate.of_classes}" if certificate.classes else ""
         return f"at most {formatting.points(epsilon)} less accurate than {reference}{by_class}"
     if certificate.claim == "disagreement":
-        return f"another answer than {reference} on at most {formatting.percent(epsilon)}"
+        return f"differs from {reference} on at most {formatting.percent(epsilon)}"
     return f"wrong where {reference} is right on at most {formatting.percent(epsilon)}"
 
 

@@ -97,7 +97,7 @@ def _savings(report: Report) -> Section:
             None if saving is None else saving.baseline_usd_per_1k,
         ),
         (
-            "1,000 right answers",
+            "1,000 right answers" if report.measure == "accuracy" else "1,000 agreeing answers",
             bill.usd_per_1k_correct,
             bill.usd_per_1k_correct_predicted,
             None if saving is None else saving.baseline_usd_per_1k_correct,
@@ -177,7 +177,7 @@ def _cloud(report: Report) -> Section:
 
 def _tiers(report: Report) -> Section:
     rows = tuple(TableRow((str(t.tier + 1), " + ".join(t.members), t.rule, *_tier_figures(t))) for t in report.tiers)
-    titles = ("tier", "members", "answers if", "reach", "planned", "passes on", "planned", "accuracy", "planned")
+    titles = ("tier", "members", "answers if", "reach", "planned", "passes on", "planned", report.measure, "planned")
     return Section("tiers", "Tiers", Table(titles, "lllrrrrrr", rows, essential=(0, 1, 2, 3, 4, 7)))
 
 
@@ -294,7 +294,11 @@ def _accuracy(report: Report) -> Section:
         )
         for a in report.accuracy
     )
-    return Section("accuracy", "Accuracy", Table(("who", "accuracy", "95% interval", "queries", "from"), "lrrrl", rows))
+    return Section(
+        "accuracy",
+        report.measure.capitalize(),
+        Table(("who", report.measure, "95% interval", "queries", "from"), "lrrrl", rows),
+    )
 
 
 def _audits(report: Report) -> Section:

@@ -218,6 +218,7 @@ def assembled(
         served=served,
         accuracy=quality.rows,
         max_accuracy_loss=plan.workload.max_accuracy_loss,
+        measure=plan.workload.measure,
         loss=quality.loss,
         certificate=claim_in_words(plan),
         mismatch=quality.mismatch,
@@ -380,7 +381,7 @@ def _comparisons(
         yield PlannedAndMetered(name=name, unit="usd", predicted=mistakes, metered=metered)
     cascade = row_of(quality.rows, "cascade")
     observed = cascade.accuracy if cascade is not None else None
-    yield PlannedAndMetered(name="accuracy", unit="share", predicted=plan.stats.accuracy, metered=observed)
+    yield PlannedAndMetered(name=plan.workload.measure, unit="share", predicted=plan.stats.accuracy, metered=observed)
     for tier in tiers[1:]:
         name = f"reach of tier {tier.tier + 1}"
         yield PlannedAndMetered(name=name, unit="share", predicted=tier.reach_predicted, metered=tier.reach)
@@ -404,18 +405,20 @@ def _promises(plan: Plan, served: ServedQueries, latency: Latency | None, qualit
         observed=_latency_observed(latency, quantile),
         kept=None if latency is None else latency.observed_s is not None and latency.observed_s <= work.latency_s,
     )
-    yield PromiseResult(
-        name="accuracy",
-        promised=f"at most {formatting.points(work.max_accuracy_loss)} below {work.reference}",
-        observed=_lost_in_words(quality.on_balance),
-        kept=None if quality.on_balance is None else _KEPT[quality.on_balance.verdict],
-    )
+    if not work.is_label_free:  # there the certificate's claim is the promise
+        yield PromiseResult(
+            name="accuracy",
+            promised=f"at most {formatting.points(work.max_accuracy_loss)} below {work.reference}",
+            observed=_lost_in_words(quality.on_balance),
+            kept=None if quality.on_balance is None else _KEPT[quality.on_balance.verdict],
+        )
     claim, loss = plan.cascade.certificate, quality.loss
+    unknown = "see the audits, or after a bench: coe report --bench" if work.is_label_free else UNLABELLED
     if claim is not None:
         yield PromiseResult(
-            name="certificate",
+            name="differs" if work.is_label_free else "certificate",
             promised=claimed(claim),
-            observed=UNLABELLED if loss is None else observed_in_words(loss),
+            observed=unknown if loss is None else observed_in_words(loss),
             kept=None if loss is None else loss.verdict != "contradicted",
         )
     yield PromiseResult(

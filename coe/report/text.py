@@ -19,13 +19,16 @@ WIDTH = 80
 GAP = 2
 ON_ONE_SCREEN = ("savings", "promises", "bill", "cloud", "tiers", "classes", "audits", "notes")
 """Keys of the sections that a terminal gets."""
-MORE = "Models, latency, accuracy and prices in detail: coe report --html report.html"
+MORE = "Models, latency, {measure} and prices in detail: coe report --html report.html"
 
 
 def render_text(report: Report) -> str:
     """A report as plain text: the sections that fit one screen. The page has all of them."""
     head = [*report.verdict, f"{report.plan}: {cascade(report)}", traffic(report)]
-    return in_text(head, (part for part in sections(report) if part.key in ON_ONE_SCREEN)) + f"\n{MORE}\n"
+    return (
+        in_text(head, (part for part in sections(report) if part.key in ON_ONE_SCREEN))
+        + f"\n{MORE.format(measure=report.measure)}\n"
+    )
 
 
 def render_history(bills: Sequence[Report]) -> str:

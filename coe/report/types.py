@@ -318,7 +318,7 @@ class CloudLine(FrozenModel):
 class Report(ExtendedModel):
     """The results of a plan's service in a window of time: its work, its cost, and the promises that were kept."""
 
-    added: ClassVar[tuple[str, ...]] = ("cloud_lines",)
+    added: ClassVar[tuple[str, ...]] = ("cloud_lines", "measure")
     kind: Literal["report"] = "report"
     version: Literal[1] = 1
     plan: Name
@@ -362,6 +362,9 @@ class Report(ExtendedModel):
     """What was found of each class; empty where that is unknown."""
     cloud_lines: tuple[CloudLine, ...] = ()
     """Charges besides machines. They are not part of `costs`, which is compared with a single model's machines."""
+
+    measure: str = "accuracy"
+    """`agreement` where the reference's answers stand in for labels: then that is what every accuracy here is."""
 
     def cost(self, basis: Basis) -> MeteredCost:
         """The dollars on one basis."""

@@ -24,6 +24,8 @@ BURST_S = 60.0
 PART_OF_PROMISE = 0.5
 """The longest time that a batch of audits is planned to take, as a part of the promised latency: a query may have to wait for it,
 and a call that takes longer than the promise counts as late."""
+DEFAULT_SHARE, DEFAULT_BUDGET = 0.02, 0.02
+"""The share of early answers that `default_audits` audits, and its budget as a share of the plan's bill."""
 ROUNDING = 1e-9
 """Rounding error that is tolerated, as a part of the largest budget."""
 
@@ -158,6 +160,14 @@ def can_be_broken(cascade: Cascade) -> bool:
         and cascade.certificate is not None
         and (cascade.certificate.claim == "disagreement")
     )
+
+
+def default_audits(plan: Plan) -> Audits | None:
+    """The audits of a plan without labels, whose only sign of drift they are; None where the last tier is not the reference."""
+    if not plan.workload.is_label_free or len(plan.cascade.tiers) == 1 or not can_be_broken(plan.cascade):
+        return None
+    budget_usd = DEFAULT_BUDGET * plan.cost.usd_per_hour_allocation
+    return Audits(share=DEFAULT_SHARE, usd_per_hour=max(budget_usd, 2 * plan.router.replicas * usd_per_audit(plan)))
 
 
 def with_alarm(audits: Audits, plan: Plan, predictions: PredictionTable) -> Audits:

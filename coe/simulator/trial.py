@@ -138,7 +138,7 @@ class Simulation:
         """All figures in words. `breach` is a share of differing answers, for an estimate of how soon audits would show it."""
         first = self.runs[0]
         return (
-            _figures_in_words(self.figures)
+            _figures_in_words(self.figures, self.plan.workload.measure)
             + f"  engine: {IN_WORDS[first.engine]}\n"
             + _audits_in_words(self.figures, breach)
             + _happened(first.happened)
@@ -186,7 +186,7 @@ def _happened(events: Sequence[tuple[float, str]]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _figures_in_words(figures: Sequence[Simulated]) -> str:
+def _figures_in_words(figures: Sequence[Simulated], measure: str) -> str:
     """The figures of all runs: means, with 95% intervals where there are several."""
     first = figures[0]
     rows = [
@@ -194,7 +194,7 @@ def _figures_in_words(figures: Sequence[Simulated]) -> str:
         ("latency, p50", "s", [f.latency_p50_s for f in figures]),
         ("latency, p99", "s", [f.latency_p99_s for f in figures]),
         ("within the promise", "", [f.goodput for f in figures]),
-        ("accuracy", "", [f.accuracy for f in figures]),
+        (measure, "", [f.accuracy for f in figures]),
         ("unanswered", "", [f.unanswered for f in figures]),
         ("of them refused", "", [f.refused for f in figures]),
         ("degraded", "", [f.degraded for f in figures]),

@@ -223,7 +223,7 @@ class Certificate(ExtendedModel):
         """The claim in one sentence."""
         if self.claim == "disagreement":
             what = f"Gives another answer than {self.reference} on at most {self.epsilon:.2%} of the queries"
-            seen = f"{self.losses:,} of {self.items:,} labelled items{self.in_groups} differed"
+            seen = f"{self.losses:,} of {self.items:,} items{self.in_groups} differed"
         else:
             what = f"At most {self.epsilon:.2%} less accurate than {self.reference}"
             gains = f" and {self.gains:,} only by the cascade" if self.claim == "excess" else ""
@@ -361,11 +361,15 @@ class ReferenceComparison(ExtendedModel):
         if self.few_groups is not None:
             return f"nothing cheaper could be certified. {self.few_groups}"
         if self.new_labels is None:
-            remedy = "Allow a larger loss, or add models that are stronger or cheaper."
+            allow = (
+                "Allow a larger loss" if self.accuracy is not None else "Allow more differing answers, give more rows"
+            )
+            remedy = f"{allow}, or add models that are stronger or cheaper."
         elif self.new_groups is not None:
             remedy = f"About {self.new_groups:,} new groups in the certification split would probably be enough."
         else:
-            remedy = f"About {self.new_labels:,} new certification labels would probably be enough."
+            what = "rows" if self.accuracy is None else "labels"
+            remedy = f"About {self.new_labels:,} new certification {what} would probably be enough."
         return f"nothing cheaper {'that finds every class ' if self.passed_over else ''}could be certified. {remedy}"
 
     def explain(self, cascade: str) -> str:

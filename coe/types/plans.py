@@ -134,10 +134,13 @@ def _promise_lines(plan: Plan) -> list[str]:
     if certificate is None:
         return [*lines, "  accuracy: NOT CERTIFIED"]
     gains = f", {certificate.gains} gains" if certificate.claim == "excess" else ""
+    promised, lost = f"accuracy: at most {work.max_accuracy_loss:.2%} below {work.reference}", "losses"
+    if work.is_label_free:
+        promised, lost = f"differs: at most {work.max_accuracy_loss:.2%} from {work.reference}", "differences"
     return [
         *lines,
-        f"  accuracy: at most {work.max_accuracy_loss:.2%} below {work.reference}, with {1 - certificate.delta:.0%} "
-        f"confidence: {certificate.losses} losses{gains} in {certificate.items} rows{certificate.in_groups} "
+        f"  {promised}, with {1 - certificate.delta:.0%} "
+        f"confidence: {certificate.losses} {lost}{gains} in {certificate.items} rows{certificate.in_groups} "
         f"show at most {certificate.upper_bound:.2%}",
         *(
             f"  in service {each.share:.3g} of the queries are {' or '.join(map(repr, each.classes[:2]))}"

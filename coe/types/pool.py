@@ -10,6 +10,11 @@ from coe.errors import InvalidInput, Problem
 from coe.types.base import ExtendedModel, Name, OpenFraction, PositiveCount, refuse_repeats
 from coe.types.secrets import secret_in
 
+STUDENT = "student-"
+"""The beginning of the name of a model that `coe` has trained."""
+STUDENTS = "coe-students"
+"""The folder of these models in a project."""
+
 RUNNERS_ALSO_CALLED = {
     "sklearn": ("scikit-learn", "scikit_learn", "scikit", "skops"),
     "lightgbm": ("lgbm", "lgb"),

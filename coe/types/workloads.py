@@ -85,7 +85,7 @@ class Workload(ExtendedModel):
     0.99
     """
 
-    added: ClassVar[tuple[str, ...]] = ("router_s_per_query", "max_class_loss", "mistake_usd")
+    added: ClassVar[tuple[str, ...]] = ("router_s_per_query", "max_class_loss", "mistake_usd", "is_label_free")
     kind: Literal["workload"] = "workload"
     version: Literal[1] = 1
     rate_per_s: Positive
@@ -96,6 +96,9 @@ class Workload(ExtendedModel):
     """The member that accuracy is compared with."""
     max_accuracy_loss: OpenFraction
     """The cascade may be at most this far below the reference (0.01 is one percentage point)."""
+    is_label_free: bool = False
+    """True where `max_accuracy_loss` limits the share of answers that differ from the reference's. These stand in for labels, so
+    every accuracy in the plan is an agreement with the reference."""
     max_class_loss: dict[str, OpenFraction] | None = None
     """Class -> the most by which the share that is found of it may be below the reference's. None: no such promise."""
     mistake_usd: dict[str, dict[str, NotNegative]] | None = None
@@ -127,6 +130,16 @@ class Workload(ExtendedModel):
     tokens: tuple[TokenLengths, ...] = ()
     """Lengths of the requests to language models; the shares add up to 1."""
     sites: Sites | None = None
+
+    @property
+    def claim(self) -> Literal["excess", "disagreement"]:
+        """The claim that a certificate for this workload makes."""
+        return "disagreement" if self.is_label_free else "excess"
+
+    @property
+    def measure(self) -> str:
+        """The word for the share of answers that equal the plan's labels."""
+        return "agreement" if self.is_label_free else "accuracy"
 
     @model_validator(mode="after")
     def _makes_sense(self) -> Self:

@@ -34,6 +34,7 @@ IMPORTS = {
     "servers.planning": "errors types storage cost planner report simulator",
     "methods": "errors utils types storage cost cascade",
     "members": "errors utils types storage llm data cost",
+    "students": "errors types storage data members",
     "profiling": "errors utils types storage cost planner members",
     "cluster": "errors utils types cost",
     "servers": "errors utils types storage cluster",
@@ -41,8 +42,8 @@ IMPORTS = {
     "gateway": "errors utils types storage llm web ledger cost report gateway.routes cluster servers",
     "deploy": "errors utils types storage web cost planner router methods members profiling cluster servers serving",
     "project": "errors utils types storage llm data web ledger cost cascade planner router report gateway.routes simulator "
-    "servers.planning members profiling cluster servers serving gateway deploy",
-    "classifier": "errors types storage data cascade members profiling project",
+    "servers.planning members students profiling cluster servers serving gateway deploy",
+    "classifier": "errors types storage data cost cascade members students profiling project",
     "cli": "errors types releases storage data web ledger cost cascade planner router report gateway.routes simulator "
     "servers.planning methods members profiling serving gateway deploy project",
     "serve": "errors serving deploy project cli",
@@ -81,6 +82,7 @@ HEAVY = {
         "coe/members/hub/",
         "coe/deploy/profile.py",
         "coe/methods/",
+        "coe/students/",
         "deployments/",
     ),
     "safetensors": ("coe/members/runners/torch_runner.py", "coe/members/hub/", "coe/methods/", "deployments/"),
@@ -103,7 +105,7 @@ HEAVY = {
     ),
     "scipy.optimize": ("coe/planner/milp.py", "coe/profiling/roofline.py"),
     "typer": ("coe/cli/", "coe/cli/legacy.py"),
-    "sklearn": ("coe/classifier.py", "coe/members/prefit.py", "deployments/"),
+    "sklearn": ("coe/classifier.py", "coe/students/", "coe/members/prefit.py", "deployments/"),
 }
 """Package -> the only places that may import it."""
 

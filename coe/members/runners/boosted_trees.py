@@ -95,6 +95,11 @@ class BoostedTreesRunner(Runner):
         names, _ = cls(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), base_dir)._opened()
         return named(names)
 
+    @classmethod
+    def own_classes(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
+        _, classes = cls(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), base_dir)._opened()
+        return tuple(map(spelled, range(classes) if isinstance(classes, int) else classes))
+
     def load(self) -> None:
         """Read the model; `InvalidInput` where it does not fit the pool."""
         names, classes = self._opened()

@@ -26,7 +26,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spread
+from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spelled, spread
 from coe.data.records import as_frame, cells_of, columns_called
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
@@ -118,6 +118,10 @@ class SklearnRunner(Runner):
     def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
         """The columns that a member was trained on; empty where it does not know their names."""
         return _names_in(read_estimator(member, base_dir))
+
+    @classmethod
+    def own_classes(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
+        return tuple(map(spelled, getattr(read_estimator(member, base_dir), "classes_", ())))
 
     def load(self) -> None:
         """Read the estimator; `InvalidInput` where it contains untrusted code, or does not fit the pool."""

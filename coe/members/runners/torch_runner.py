@@ -43,10 +43,14 @@ class TorchRunner(Runner):
     def load(self) -> None:
         """Build the module and load its weights; `InvalidInput` where the two do not fit."""
         torch.set_num_threads(1)
+        self._module = self.module().to(self._device).eval()
+
+    def module(self) -> Any:
+        """A new module with its weights, on the CPU."""
         module = self._built()
         if self._member.weights is not None:
             self._load_weights(module, resolved(self._member.weights, self._base_dir))
-        self._module = module.to(self._device).eval()
+        return module
 
     def _built(self) -> Any:
         factory = imported(self._member, self._base_dir)

@@ -48,12 +48,17 @@ def bench(
     answered = [a for a in run.answers if a.http_status == 200]
     p50, p99 = np.quantile([a.latency_s for a in answered], [0.5, 0.99], method="higher")
     right = sum(a.answer == a.label for a in answered) / len(answered)
+    quality = (
+        f"{1 - right:.1%} differ from {plan.workload.reference}"
+        if plan.workload.is_label_free
+        else f"{right:.1%} right"
+    )
     late = (
         ""
         if run.has_kept_up
         else f"\nThis client was too slow: its queries left up to {run.late_p99_s:.3f} s late, which adds to the latencies."
     )
     return (
-        f"{len(answered):,} of {len(run.answers):,} queries answered at {rate:g}/s, {right:.1%} right; "
+        f"{len(answered):,} of {len(run.answers):,} queries answered at {rate:g}/s, {quality}; "
         f"half within {1000 * p50:.0f} ms, 99% within {1000 * p99:.0f} ms{late}"
     )

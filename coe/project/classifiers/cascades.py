@@ -11,7 +11,8 @@ from coe.cascade.counts import PairedCounts, class_losses, class_shows
 from coe.cascade.evaluate import found_by_class, missed_class, route
 from coe.cascade.search import SPLIT, most_accurate, search
 from coe.cascade.space import Space, last_rule
-from coe.cascade.written import CLAIM, WrittenCascade, WrittenTier
+from coe.cascade.thresholds import threshold_front
+from coe.cascade.written import WrittenCascade, WrittenTier
 from coe.cost.calls import CallCosts
 from coe.data.labels import in_yaml
 from coe.errors import CannotCertify, InvalidInput, Problem
@@ -54,10 +55,9 @@ class ProjectCascades(ProjectTimings):
 
     def workload(self, load: str | float | None = None) -> Workload:
         """The load and the promises, with the reference by name. `load` replaces the one in the file."""
-        promise = self._promise
-        reference = (
-            most_accurate(self.predictions().split(SPLIT)) if promise.accuracy.of == BEST else promise.accuracy.of
-        )
+        promise, reference = self._promise, self.file.reference
+        if reference == BEST:
+            reference = most_accurate(self.predictions().split(SPLIT))
         workload = promise.workload(reference, self._class_limits)
         own = {"router_s_per_query": self.file.service.router_time, "mistake_usd": self._mistake_usd}
         workload = workload.model_copy(update=own)
@@ -77,7 +77,11 @@ class ProjectCascades(ProjectTimings):
     @property
     def _is_rebalanced(self) -> bool:
         """True where classes matter, the data hold all equally often, and the file does not say that it is so in service."""
-        return bool(self._promise.each_class) and not self.file.prevalence and is_balanced(self.predictions())
+        return (
+            bool(self._promise.each_class)
+            and not (self.file.prevalence or self.file.is_label_free)
+            and is_balanced(self.predictions())
+        )
 
     @property
     def _mistake_usd(self) -> dict[str, dict[str, float]] | None:
@@ -104,6 +108,9 @@ class ProjectCascades(ProjectTimings):
         costs = self._costs(table, workload)
 
         def make(_why: str) -> Front:
+            if workload.is_label_free and self.file.trains_students:
+                promised = workload.reference, workload.max_accuracy_loss, workload.delta, workload.max_class_loss
+                return threshold_front(table, costs, *promised)
             searched = table.splits == SPLIT
             alone = costs.rows(searched).of([workload.reference], int(searched.sum())).mean()
             found = search(
@@ -115,6 +122,7 @@ class ProjectCascades(ProjectTimings):
                 # what costs more than the reference cannot save anything
                 Space(rules=self._rules, tiers=self.file.most_tiers, most_cost=float(alone)),
                 max_class_loss=workload.max_class_loss,
+                claim=workload.claim,
                 progress=lambda done, total: self.progress("search cascades", done, total),
             )
             return found if self._rules is None else found.model_copy(update={"path": ()})  # it pools probabilities
@@ -165,7 +173,7 @@ class ProjectCascades(ProjectTimings):
         """Fingerprints of what a certificate is about."""
         work = self.workload()
         promised = work.reference, work.max_accuracy_loss, work.delta, *sorted((work.max_class_loss or {}).items())
-        return {"predictions": self.predictions().fingerprint(), "accuracy promised": digest(*promised)}
+        return {"predictions": self.predictions().fingerprint(), f"{work.measure} promised": digest(*promised)}
 
     @property
     def _rules(self) -> tuple[str, ...] | None:
@@ -207,13 +215,20 @@ class ProjectCascades(ProjectTimings):
         assert reference.compared is not None
         cascade, name, sample = front.candidates[0].cascade, front.reference, self.predictions().split(HELD_OUT)
         answer = route(cascade, sample).answer
-        counts = PairedCounts.of(answer, sample, name, CLAIM, front.strata_limits)
+        counts = PairedCounts.of(answer, sample, name, front.claim, front.strata_limits)
         bound = counts.upper_bound(parts_of(front, reference.certificate.tested_at)[0], front.epsilon)
-        sentences = [
-            f"{cascade.in_words} is not certified. Its accuracy is {sample.mean(answer == sample.labels):.1%}, that of "
-            f"{name} {reference.compared.reference_accuracy:.1%}: at most {points(max(bound, 0))} less with "
-            f"{100 * (1 - front.delta):.4g}% confidence, and the guarantee allows {points(front.epsilon)}."
-        ]
+        confidence = f"with {100 * (1 - front.delta):.4g}% confidence, and the guarantee allows"
+        if self.file.is_label_free:
+            found = (
+                f"It differs from {name} on {counts.rate:.1%}: at most {bound:.1%} {confidence} {front.epsilon:.1%}."
+            )
+        else:
+            found = (
+                f"Its accuracy is {sample.mean(answer == sample.labels):.1%}, that of {name} "
+                f"{reference.compared.reference_accuracy:.1%}: at most {points(max(bound, 0))} less {confidence} "
+                f"{points(front.epsilon)}."
+            )
+        sentences = [f"{cascade.in_words} is not certified. {found}"]
         limits = class_losses(answer, sample, name, front.max_class_loss)
         short = {each.name for each in limits if not class_shows(each, reference.certificate.tested_at)}
         short |= {missed.name for missed in [missed_class(answer, sample, name)] if missed is not None}
@@ -230,9 +245,8 @@ class ProjectCascades(ProjectTimings):
         elif reference.compared.new_labels:
             sentences.append(f"About {reference.compared.new_labels:,} more held-out rows would probably be enough.")
         loss = self._written().certifiable_loss(reference.certificate.looks)
-        accept = (
-            "" if loss is None else f"Write `accuracy: within {100 * loss:.3g}% of {name}` to accept the loss, or make"
-        )
+        line = "differs: at most {:.3g}% from {}" if self.file.is_label_free else "accuracy: within {:.3g}% of {}"
+        accept = "" if loss is None else f"Write `{line.format(100 * loss, name)}` to accept the loss, or make"
         sentences.append(f"{accept or 'Make'} `answer_if` stricter, or remove `cascade` to have one searched.")
         return NotCertified(" ".join(sentences), cascade)
 

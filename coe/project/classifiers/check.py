@@ -32,6 +32,15 @@ class CheaperModel:
 
 
 @dataclass(frozen=True)
+class OnLabels:
+    """The true accuracy of a plan whose guarantee needs no labels, on the held-out rows that have one."""
+
+    rows: int
+    accuracy: float
+    reference_accuracy: float
+
+
+@dataclass(frozen=True)
 class Check:
     """The verdict of `coe check`. `str()` gives it in words, `as_dict()` in numbers."""
 
@@ -58,6 +67,7 @@ class Check:
     cheapest: Plan | None = None
     """The plan without the `placement` of `coe.yaml`; None where there is no such key."""
     cheaper_model: CheaperModel | None = None
+    on_labels: OnLabels | None = None
 
     def __str__(self) -> str:
         money = monthly(self.plan)
@@ -105,6 +115,14 @@ class Check:
         single, weakest, reference = cheaper.single, cheaper.weakest, self.plan.workload.reference
         name, select = single.member, f"write `cascade: [{single.member}]`"
         price = f"{name} alone would cost {dollars(HOURS_PER_MONTH * self._usd_per_hour(single))}"
+        if self.plan.workload.is_label_free:
+            how = (
+                "It is the reference model"
+                if name == reference
+                else f"It differs on {1 - single.accuracy:.1%} of the held-out rows"
+            )
+            then = "To test it against the guarantee" if single.is_uncertified else "To serve it"
+            return " ".join(filter(None, [f"{price}. {how}.", cheaper.reference_price, f"{then}, {select}."]))
         if name == reference:
             return (
                 f"{price}. It is the reference model, with an accuracy of {single.accuracy:.1%}. To serve it, {select}."
@@ -136,7 +154,7 @@ class Check:
             "saved": money.saved,
             "mistakes_usd_per_month": money.mistakes_usd,
             "single_model_mistakes_usd_per_month": money.single_mistakes_usd,
-            "accuracy": stats.accuracy,
+            **self._quality(),
             "reach": list(stats.reach),
             "tiers": [list(tier.members) for tier in self.plan.cascade.tiers],
             "machines": {node.node_type: node.count for node in self.plan.nodes},
@@ -151,8 +169,53 @@ class Check:
             "passed_over": None if self._passed_over is None else self._passed_over.model_dump(),
         }
 
+    def _quality(self) -> dict[str, float | None]:
+        """The accuracy; without labels it is unknown, and the share of differing answers stands beside it."""
+        if not self.plan.workload.is_label_free:
+            return {"accuracy": self.plan.stats.accuracy}
+        certificate, known = self.plan.cascade.certificate, self.on_labels
+        return {
+            "accuracy": None if known is None else known.accuracy,
+            "differs": 1 - self.plan.stats.accuracy if certificate is None else certificate.losses / certificate.items,
+        }
+
+    def _differs(self) -> str:
+        """The share of differing answers and the certificate, in words; with the true accuracy where some rows have labels."""
+        cascade, known, reference = self.plan.cascade, self.on_labels, self.plan.workload.reference
+        certificate, compared = cascade.certificate, cascade.compared
+        if certificate is None or compared is None:
+            text = self.refusal
+        elif cascade.members != (reference,):
+            text = (
+                f"Differs from {reference} on {certificate.losses / certificate.items:.1%} of the held-out rows. Certified: on "
+                f"at most {100 * certificate.epsilon:.3g}% of the queries, with {100 * (1 - certificate.delta):.4g}% "
+                f"confidence from {certificate.evidence(self.found.group if self.found else '')}."
+            ) + (f" Of classes: {certificate.of_classes}." if certificate.classes else "")
+        elif self.is_written:
+            text = f"As the reference model, {reference} needs no certificate."
+        elif self.has_cascade:
+            text = f"One model is enough. A cascade is certified, too, but {self._why_no_cascade()}."
+        else:
+            text = f"{reference} answers alone: {compared.why_alone}"
+        if known is None:
+            return text
+        theirs = "" if cascade.members == (reference,) else f", {reference} {known.reference_accuracy:.1%}"
+        return f"{text}\nAccuracy on the {known.rows:,} held-out rows with labels: {known.accuracy:.1%}{theirs}."
+
+    def _kept_answers(self) -> Iterator[str]:
+        """The classes of which most of the reference's answers change: a rare alarm can vanish within the guarantee."""
+        reference, given = self.plan.workload.reference, [each for each in self.classes if each.by_reference]
+        if self.plan.cascade.members == (reference,):
+            return
+        shown = sorted(given, key=lambda each: each.found / each.by_reference)[:MAX_CLASSES]
+        kept = (f"'{each.name}' {each.found / each.by_reference:.1%} of {each.by_reference:,}" for each in shown)
+        others = "; the other classes no less" if len(given) > len(shown) else ""
+        yield f"Answers of {reference} that are kept, by class: {', '.join(kept)}{others}."
+
     def accuracy(self) -> str:
         """The measured accuracy and the certificate, in words."""
+        if self.plan.workload.is_label_free:
+            return self._differs()
         compared, certificate = self.plan.cascade.compared, self.plan.cascade.certificate
         if compared is None or certificate is None or compared.accuracy is None:
             return self.refusal or self.plan.cascade.explain()
@@ -174,7 +237,14 @@ class Check:
         """Sentences on single classes: a cheaper cascade that misses one, and the rows found of classes that are rare, or of
         which the reference finds another share."""
         if (over := self._passed_over) is not None:
-            yield f"{over} {self._to_serve(over.cascade)}" if over.is_single else str(over)
+            yield (
+                f"{over} {self._to_serve(over.cascade)}"
+                if over.is_single and not self.plan.workload.is_label_free
+                else str(over)
+            )
+        if self.plan.workload.is_label_free:
+            yield from self._kept_answers()
+            return
         told = [each for each in self.classes if self._is_told(each)]
         if len(told) > MAX_CLASSES:
             told = [each for each in told if each.found < each.by_reference][:MAX_CLASSES]

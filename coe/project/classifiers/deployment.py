@@ -177,7 +177,7 @@ def serve_file_of(
         ledger=settings.ledger,
         access=access,
         scaling=scaling,
-        audits=settings.audits and with_alarm(settings.audits, plan, project.predictions()),
+        audits=(audits := project.audits()) and with_alarm(audits, plan, project.predictions()),
         tracing=settings.tracing,
         host=listens_on(settings.host if "host" in settings.model_fields_set else None, access, is_apart=is_apart),
         port=settings.port,

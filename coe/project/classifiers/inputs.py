@@ -15,8 +15,11 @@ from pydantic import TypeAdapter, ValidationError
 from coe.cost.hosted import listed_price, no_price, refuse_half_price
 from coe.data.dataset import DataSet, read_data
 from coe.data.formats import is_table
+from coe.data.label_column import quoted
+from coe.data.labels import spelled
 from coe.errors import CoeError, InvalidInput, Problem, gathered
 from coe.members.code import fingerprint
+from coe.members.own_classes import own_classes
 from coe.members.shorthand import member_from
 from coe.members.trained_columns import trained_columns
 from coe.planner.candidates import HOSTED_RUNNER
@@ -28,6 +31,7 @@ from coe.project.folder import ProjectFolder
 from coe.project.offers import offers_of
 from coe.storage import files
 from coe.types import (
+    BEST,
     ApiPrice,
     Name,
     Plan,
@@ -35,15 +39,15 @@ from coe.types import (
     Prices,
 )
 
-COLUMNS = "columns.json"
+COLUMNS, CLASSES = "columns.json", "reference-classes.json"
 
 
 class ProjectInputs(ProjectFolder):
     """The content of a `coe.yaml`, read and checked."""
 
     @cached_property
-    def data(self) -> DataSet:
-        """The labelled rows, without copies and without rows that a model was trained on, split for search and certificate."""
+    def _rows(self) -> DataSet:
+        """The rows of the file, without copies and without rows that a model was trained on, split for search and certificate."""
         wanted = self._data
         step = f"read {wanted.file}"
         self.progress(step, 0, 1)
@@ -55,6 +59,7 @@ class ProjectInputs(ProjectFolder):
             read_by=self._read_by(),
             as_files=self._take_files(),
             group=wanted.group,
+            needs_labels=not self.file.is_label_free,
         )
         self.progress(step, 1, 1)
         return found
@@ -87,20 +92,20 @@ class ProjectInputs(ProjectFolder):
         return found
 
     @cached_property
-    def pool(self) -> Pool:
-        """The models, with the classes and inputs of the data."""
+    def _own_pool(self) -> Pool:
+        """The models of `coe.yaml`, with the classes and inputs of the data."""
         try:
             TypeAdapter(Name).validate_python(self.name)
         except ValidationError:
             rule = "must be given where the folder's own has other characters than A-Z, a-z, 0-9 and _.+-"
             raise InvalidInput(Problem(f"{self._where}: name", rule, f"'{self.name}'", "add `name: shop`")) from None
         data, *members = gathered(
-            lambda: self.data,
+            lambda: self._rows,
             *(partial(member_from, name, form, self.folder) for name, form in self.file.models.items()),
         )
         pool = Pool(
             name=self.name,
-            classes=data.classes or tuple(str(number) for number in range(int(data.y.max()) + 1)),
+            classes=("0", "1") if self.file.is_label_free else _label_names(data),
             input_shape=data.x.shape[1:],
             input_dtype="record"
             if data.columns
@@ -113,7 +118,34 @@ class ProjectInputs(ProjectFolder):
             columns=data.columns,
             members=tuple(members),
         )
+        if self.file.is_label_free:
+            return pool.model_copy(update={"classes": self._classes_without_labels(pool)})
         return hub_models.with_further_classes(pool, self.folder, self.cache)
+
+    def _classes_without_labels(self, pool: Pool) -> tuple[str, ...]:
+        """The classes as `data` names them, or the reference model; where that only numbers them, as some labels name them."""
+        if self._data.classes:
+            return tuple(map(spelled, self._data.classes))
+        member = pool.members[-1] if self.file.reference == BEST else pool.member(self.file.reference)
+
+        def make(_why: str) -> list[str]:
+            return list(own_classes(member, pool, self.folder, self._rows.x[:2]))
+
+        inputs = {"model": fingerprint(member, self.folder)}
+        own = tuple(
+            self.cache.get(
+                CLASSES, inputs, _read_json, make, lambda path, names: files.write_text(path, json.dumps(names))
+            )
+        )
+        labels = self._rows.classes or ()
+        classes = labels if all(map(str.isdecimal, own)) and len(labels) >= max(2, len(own)) else own
+        if len(classes) < 2:
+            rule = f"must name the classes, since the rows have no labels and {member.name} does not tell them"
+            remedy = (
+                f"write `data: {{file: {quoted(self._data.file)}, classes: [first, second]}}`, in the model's order"
+            )
+            raise InvalidInput(Problem(f"{self._where}: data", rule, remedy=remedy))
+        return classes
 
     @cached_property
     def prices(self) -> Prices:
@@ -143,17 +175,17 @@ class ProjectInputs(ProjectFolder):
         return self.file.promise
 
     @cached_property
-    def _data_fingerprint(self) -> str:
+    def _rows_fingerprint(self) -> str:
         """Fingerprint of the data's files and of the options for reading them; below a folder, the path holds the label."""
         contents = ((file_digest(p), *p.relative_to(path).parts) for path in self.data_files for p in _contents(path))
-        found = self.data.found
+        found = self._rows.found
         unread = () if found is None else found.unread  # rows may be equal but for these columns
         return digest(self._data.fingerprint(), *itertools.chain.from_iterable(contents), *unread)
 
     def _hosted_prices(self) -> Iterator[ApiPrice]:
         """The price of every hosted model: the one beside it in the file, else that of the list in the package."""
         for name, form in self.file.models.items():
-            member = self.pool.member(name)
+            member = self._own_pool.member(name)
             if member.runner != HOSTED_RUNNER:
                 continue
             model = str(member.options["model"])
@@ -172,7 +204,7 @@ class ProjectInputs(ProjectFolder):
 
     def _agree(self, pool: Pool, requests: int) -> None:
         """Ask the user to agree to the cost of these requests to each hosted model. `InvalidInput` where that is refused."""
-        quoted = quotes(pool, self.folder, self.prices, self.data.x, [requests], 0)
+        quoted = quotes(pool, self.folder, self.prices, self._rows.x, [requests], 0)
         if (usd := sum(quote.usd for quote in quoted)) == 0:
             return
         quotation = "\n".join(map(str, quoted))
@@ -183,8 +215,16 @@ class ProjectInputs(ProjectFolder):
     def _notes(self, plan: Plan) -> Iterator[str]:
         """Warnings for `coe check` about what the plan rests on. Each step adds its own to those of the steps before it."""
         del plan
-        found = self.data.found
+        found = self._rows.found
         return (each.warning(self._data.file) for each in (() if found is None else found.repeated_ids))
+
+
+def _label_names(data: DataSet) -> tuple[str, ...]:
+    return data.classes or tuple(str(number) for number in range(int(data.y.max()) + 1))
+
+
+def _read_json(path: Path) -> list[str]:
+    return list(json.loads(files.read_text(path)))
 
 
 def _contents(path: Path) -> list[Path]:

@@ -61,7 +61,7 @@ class Classifiers(ProjectKind):
             from coe.report.front_plot import front_plot
 
             files.write_text(svg, front_plot(self.results.front()))
-            notes.append(f"wrote {svg}: accuracy over cost")
+            notes.append(f"wrote {svg}: {check.plan.workload.measure} over cost")
         if check.refusal:
             failure = CannotCertify("the cascade in coe.yaml is not certified, so coe up and serve run refuse it")
         if as_json:

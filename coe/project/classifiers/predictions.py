@@ -30,7 +30,7 @@ from coe.planner.candidates import HOSTED_RUNNER
 from coe.project.by_class import named
 from coe.project.cache import digest
 from coe.project.classifiers import hub_models
-from coe.project.classifiers.inputs import ProjectInputs
+from coe.project.classifiers.teaching import ProjectTeaching
 from coe.storage import files
 from coe.types import Member, Plan, Pool
 from coe.types.strata import Strata
@@ -40,13 +40,13 @@ from coe.utils.release import release_id
 KEEP_EVERY_S = 5.0
 """Seconds of asking models after which their answers are kept."""
 PREDICTIONS, REVISIONS = "predictions.npz", "revisions.json"
-SELF_CONTAINED = (*library_answers.RUNNERS, hub_models.RUNNER, "table")
+SELF_CONTAINED = (*library_answers.RUNNERS, hub_models.RUNNER, "encoder", "table")
 """Runners that read only files which their fingerprint covers, unless they are told to trust code."""
 LOOKED_AT = 100
 """Rows in which zeros and 16-bit images are looked for."""
 
 
-class ProjectPredictions(ProjectInputs):
+class ProjectPredictions(ProjectTeaching):
     """A project with the predictions of its models."""
 
     _weighted: tuple[PredictionTable, PredictionTable] | None = None
@@ -73,6 +73,9 @@ class ProjectPredictions(ProjectInputs):
 
         def make(_why: str) -> PredictionTable:
             known = self._known_predictions(inputs["data"], sources)
+            if (taught := self._held_out_answers()) is not None:
+                others = [] if known is None else [name for name in known.members if name not in taught.members]
+                known = known.only(others).beside(taught) if known is not None and others else taught
             new = tuple(m for m in self.pool.members if known is None or m.name not in known.members)
             if new:
                 pool = self.pool.model_copy(update={"members": new})
@@ -82,13 +85,13 @@ class ProjectPredictions(ProjectInputs):
                 for member in filter(_is_self_contained, new):
                     self._mark_verified(member)
             assert known is not None
-            return known.only(list(self.file.models))
+            return known.only(list(sources))
 
         found = self.cache.get(PREDICTIONS, inputs, files.read_predictions, make, files.write_predictions)
         return self._as_in_service(found) if self.file.prevalence else found
 
     def _sources(self) -> dict[str, str]:
-        return {name: fingerprint(self.pool.member(name), self.folder) for name in self.file.models}
+        return {member.name: fingerprint(member, self.folder) for member in self.pool.members}
 
     def _inputs(self, sources: Mapping[str, str]) -> dict[str, str]:
         return {"data": self._data_fingerprint, **{f"model {name}": source for name, source in sources.items()}}
@@ -102,6 +105,7 @@ class ProjectPredictions(ProjectInputs):
             member
             for member in self.pool.members
             if member.runner != HOSTED_RUNNER
+            and member != self._teacher  # which is asked again with all rows
             and (not _is_self_contained(member) or self.cache.stale(*self._verified(member)) is not None)
         ]
         known = self._known_predictions(self._data_fingerprint, sources) if doubted else None
@@ -176,7 +180,7 @@ class ProjectPredictions(ProjectInputs):
                 self.cache.keep(name, inputs, partial(files.write_text, text=json.dumps(sentences)))
             return sentences
 
-        own = [m for m in self.pool.members if m.runner in library_answers.RUNNERS and data.x.ndim == 2]
+        own = [m for m in self._own_pool.members if m.runner in library_answers.RUNNERS and data.x.ndim == 2]
         told = tuple(sentence for each in gathered(*(partial(compared, m) for m in own)) for sentence in each)
         self._compared = self._sources(), told
         return told
@@ -193,7 +197,8 @@ class ProjectPredictions(ProjectInputs):
             has_zeros = any(cell == 0 for row in as_dicts(x) for cell in row.values())
         else:
             has_zeros = x.ndim == 2 and x.dtype.kind == "f" and bool(np.any(x == 0))
-        yield from no_better_than_majority(table, self.pool, has_zeros)
+        if not self.file.is_label_free:
+            yield from no_better_than_majority(table.only(list(self.file.models)), self.pool, has_zeros)
         for name in self._random:
             yield (
                 f"{name} gives different answers to the same row. Its figures rest on one stored draw, and a small change of "
@@ -209,6 +214,8 @@ class ProjectPredictions(ProjectInputs):
     def _ask(self, pool: Pool, keep: Callable[[PredictionTable], None]) -> PredictionTable:
         """The answers of these models; where one is from the hub, after a first look at a sample."""
         progress = partial(self.progress, "ask the models")
+        if self.file.is_label_free:
+            return predict(pool, self.folder, self.data, progress, keep)
         look = hub_models.look_first(pool, self.folder, self.data, self.cache, self.progress)
         if look is None:
             return predict(pool, self.folder, self.data, progress, keep)

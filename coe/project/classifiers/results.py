@@ -5,11 +5,15 @@ Predictions, profiles, fronts and plans are stored in `.coe`, each in a format o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from coe.cascade.certify import SPLIT as HELD_OUT
+from coe.cascade.counts import reference_answers
 from coe.cascade.evaluate import found_by_class, route
+from coe.cascade.search import SPLIT as SEARCHED
+from coe.cascade.thresholds import cost_with_more_rows
+from coe.cost.model import HOURS_PER_MONTH
 from coe.errors import Infeasible
 from coe.planner.baseline import alone
 from coe.planner.pins import Pins
@@ -19,14 +23,16 @@ from coe.project.cache import digest, file_digest
 from coe.project.classifiers import hub_models
 from coe.project.classifiers.cascades import LOOKS as LOOKS
 from coe.project.classifiers.cascades import NotCertified, ProjectCascades
-from coe.project.classifiers.check import CheaperModel, Check
+from coe.project.classifiers.check import CheaperModel, Check, OnLabels
 from coe.project.classifiers.placement_key import pins_of
 from coe.project.classifiers.small_machine import with_a_small_machine
 from coe.project.quantities import in_numbers
 from coe.report.money import dollars, monthly
+from coe.router.audits import default_audits
 from coe.simulator.planning import plan as cheapest_plan
 from coe.storage import files
 from coe.types import (
+    Audits,
     Cascade,
     Plan,
     Prices,
@@ -81,7 +87,38 @@ class ProjectResults(ProjectCascades):
             refusal=refusal,
             cheapest=self._cheapest(cascades, load, what_if),
             cheaper_model=self._cheaper_model(plan, prices, workload),
+            on_labels=self._on_labels(plan),
         )
+
+    def audits(self) -> Audits | None:
+        """The settings of shadow audits: as written, or else the default for the plan."""
+        settings = self.file.service
+        return settings.audits if "audits" in settings.model_fields_set else default_audits(self.plan())
+
+    def _on_labels(self, plan: Plan) -> OnLabels | None:
+        """The true accuracy under `differs`, on the held-out rows that have labels; None where there are none."""
+        if not self.file.is_label_free:
+            return None
+        table, labels = self.predictions(), self.true_labels()
+        if not (rows := (labels >= 0) & (table.splits != SEARCHED)).any():
+            return None
+        ours, theirs = route(plan.cascade, table).answer, reference_answers(table, plan.workload.reference)
+        return OnLabels(int(rows.sum()), *(float((each == labels)[rows].mean()) for each in (ours, theirs)))
+
+    def _notes(self, plan: Plan) -> Iterator[str]:
+        yield from super()._notes(plan)
+        if self.file.is_label_free and self.file.trains_students and not self.file.cascade and self.front().path:
+            front, table, rows = self.front(), self.predictions(), len(self._rows)
+            costs = [f"{cost_with_more_rows(front, table, times):.0%} with {times * rows:,}" for times in (1, 2, 4)]
+            yield (
+                f"More rows certify more. Estimated cost of calls beside {front.reference} alone, without the router: "
+                f"{costs[0]} rows, {costs[1]}, {costs[2]}; students that learn from them save more still."
+            )
+        if "audits" not in self.file.service.model_fields_set and (audits := default_audits(plan)) is not None:
+            yield (
+                f"To detect drift, {audits.share:.0%} of the early answers are audited by {plan.workload.reference}, for at "
+                f"most {dollars(HOURS_PER_MONTH * audits.usd_per_hour)} a month of use. See `service.audits`."
+            )
 
     def _plan_of(
         self, cascades: Sequence[Cascade], load: str | float | None, what_if: WhatIf, *, is_free: bool = False
@@ -184,7 +221,8 @@ class ProjectResults(ProjectCascades):
         if compared is not None and compared.passed_over is not None:
             return [f"accuracy: nothing cheaper that finds every class could be certified. {compared.passed_over}"]
         loss = f"{100 * workload.max_accuracy_loss:.3g}%"
-        return [f"accuracy: nothing cheaper than {workload.reference} could be certified within {loss} of it"]
+        key = "differs" if workload.is_label_free else "accuracy"
+        return [f"{key}: nothing cheaper than {workload.reference} could be certified within {loss} of it"]
 
     def _cheaper_model(self, plan: Plan, prices: Prices, workload: Workload) -> CheaperModel | None:
         """The single model that costs no more than the plan, if there is one besides the plan's own."""

@@ -214,8 +214,8 @@ class ProjectTimings(ProjectPredictions):
         return {offer.accelerator for offer in self.prices.offers if offer.accelerators_per_node}
 
     def _is_cpu_only_on_gpu(self, name: str, accelerator: str) -> bool:
-        return (
-            accelerator in self._gpus and name in self.file.models and is_cpu_only(self.pool.member(name), self.folder)
+        return accelerator in self._gpus and any(
+            m.name == name and is_cpu_only(m, self.folder) for m in self.pool.members
         )
 
     def _uses_gpu(self, measured: Profile, times: CoreTimes) -> bool:

@@ -1,0 +1,42 @@
+"""The classes of a model for data without labels: from its options, its files, or the width of its output."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from pathlib import Path
+
+import numpy as np
+
+from coe.data.labels import spelled
+from coe.members.base import RUNNERS, Batch, Runner, as_inputs, make_runner, seen_by
+from coe.members.hub.source import Source
+from coe.types import Member, Pool
+from coe.utils.plugins import import_path
+
+
+def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tuple[str, ...]:
+    """The names in the model's own order, or numbers where it has none; empty where even their number is unknown.
+
+    pool: describes the items; its classes are not read. No request is sent.
+    """
+    if isinstance(named := member.options.get("classes"), list | tuple | dict) and member.runner != "callable":
+        return tuple(map(spelled, named))
+    if member.runner in ("openai", "endpoint"):
+        return ()
+    if member.runner == "transformers":
+        source = Source(member, base_dir)
+        if source.options.head:
+            head = Member(name=member.name, runner="sklearn", weights=source.options.head)
+            return own_classes(head, pool, base_dir, items)
+        source.check_pinned()
+        labels = source.settings("config.json").get("id2label") or {}
+        return tuple(spelled(labels[number]) for number in sorted(labels, key=int))
+    factory = RUNNERS.get(member.runner)
+    runner = import_path(factory, "runner") if isinstance(factory, str) else factory
+    if isinstance(runner, type) and issubclass(runner, Runner) and (names := runner.own_classes(member, base_dir)):
+        return names
+    with suppress(Exception), closing(make_runner(member, pool, base_dir)) as loaded:  # it may need the right classes
+        loaded.load()
+        _, width = np.shape(loaded.inner.predict(as_inputs(items, seen_by(member, pool))))
+        return tuple(map(str, range(width)))
+    return ()

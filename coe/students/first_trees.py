@@ -1,0 +1,83 @@
+"""The first trees of a forest or of boosted trees. Nothing is trained."""
+
+from __future__ import annotations
+
+import copy
+import math
+from pathlib import Path
+from typing import Any
+
+from coe.members.remote import resolved
+from coe.students.recipe import Lesson, Recipe, Unsuitable
+from coe.types import Member, Pool
+
+FOREST_SHARE, BOOSTED_SHARE = 1 / 10, 1 / 6
+"""The share of the trees that is kept. Boosting needs more, since each of its trees only corrects the earlier ones."""
+FILES = {"sklearn": "model.skops", "lightgbm": "model.txt", "xgboost": "model.ubj", "catboost": "model.cbm"}
+MIN_TREES = 20
+
+
+def first_trees(estimator: Any) -> Any:
+    """A copy of a fitted scikit-learn forest or gradient boosting, or of a pipeline that ends in one, with its first trees."""
+    cut = copy.copy(estimator)
+    kind = type(estimator).__name__
+    if hasattr(estimator, "best_estimator_"):
+        return first_trees(estimator.best_estimator_)
+    if kind == "Pipeline":
+        name, last = estimator.steps[-1]
+        cut.steps = [*estimator.steps[:-1], (name, first_trees(last))]
+    elif kind in ("RandomForestClassifier", "ExtraTreesClassifier", "GradientBoostingClassifier"):
+        share = BOOSTED_SHARE if kind.startswith("Gradient") else FOREST_SHARE
+        cut.n_estimators = _kept(len(estimator.estimators_), share)
+        cut.estimators_ = estimator.estimators_[: cut.n_estimators]
+    elif kind == "HistGradientBoostingClassifier":
+        cut._predictors = estimator._predictors[: _kept(estimator.n_iter_, BOOSTED_SHARE)]
+    else:
+        raise Unsuitable(f"{kind} is no ensemble of trees")
+    return cut
+
+
+def _kept(trees: int, share: float) -> int:
+    if trees < MIN_TREES:
+        raise Unsuitable(f"the model has only {trees} trees")
+    return math.ceil(share * trees)
+
+
+class FirstTrees(Recipe):
+    """The reference itself, cut after its first trees and saved in its own format."""
+
+    name = "first-trees"
+
+    def applies(self, reference: Member, pool: Pool) -> bool:  # noqa: ARG002
+        return reference.runner in FILES
+
+    def train(self, lesson: Lesson, folder: Path) -> None:
+        reference = lesson.reference
+        source, target = str(resolved(reference.weights or "", lesson.folder)), str(folder / FILES[reference.runner])
+        if reference.runner == "lightgbm":
+            import lightgbm  # type: ignore[import-untyped,import-not-found,unused-ignore]
+
+            booster = lightgbm.Booster(model_file=source)
+            booster.save_model(target, num_iteration=_kept(booster.current_iteration(), BOOSTED_SHARE))
+        elif reference.runner == "xgboost":
+            import xgboost  # type: ignore[import-untyped,import-not-found,unused-ignore]
+
+            model = xgboost.Booster()
+            model.load_model(bytearray(Path(source).read_bytes()))
+            model[: _kept(model.num_boosted_rounds(), BOOSTED_SHARE)].save_model(target)
+        elif reference.runner == "catboost":
+            import catboost  # type: ignore[import-untyped,import-not-found,unused-ignore]
+
+            trees = catboost.CatBoost().load_model(source, format="json" if source.endswith(".json") else "cbm")
+            trees.shrink(_kept(trees.tree_count_, BOOSTED_SHARE))
+            trees.save_model(target)
+        else:
+            from coe.members.runners.sklearn_runner import read_estimator, save_estimator
+
+            own = save_estimator(first_trees(read_estimator(reference, lesson.folder)), Path(target))
+            if untrusted := sorted(set(own) - set(reference.options.get("trusted", ()))):
+                raise Unsuitable(f"its file would hold code: {', '.join(untrusted)}")
+
+    def member(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
+        own = reference.model_dump(include={"runner", "options", "threshold"})
+        return own | {"weights": f"{folder}/{FILES[reference.runner]}"}

@@ -1,0 +1,130 @@
+"""An image network in static int8, whose ranges are calibrated on a few training images."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import warnings
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from numpy.typing import NDArray
+
+from coe.members.base import make_runner
+from coe.members.remote import resolved
+from coe.students.recipe import Lesson, Recipe, Unsuitable
+from coe.types import Member, Pool
+
+CALIBRATION_IMAGES = 32
+GRAPH = "model.onnx"
+
+
+@contextmanager
+def quietly() -> Iterator[None]:
+    """A context without the advice that exporters and quantizers print."""
+    before = logging.root.manager.disable
+    logging.disable(logging.WARNING)
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            yield
+    finally:
+        logging.disable(before)
+
+
+def export(network: Any, inputs: Mapping[str, NDArray[Any]], graph: Path) -> None:
+    """Write a network as an ONNX graph. Raises `Unsuitable` where it cannot be traced."""
+    from coe.members.hub import engines
+
+    try:
+        engines.export(network, inputs, graph)
+    except (RuntimeError, TypeError, ValueError) as error:
+        raise Unsuitable(f"it cannot be exported to ONNX: {str(error).splitlines()[0][:200]}") from error
+
+
+class Int8Images(Recipe):
+    """The reference in ONNX Runtime, with weights and activations in int8."""
+
+    name = "int8"
+    packages = ("onnx", "onnxruntime")
+
+    def applies(self, reference: Member, pool: Pool) -> bool:
+        if reference.runner == "transformers":
+            return pool.is_picture
+        return reference.runner in ("torch", "onnx") and len(pool.input_shape) > 1
+
+    def train(self, lesson: Lesson, folder: Path) -> None:
+        import onnxruntime  # type: ignore[import-untyped,unused-ignore]
+        from onnxruntime.quantization import quantize_static  # type: ignore[import-untyped,unused-ignore]
+
+        with TemporaryDirectory() as scratch, quietly():
+            exact, batches = self._exact_graph(lesson, Path(scratch) / GRAPH, folder)
+            (given, *_) = onnxruntime.InferenceSession(exact, providers=["CPUExecutionProvider"]).get_inputs()
+            quantize_static(
+                exact, folder / GRAPH, _Calibration(given.name, batches), per_channel=True, reduce_range=True
+            )
+
+    def _exact_graph(self, lesson: Lesson, graph: Path, folder: Path) -> tuple[Path, list[NDArray[Any]]]:
+        """The reference as a graph in float32, and inputs for it. What else the student needs is written into the folder."""
+        reference, items = lesson.reference, lesson.x[:CALIBRATION_IMAGES]
+        if reference.runner == "onnx":
+            shutil.copyfile(resolved(reference.weights or "", lesson.folder), graph)  # the quantizer writes beside it
+            return graph, list(items[:, None])
+        from coe.members.hub.tasks import Network
+
+        if reference.runner == "torch":
+            from coe.members.runners.torch_runner import TorchRunner
+
+            runner = make_runner(reference, lesson.pool, lesson.folder).inner
+            assert isinstance(runner, TorchRunner)
+            network, batches = (
+                Network(runner.module(), lambda module, inputs: module(inputs["input"])),
+                list(items[:, None]),
+            )
+            export(network, {"input": batches[0]}, graph)
+            return graph, batches
+        model, batches = _of_the_hub(lesson, items[:, 0].tolist(), folder)
+        export(Network(model, lambda model, inputs: model(**inputs).logits), {"pixel_values": batches[0]}, graph)
+        return graph, batches
+
+    def member(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
+        if reference.runner == "transformers":
+            options = {key: value for key, value in reference.options.items() if key in ("classes", "top_label")}
+            return {"runner": "transformers", "weights": folder, "options": options, "threshold": reference.threshold}
+        options = reference.options if reference.runner == "onnx" else {}
+        return {"runner": "onnx", "weights": f"{folder}/{GRAPH}", "options": options, "threshold": reference.threshold}
+
+
+def _of_the_hub(lesson: Lesson, files: Sequence[bytes], folder: Path) -> tuple[Any, list[NDArray[Any]]]:
+    """A model of transformers and its inputs for these image files. Its config and processor are written into the folder."""
+    import torch
+    import transformers
+
+    from coe.data.images import decoded
+    from coe.members.hub import checkpoint
+    from coe.members.hub.source import Source
+
+    source = Source(lesson.reference, lesson.folder)
+    if source.graph is not None or source.base is not None:
+        raise Unsuitable("the model is an ONNX graph or an adapter")
+    source.fetch_weights()
+    with checkpoint.reading(source):
+        model = transformers.AutoModelForImageClassification.from_pretrained(
+            source.folder, dtype=torch.float32, use_safetensors=True, **checkpoint.LOCAL
+        )
+        processor = checkpoint.read_processor(source, model.config)
+        model.config.save_pretrained(folder)
+        processor.save_pretrained(folder)
+    return model, [processor(decoded(file), return_tensors="pt")["pixel_values"].numpy() for file in files]
+
+
+class _Calibration:
+    """Inputs one at a time, as ONNX Runtime's quantizer reads them."""
+
+    def __init__(self, name: str, batches: Sequence[NDArray[Any]]) -> None:
+        self._inputs = iter([{name: batch} for batch in batches])
+
+    def get_next(self) -> dict[str, NDArray[Any]] | None:
+        return next(self._inputs, None)

@@ -1,0 +1,52 @@
+"""Logistic regression on hashed n-grams of words and characters. Nothing is downloaded."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from coe.students.linear_head import inverse_penalty
+from coe.students.recipe import Lesson, Recipe
+from coe.types import Member, Pool
+
+WORD_FEATURES, CHARACTER_FEATURES = 2**12, 2**13
+FILE = "model.skops"
+
+
+def trained_ngrams(texts: Sequence[str], answers: Sequence[Any]) -> Any:
+    """A fitted pipeline from texts to the answers."""
+    from sklearn.exceptions import ConvergenceWarning
+    from sklearn.feature_extraction.text import HashingVectorizer, TfidfTransformer
+    from sklearn.linear_model import LogisticRegression
+    from sklearn.pipeline import make_pipeline, make_union
+
+    counts = {"alternate_sign": False, "norm": None}
+    pipeline = make_pipeline(
+        make_union(
+            HashingVectorizer(ngram_range=(1, 2), n_features=WORD_FEATURES, **counts),
+            HashingVectorizer(analyzer="char_wb", ngram_range=(2, 5), n_features=CHARACTER_FEATURES, **counts),
+        ),
+        TfidfTransformer(sublinear_tf=True),
+        LogisticRegression(C=inverse_penalty(len(set(answers)))),
+    )
+    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
+        return pipeline.fit(texts, answers)
+
+
+class Ngrams(Recipe):
+    """A linear model of any text."""
+
+    name = "ngrams"
+
+    def applies(self, reference: Member, pool: Pool) -> bool:  # noqa: ARG002
+        return pool.is_text
+
+    def train(self, lesson: Lesson, folder: Path) -> None:
+        from coe.members.runners.sklearn_runner import save_estimator
+
+        save_estimator(trained_ngrams(lesson.x[:, 0].tolist(), lesson.names), folder / FILE)
+
+    def member(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
+        return {"runner": "sklearn", "weights": f"{folder}/{FILE}"}

@@ -1,0 +1,65 @@
+"""The interface of a recipe for a student, and the lesson that it learns from."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, ClassVar
+
+from numpy.typing import NDArray
+
+from coe.types import IntArray, Member, Pool, Probabilities
+
+
+class Unsuitable(Exception):
+    """A recipe does not work for this reference model, as only loading the model shows."""
+
+
+@dataclass(frozen=True)
+class Lesson:
+    """The training rows with the reference model's answers."""
+
+    reference: Member
+    pool: Pool
+    folder: Path
+    """The project's folder, which the reference's files are relative to."""
+    x: NDArray[Any]
+    answers: IntArray
+    """(rows,) class indices."""
+    probs: Probabilities | None
+    """(rows, classes); None where the reference has no probabilities, or its answer is not the most probable class."""
+    ask: Callable[[NDArray[Any]], IntArray] | None
+    """The reference's answers to further rows; None where asking costs money or another server's time."""
+    seed: int = 0
+
+    @property
+    def names(self) -> list[str]:
+        """The answers as names of classes."""
+        return [self.pool.classes[answer] for answer in self.answers]
+
+
+class Recipe(ABC):
+    """A way to make a cheap model from a lesson. Its libraries are imported only for training."""
+
+    name: ClassVar[str]
+    packages: ClassVar[tuple[str, ...]] = ()
+    """Modules that it needs beside scikit-learn and skops."""
+
+    @abstractmethod
+    def applies(self, reference: Member, pool: Pool) -> bool:
+        """True where it is worth trying for this kind of model and item."""
+
+    @abstractmethod
+    def train(self, lesson: Lesson, folder: Path) -> None:
+        """Write the student's files into an empty folder. Raises `Unsuitable`."""
+
+    @abstractmethod
+    def member(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:
+        """The fields of the student's `Member`, without its name. folder: that of its files, relative to the project."""
+
+
+def is_table(pool: Pool) -> bool:
+    """True where an item is a row of a table."""
+    return pool.is_record or (pool.input_dtype == "float32" and len(pool.input_shape) == 1)

@@ -1,0 +1,257 @@
+"""A project of one model and rows without labels: the guarantee `differs`, its students, and what users are told."""
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+import skops.io
+import yaml
+from sklearn.ensemble import RandomForestClassifier
+
+import coe
+from coe.cascade.evaluate import route
+from coe.cli.main import run
+from coe.data.dataset import content_hashes
+from coe.errors import InvalidInput
+from coe.project.classifiers.deployment import serve_file_of, write_cluster_files
+from coe.report.html import render_html
+from coe.report.summarise import summarise
+from coe.report.text import render_text
+from coe.simulator.arrivals import poisson, stream
+from coe.simulator.trial import Trial
+from coe.students import mlp, training
+from tests.gateway.provider_case import Provider, running
+
+pytestmark = pytest.mark.slow
+
+FILE = """\
+models: {large: large.skops}
+data: week.csv
+machines: [aws/c7i.large]
+promise: {differs: at most 2%, p99: 500 ms, load: 400/s}
+timings:
+  large: {core: {1: 20 ms, 64: 1200 ms}}
+  student-first-trees: {core: {1: 2 ms, 64: 120 ms}}
+  student-trees: {core: {1: 1 ms, 64: 20 ms}}
+  student-mlp: {core: {1: 0.5 ms, 64: 2 ms}}
+"""
+
+
+def machines(rows, seed):
+    """Readings, and an alarm for about one in twelve."""
+    frame = pd.DataFrame(np.random.default_rng(seed).normal(size=(rows, 3)).round(4), columns=["heat", "speed", "age"])
+    return frame, np.where(frame.heat + frame.speed > 2, "alarm", "fine")
+
+
+@pytest.fixture(scope="module")
+def checked(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("plant")
+    skops.io.dump(RandomForestClassifier(40, random_state=0).fit(*machines(1500, 0)), folder / "large.skops")
+    machines(2000, 1)[0].to_csv(folder / "week.csv", index=False)
+    (folder / "coe.yaml").write_text(FILE)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(mlp, "SYNTHETIC_ROWS", 2000)
+        coe.open(folder).check()
+    return folder
+
+
+@pytest.fixture
+def folder(checked, tmp_path):
+    return Path(shutil.copytree(checked, tmp_path / "plant"))
+
+
+def changed(folder, old, new):
+    (folder / "coe.yaml").write_text((folder / "coe.yaml").read_text().replace(old, new))
+    return coe.open(folder)
+
+
+def test_the_certified_cascade_keeps_its_guarantee_on_new_rows(folder):
+    project = coe.open(folder)
+    plan = project.plan()
+    assert plan.cascade.certificate.claim == "disagreement"
+    assert plan.cascade.tiers[-1].members == ("large",)
+    assert plan.stats.reach[-1] < 0.3
+    fresh = machines(4000, 2)[0]
+    theirs = skops.io.load(folder / "large.skops", trusted=["sklearn.tree._tree.Tree"]).predict(fresh)
+    fresh.assign(label=theirs).to_csv(folder / "fresh.csv", index=False)
+    table = coe.predict(project.pool, folder, coe.read_data(folder / "fresh.csv"))
+    assert (route(plan.cascade, table).answer != table.labels).mean() <= 0.02
+
+
+def test_students_never_train_on_rows_that_choose_or_certify(folder, monkeypatch):
+    lessons = []
+    monkeypatch.setattr(training.FirstTrees, "train", lambda _, lesson, __: lessons.append(lesson) or 1 / 0)
+    shutil.rmtree(folder / "coe-students/first-trees")
+    project = coe.open(folder)
+    with pytest.raises(ZeroDivisionError):
+        project.check()
+    assert 900 < len(lessons[0].x) < 1100
+    assert len(lessons[0].x) + len(project.data) == 2000
+    assert not set(content_hashes(lessons[0].x)) & set(content_hashes(project.data.x))
+
+
+def test_a_rerun_trains_and_asks_nothing_even_without_the_cache(folder):
+    steps = []
+    coe.open(folder, lambda step, *_: steps.append(step)).check()
+    assert not [step for step in steps if step.startswith(("train", "ask"))]
+    shutil.rmtree(folder / ".coe")
+    assert len(coe.open(folder, lambda step, *_: steps.append(step)).pool.members) == 4
+    assert "ask large" in steps
+    assert not [step for step in steps if step.startswith("train")]
+    record = json.loads((folder / "coe-students/mlp/student.json").read_text())
+    assert (record["recipe"], record["seed"], record["reference"]) == ("mlp", 0, "large")
+
+
+def test_all_output_says_differs_and_claims_no_accuracy(folder, capsys, monkeypatch):
+    monkeypatch.setenv("COE_AGREE", "1")
+    for command in ("check", "plan", "plan --what-if load=800/s", "simulate --seconds 2"):
+        name, *options = command.split()
+        assert run([name, str(folder), *options]) == 0
+    project = coe.open(folder)
+    plan, table = project.plan(), project.predictions()
+    trial = Trial(plan, project.profiles(), table.split("certification"))
+    records = trial.run(poisson(stream(0, "a"), 400, 1), with_records=True).records
+    report = summarise(plan, records, table=table)
+    page = re.sub(r"<style.*?</style>|<[^>]*>", " ", render_html(report), flags=re.DOTALL)
+    said = "\n".join([capsys.readouterr().out, str(project.front()), str(plan.cascade), render_text(report), page])
+    assert re.search(
+        r"Differs from large on \d\.\d% of the held-out rows\. Certified: on at most 2% of the queries", said
+    )
+    assert re.search(r"Answers of large that are kept, by class: .*'alarm' \d+\.\d% of \d+", said)
+    assert re.search(r"More rows certify more\..* \d+% with 2,000 rows, \d+% with 4,000", said)
+    assert not re.findall(r".*(?:[Aa]ccura|\bright\b).*", said)
+    facts = project.check().as_dict()
+    assert (facts["accuracy"], facts["differs"] <= 0.02) == (None, True)
+
+
+def test_true_accuracy_is_shown_where_some_rows_have_labels(folder):
+    rows, truth = machines(2000, 1)
+    wrong = np.where(truth == "alarm", "fine", "alarm")
+    rows.assign(label=np.where(np.arange(2000) % 2, wrong, "")).to_csv(folder / "week.csv", index=False)
+    check = coe.open(folder).check()
+    assert 300 < check.on_labels.rows < 400
+    assert check.on_labels.reference_accuracy < 0.05, "the labels are the opposite of the truth"
+    assert f"Accuracy on the {check.on_labels.rows} held-out rows with labels" in str(check)
+    assert check.as_dict()["differs"] <= 0.02, "labels have no part in the certificate"
+
+
+def test_each_class_holds_for_the_references_answers(folder):
+    loose = coe.open(folder).plan()
+    strict = changed(folder, "p99", "each_class: {alarm: within 12 points}, p99").plan()
+    (alarm,) = strict.cascade.certificate.classes
+    assert alarm.upper_bound <= 0.12
+    assert strict.stats.reach[-1] > loose.stats.reach[-1]
+
+
+def test_audits_are_on_by_default_and_can_be_turned_off(folder):
+    def audits(project):
+        return serve_file_of(project, project.plan(), "local", None)["applications"][0]["args"].get("audits")
+
+    project = coe.open(folder)
+    assert audits(project)["usd_per_hour"] == pytest.approx(0.02 * project.plan().cost.usd_per_hour_allocation)
+    assert "2% of the early answers are audited by large" in str(project.check())
+    assert audits(changed(folder, "timings:", "service: {audits: null}\ntimings:")) is None
+
+
+def test_only_the_students_of_the_plan_travel_and_its_keys_can_be_written(folder, tmp_path):
+    from coe.project.classifiers.placement_key import as_keys
+
+    plan = (project := coe.open(folder)).plan()
+    write_cluster_files(project, tmp_path / "cluster")
+    sent = {f"student-{path.name}" for path in (tmp_path / "cluster/project/coe-students").iterdir()}
+    assert sent == set(plan.cascade.members) - {"large"}
+    assert changed(folder, "timings:", f"{as_keys(plan)}timings:").plan().cascade.tiers == plan.cascade.tiers
+
+
+def test_one_model_is_enough_at_a_low_load(folder):
+    assert "One model is enough." in str(changed(folder, "400/s", "1/s").check())
+
+
+def test_several_models_need_no_labels_either(folder):
+    shutil.copy(folder / "coe-students/mlp/model.skops", folder / "small.skops")
+    machines(1500, 3)[0].to_csv(folder / "week.csv", index=False)
+    file = yaml.safe_load(FILE) | {"models": {"small": "small.skops", "large": "large.skops"}}
+    file["timings"] = {"large": file["timings"]["large"], "small": file["timings"]["student-mlp"]}
+    (folder / "coe.yaml").write_text(yaml.safe_dump(file))
+    with pytest.raises(InvalidInput, match="must name the reference model.*`differs: at most 1% from "):
+        coe.open(folder).check()
+    plan = changed(folder, "at most 2%", "at most 2% from large").plan()
+    assert (plan.cascade.members[0], plan.cascade.certificate.claim) == ("small", "disagreement")
+
+
+def test_a_project_with_labels_opts_in(folder):
+    rows, truth = machines(2000, 1)
+    rows.assign(label=truth).to_csv(folder / "week.csv", index=False)
+    changed(folder, "promise: {differs: at most", "students: [first-trees]\npromise: {accuracy: within")
+    (folder / "coe.yaml").write_text(re.sub(r"  student-(trees|mlp).*\n", "", (folder / "coe.yaml").read_text()))
+    check = coe.open(folder).check()
+    assert check.plan.cascade.members[0] == "student-first-trees"
+    assert check.plan.cascade.certificate.claim == "excess"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("differs: at most 2%", "accuracy: within 2% of large", "no labels; .*write `differs: at most 1%`"),
+        ("differs:", "accuracy: within 2% of large, differs:", "has both accuracy and differs"),
+        ("at most 2%", "at most 2% from lage", "no model is called 'lage'; did you mean 'large'"),
+        ("data:", "students: [ngrams]\ndata:", "is no recipe for large.*choose among: first-trees, trees, mlp"),
+        ("data:", "prevalence: {alarm: 1%}\ndata:", "prevalence and mistakes need labels"),
+        ("week.csv", "{file: week.csv, classes: [yes, no]}", 'in quotes: \\["no", "yes"\\]'),
+    ],
+)
+def test_mistakes_are_refused_with_a_remedy(folder, old, new, message):
+    (folder / "coe.yaml").write_text(FILE.partition("timings")[0])
+    with pytest.raises(InvalidInput, match=message):
+        changed(folder, old, new).check()
+
+
+def test_a_hosted_reference_is_quoted_first_and_never_paid_twice(tmp_path):
+    def answer(messages):
+        return {"role": "assistant", "content": "billing" if "invoice" in messages[-1]["content"] else "technical"}
+
+    def write(count):
+        texts = (f"My {'invoice' if n % 3 else 'router'} number {n} is broken" for n in range(count))
+        (tmp_path / "log.csv").write_text("\n".join(["text", *texts]))
+
+    provider, quotes = Provider(answers={"gpt-4o": answer}), []
+    with running(provider) as url:
+        model = f"models:\n  large: {{openai: gpt-4o, at: {url}/v1, max_tokens: 5}}\nstudents: [ngrams]\n"
+        rest = "machines: [aws/c7i.large]\npromise: {differs: at most 5%, p99: 5 s, load: 5/s}\n"
+        write(300)
+        (tmp_path / "coe.yaml").write_text(f"{model}data: log.csv\n{rest}")
+        with pytest.raises(InvalidInput, match=r"must name the classes.*classes: \[first, second\]"):
+            coe.open(tmp_path).check()
+        (tmp_path / "coe.yaml").write_text(f"{model}data: {{file: log.csv, classes: [billing, technical]}}\n{rest}")
+        with pytest.raises(InvalidInput, match="real requests would be sent"):
+            coe.open(tmp_path).check()
+        assert not provider.seen
+        assert (
+            coe.open(tmp_path, go_on=lambda quote: not quotes.append(quote)).predictions().members[0]
+            == "student-ngrams"
+        )
+        write(350)
+        coe.open(tmp_path, go_on=lambda quote: not quotes.append(quote)).predictions()
+        assert len(provider.seen) == 350
+        assert [quote.split(" requests")[0].split()[-1] for quote in quotes] == ["300", "50"]
+        plan = coe.open(tmp_path, go_on=lambda _: True).plan()
+    assert plan.stats.reach[-1] < 0.2 or plan.cascade.members == ("student-ngrams",)
+
+
+def test_the_estimator_takes_one_fitted_model_and_no_labels(checked, tmp_path, monkeypatch):
+    monkeypatch.setattr(mlp, "SYNTHETIC_ROWS", 2000)
+    model, fresh = skops.io.load(checked / "large.skops", trusted=["sklearn.tree._tree.Tree"]), machines(4000, 2)[0]
+    cascade = coe.CascadeClassifier(model, max_loss=0.02, random_state=0).fit(machines(2000, 1)[0])
+    assert cascade.certificate_.claim == "disagreement"
+    assert cascade.cost_ < cascade.reference_cost_
+    assert (cascade.predict(fresh) != model.predict(fresh)).mean() <= 0.02
+    saved = coe.open(cascade.save(tmp_path))
+    assert (saved.file.is_label_free, saved.true_labels().max()) == (True, -1)
+    with pytest.warns(UserWarning, match="too few to certify"):
+        assert coe.CascadeClassifier(model).fit(fresh[:100]).certificate_ is None
+    with pytest.raises(ValueError, match="requires y"):
+        coe.CascadeClassifier([RandomForestClassifier()]).fit(fresh)
