@@ -53,7 +53,7 @@ def compared(pool: Pool, folder: Path, data: DataSet, progress: Callable[[int, i
     """
     progress(0, len(pool.members))
     runners = gathered(*(functools.partial(make_runner, member, pool, folder) for member in pool.members))
-    gathered(*(runner.further_classes for runner in runners))
+    gathered(*(runner.inner.further_classes for runner in runners))
     by_length = (
         np.argsort([len(item) for item in data.x[:, 0]], kind="stable")
         if data.x.dtype.kind in "OU"

@@ -221,7 +221,7 @@ def gated(rule: str, **changes: Any) -> Plan:
 
 def saved_gate(folder: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> str:
     """The rule of a gate file in `folder`, named relative to it."""
-    pytest.importorskip("safetensors")
+    pytest.importorskip("safetensors", reason="needs torch and safetensors")
     (folder / name).parent.mkdir(parents=True, exist_ok=True)
     monkeypatch.chdir(folder)
     return save(name, Gate(("max_prob",), np.zeros(1), np.ones(1), ((np.ones((1, 1)), np.zeros(1)),)))
