@@ -22,6 +22,7 @@ nav:
   - Does it pay?: does-it-pay.md
   - Start from one model: students.md
   - First cascade: first-cascade.md
+  - Model and data formats: formats.md
   - Models from the hub: hub.md
   - Language models:
       - When cheap ones may answer: one-address.md

@@ -30,7 +30,7 @@ def init(
         typer.Option("--llm", help="Routes between language models, and a program that plays these: no key is needed."),
     ] = False,
 ) -> None:
-    """Write a coe.yaml that runs, with data and models to try.
+    """Write a coe.yaml: for the models and data in the folder, or with some to try.
 
     \b
     Example:
@@ -38,11 +38,15 @@ def init(
       coe init --llm try-it && cd try-it && coe gateway
     """
     from coe.project.consent import agree_to_folder
-    from coe.project.starter import write_starter
+    from coe.project.starter import write_proposal, write_starter
 
+    there = "" if folder == HERE else f"cd {folder} && "
+    if not llm and (text := write_proposal(folder)) is not None:  # the files may be somebody else's: nothing is agreed
+        print(text)
+        say(f"wrote coe.yaml; no model was loaded. Read it, then: {there}coe check")
+        return
     say(f"wrote {', '.join(write_starter(folder, llm=llm))}")
     agree_to_folder(folder)
-    there = "" if folder == HERE else f"cd {folder} && "
     say(f"next: {there}coe gateway   (and beside it: python play.py)" if llm else f"next: {there}coe check")
 
 

@@ -1,14 +1,13 @@
-"""Columns of the type `ClassLabel` in Parquet files that Hugging Face's `datasets` wrote.
+"""Columns of the type `ClassLabel` in files that Hugging Face's `datasets` wrote.
 
-Their cells are class indices, -1 where a row has no label. The classes stay these indices, as in any other file: the names in
-the file's metadata would change the answers that clients of existing projects get.
+Their cells are class indices, -1 where a row has no label. The classes get the names in the file's metadata. In a single Parquet
+file without images they stay indices: names would change the answers that clients of existing projects get.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
-from pathlib import Path
+from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
@@ -19,13 +18,10 @@ from coe.types import IntArray
 UNLABELLED = -1
 
 
-def class_label_names(path: Path) -> dict[str, list[str]]:
-    """Column -> the names of its classes, for each `ClassLabel` of a readable Parquet file."""
-    from pyarrow import parquet
-
-    metadata = parquet.read_schema(path).metadata or {}
+def class_label_names(metadata: Mapping[bytes, bytes] | None) -> dict[str, list[str]]:
+    """Column -> the names of its classes, for each `ClassLabel` in the metadata of an Arrow schema."""
     try:
-        features = json.loads(metadata[b"huggingface"])["info"]["features"]
+        features = json.loads((metadata or {})[b"huggingface"])["info"]["features"]
         return {
             spelled(column): list(map(spelled, feature["names"]))
             for column, feature in features.items()
@@ -33,6 +29,16 @@ def class_label_names(path: Path) -> dict[str, list[str]]:
         }
     except (KeyError, ValueError, TypeError, AttributeError):  # written by another library
         return {}
+
+
+def with_names(y: IntArray, found: tuple[str, ...], names: Sequence[str]) -> tuple[IntArray, tuple[str, ...]]:
+    """The result of `with_unlabelled` with all classes by name, in the file's order: a model that numbers them has that order.
+
+    Names that are numbers themselves would be mistaken for indices, and are not used.
+    """
+    if not all(map(str.isdecimal, found)) or any(map(str.isdecimal, names)) or len(set(names)) < len(names):
+        return y, found
+    return np.array([*map(int, found), UNLABELLED], dtype=np.int64)[y], tuple(names)
 
 
 def with_unlabelled(

@@ -1,31 +1,40 @@
-"""CSV files as people save them: plain or gzipped, separated by commas, semicolons or tabs, with empty rows below the table."""
+"""CSV files as people save them: plain or compressed, separated by commas, semicolons or tabs, with empty rows at the end."""
 
 from __future__ import annotations
 
 import csv
 import io
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Literal
 
+from coe.data.table import EmptyTable
 from coe.errors import InvalidInput, Problem
 from coe.storage.files import read_text
 
 SEPARATORS = ",;\t|"
 MAX_COMPARED = 1000
 """Rows with which the first line is compared."""
+_ESCAPED_CELL = re.compile(r'"(?:[^"\\]|\\.)*+"', re.DOTALL)
 _EXCELS_LINE = re.compile(r"\"?sep=([^\r\n\"])\"?[,;\t]*\r?", re.IGNORECASE)
 
 
 def read_csv(path: Path) -> tuple[list[str], list[list[str]], list[int]]:
     """Header, rows and the line where each row ends. Every row is as long as the header."""
-    records = list(csv_records(path))
-    header = records[0][1] if records else []
+    return header_and_rows(path, list(csv_records(path)))
+
+
+def header_and_rows(path: Path, records: list[tuple[int, list[str]]]) -> tuple[list[str], list[list[str]], list[int]]:
+    """The same from the cells of each line, with its number."""
+    header = [name.strip() for name in records[0][1]] if records else []
+    _refuse_repeated(path, header)
     if len(records) < 2:
         found = "one line" if header else "an empty file"
-        raise InvalidInput(Problem(str(path), "needs a line that names the columns, and at least one row", found))
+        raise EmptyTable(Problem(str(path), "needs a line that names the columns, and at least one row", found))
     for line, cells in records:
         if len(cells) != len(header):
             remedy = "remove the lines above the names of the columns" if len(header) == 1 else ""
@@ -63,7 +72,7 @@ def _without_header(path: Path, rows: Sequence[Sequence[str]]) -> Problem:
     hold the labels."""
     different = [len(set(cells)) for cells in zip(*rows, strict=True)]
     likeliest = min(reversed(range(len(different))), key=lambda n: (different[n] < 2, different[n]))
-    first = read_text(path).partition("\n")[0]
+    first = "," if path.suffix.lower() == ".xlsx" else read_text(path).partition("\n")[0]
     names = max(SEPARATORS, key=first.count).join(
         "label" if n == likeliest else f"f{n + 1}" for n in range(len(different))
     )
@@ -91,14 +100,40 @@ def _refuse_unnamed(where: str, header: list[str]) -> None:
         raise InvalidInput(Problem(where, f"must name every column, and numbers {', '.join(unnamed)} have no name"))
 
 
+def _refuse_repeated(path: Path, header: list[str]) -> None:
+    if twice := [name for name, count in Counter(header).items() if name and count > 1]:
+        raise InvalidInput(Problem(f"{path}:1", "every column needs its own name", f"'{twice[0]}' more than once"))
+
+
+def csv_text(path: Path) -> str:
+    """A file's text. Quotation marks that are escaped with a backslash, as Spark does, are doubled if only that makes a table."""
+    text = read_text(path)
+    csv.field_size_limit(max(csv.field_size_limit(), len(text)))  # Python's own limit is 131,072 characters a cell
+    if '\\"' not in text or _is_rectangular(text):
+        return text
+
+    def doubled(cell: re.Match[str]) -> str:
+        return re.sub(r'\\(["\\])', lambda escaped: '""' if escaped[1] == '"' else "\\", cell[0])
+
+    standard = _ESCAPED_CELL.sub(doubled, text)
+    return standard if _is_rectangular(standard) else text
+
+
+def _is_rectangular(text: str) -> bool:
+    delimiter = max(SEPARATORS, key=text.partition("\n")[0].count)
+    with suppress(csv.Error):
+        rows = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, strict=True)
+        return len({len(cells) for cells in rows if cells}) == 1
+    return False
+
+
 def csv_records(path: Path) -> Iterator[tuple[int, list[str]]]:
     """The header, with the line where it ends, then each row, whatever its length. Two columns of one name are refused.
 
     Columns are separated by the most frequent of comma, semicolon, tab and bar in the first line, or as Excel's own line above it
     says. Rows of empty cells, as spreadsheets leave them below a table, are skipped.
     """
-    text = read_text(path)
-    csv.field_size_limit(max(csv.field_size_limit(), len(text)))  # Python's own limit is 131,072 characters a cell
+    text = csv_text(path)
     first, _, rest = text.partition("\n")
     stated = _EXCELS_LINE.fullmatch(first)
     skipped = stated is not None
@@ -114,8 +149,7 @@ def csv_records(path: Path) -> Iterator[tuple[int, list[str]]]:
         twice = [name for name in header if name and header.count(name) > 1]
         if twice and all(map(_is_number, twice)):
             raise InvalidInput(_without_header(path, [header, *(r for r in reader if len(r) == len(header))]))
-        if twice:
-            raise InvalidInput(Problem(f"{path}:1", "every column needs its own name", f"'{twice[0]}' more than once"))
+        _refuse_repeated(path, header)
         ended = reader.line_num
         yield 1 + skipped, header
         for cells in reader:

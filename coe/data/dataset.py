@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -27,10 +27,12 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from coe.data.class_label import UNLABELLED
-from coe.data.formats import Rows, read_rows
+from coe.data.formats import read_rows
 from coe.data.groups import RepeatedId, repeated_id
+from coe.data.item_column import ModelInputs
 from coe.data.labels import alike, folded, spelled
 from coe.data.rounding import joined
+from coe.data.rows import Rows
 from coe.errors import InvalidInput, Problem
 from coe.types import BoolArray, FloatArray, IntArray
 from coe.types.pool import Column
@@ -84,6 +86,11 @@ class DataSummary:
     """Rows left out because a file of Hugging Face gives them the label -1."""
     minus_one: int = 0
     """Rows of a class -1 beside a class 0, in a file that does not say whether it means unlabelled."""
+    other_columns: tuple[str, ...] = ()
+    """All columns that are no features, with that of the labels."""
+    has_images: bool = False
+    path: Path | None = field(default=None, compare=False)
+    """The file or folder that was read."""
 
     def __str__(self) -> str:
         column = f" in column '{self.label}'" if self.label else ""
@@ -217,8 +224,9 @@ def read_data(
     as_files: bool = False,
     group: str | None = None,
     needs_labels: bool = True,
+    inputs: ModelInputs | None = None,
 ) -> DataSet:
-    """Labelled data from CSV, Parquet, JSON Lines, NPZ (x, y), or a folder with a folder of pictures for each class.
+    """Labelled data from CSV, Parquet, JSON, Excel, NPZ (x, y), a folder of a table's parts, or one of pictures by class.
 
     label: the column of the labels, needed only where it is not obvious.
     sample: by default each distinct content counts once. ``traffic`` is for rows that were drawn as requests come: then copies
@@ -232,6 +240,7 @@ def read_data(
     group: the column (or array) that says which rows belong together, such as `patient_id`. A group lies in one split, and
     certificates hold for new groups. Groups that occur in `trained_on` are left out.
     needs_labels: if False, labels may be missing, and such rows have -1 in `y`.
+    inputs: what else is known about the models' inputs, such as the column of the texts.
 
     Raises `InvalidInput` that names file, row and column, and `Unavailable` for a format whose package is missing.
 
@@ -240,7 +249,9 @@ def read_data(
     873 calibration, 1,469 certification, 658 test
     """
     path = Path(path)
-    rows = read_rows(path, label, read_by=read_by, as_files=as_files, group=group, needs_labels=needs_labels)
+    rows = read_rows(
+        path, label, read_by=read_by, as_files=as_files, group=group, needs_labels=needs_labels, inputs=inputs
+    )
     content = content_hashes(rows.x)
     given = rows.splits is not None
     splits = rows.splits if rows.splits is not None else np.full(len(content), "test")
@@ -256,7 +267,7 @@ def read_data(
         columns=rows.columns,
         groups=rows.groups,
     )
-    training = [read_rows(Path(other), label, like=rows, group=group) for other in trained_on]
+    training = [read_rows(Path(other), label, like=rows, group=group, inputs=inputs) for other in trained_on]
     is_labelled = rows.y != UNLABELLED
     counts = is_labelled | (not needs_labels)
     known = counts & (_known(content, training, sample) | _in_known_group(rows, training))
@@ -296,6 +307,9 @@ def read_data(
         repeated_ids=() if group else tuple(filter(None, repeated)),
         unlabelled=int((~counts).sum()),
         minus_one=by_class.get("-1", 0) if "0" in by_class and "-2" not in by_class else 0,
+        other_columns=rows.other_columns,
+        has_images=rows.has_images,
+        path=path,
     )
     return replace(data, found=found)
 

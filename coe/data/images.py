@@ -7,6 +7,7 @@ import re
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +18,28 @@ from coe.errors import InvalidInput, Problem, Unavailable
 
 FORMATS = ("JPEG", "PNG", "WEBP")
 """Formats of items. Requests are kept from Pillow's other decoders, some of which start programs."""
+ENDINGS = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".ppm", ".pgm", ".jfif", ".avif", ".jp2")
+"""The usual endings of image files, by which they are recognised without Pillow."""
 MAX_PIXELS = 120_000_000
 MAX_FILE_BYTES = 32 * 2**20
 LARGEST_BYTES = 8 * 2**30
 """The most memory for all pictures of a folder."""
 _SIGNATURE = re.compile(rb"\xff\xd8\xff|\x89PNG|RIFF....WEBP", re.DOTALL)
 _END_OF_JPEG = b"\xff\xd9"
+
+
+@dataclass(frozen=True)
+class Embedded:
+    """An image whose file is a cell of a table."""
+
+    content: bytes
+    place: str
+
+    def read_bytes(self) -> bytes:
+        return self.content
+
+    def __str__(self) -> str:
+        return self.place
 
 
 class BadPicture(ValueError):
@@ -112,7 +129,7 @@ def files_by_class(folder: Path) -> dict[str, list[Path]]:
     return files
 
 
-def read_pixels(paths: Sequence[Path]) -> NDArray[np.float32] | None:
+def read_pixels(paths: Sequence[Path | Embedded]) -> NDArray[np.float32] | None:
     """(n, 3, height, width) in 0..1, as torchvision's ToTensor has them; None for several sizes, or too many pixels."""
     x: NDArray[np.float32] = np.empty(0, dtype=np.float32)
     for row, path in enumerate(paths):
@@ -126,9 +143,9 @@ def read_pixels(paths: Sequence[Path]) -> NDArray[np.float32] | None:
     return x
 
 
-def read_files(folder: Path, paths: Sequence[Path]) -> NDArray[Any]:
+def read_files(folder: Path, paths: Sequence[Path | Embedded]) -> NDArray[Any]:
     """(n, 1) items: files of `FORMATS` as they are, others as PNG."""
-    if (size := sum(path.stat().st_size for path in paths if path.exists())) > LARGEST_BYTES:
+    if (size := sum(path.stat().st_size for path in paths if isinstance(path, Path) and path.exists())) > LARGEST_BYTES:
         rule, found = (
             f"must fit into {LARGEST_BYTES / 2**30:.0f} GiB",
             f"{size / 2**30:.1f} GiB in {len(paths):,} files",
@@ -146,7 +163,7 @@ def read_files(folder: Path, paths: Sequence[Path]) -> NDArray[Any]:
 
 
 @contextmanager
-def _reading(path: Path) -> Iterator[None]:
+def _reading(path: Path | Embedded) -> Iterator[None]:
     try:
         yield
     except (BadPicture, OSError) as error:

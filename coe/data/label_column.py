@@ -48,15 +48,15 @@ def label_column(path: Path, columns: Mapping[str, Cells], texts: Collection[str
         )
     able = [name for name in columns if name.strip().lower() not in ids]
     found = list(_by_name(columns, able))
-    likeliest = _likeliest({name: columns[name] for name in found or able or columns})
+    best = likeliest({name: columns[name] for name in found or able or columns})
     if not found and len(columns) > 2 and (found := [name for name in able if name in texts]):
         last = able[-1]
-        if likeliest not in found and (len(found) > 1 or likeliest == last):
-            found.append(likeliest)  # the only text may be a feature, such as a gender, and the last column a 0 or 1
+        if best not in found and (len(found) > 1 or best == last):
+            found.append(best)  # the only text may be a feature, such as a gender, and the last column a 0 or 1
     if len(found) == 1:
         return found[0]
     rule = "has several columns that may hold the labels" if found else "has no column that is plainly the labels"
-    remedy = f"name it: `data: {{file: {quoted(path.name)}, label: {quoted(likeliest)}}}`"
+    remedy = f"name it: `data: {{file: {quoted(path.name)}, label: {quoted(best)}}}`"
     remedy = remedy if found else f"rows without labels need the promise differs; if it has labels, {remedy}"
     raise InvalidInput(Problem(str(path), rule, few(found or columns), remedy))
 
@@ -86,11 +86,11 @@ def _by_name(columns: Mapping[str, Cells], able: Sequence[str]) -> Iterator[str]
     usual = usual or [lower[name] for name in USUAL if name in lower]
     telling = [name for name in able if _has(TELLING, name) and 2 <= _different(columns[name]) <= MAX_CLASSES]
     if usual == [lower.get("category")] and not telling and _are_numbers(columns[usual[0]]):
-        telling = [_likeliest(columns)]  # it may be the kind of goods that was sold
+        telling = [likeliest(columns)]  # it may be the kind of goods that was sold
     yield from dict.fromkeys([*telling, *usual])
 
 
-def _likeliest(columns: Mapping[str, Cells]) -> str:
+def likeliest(columns: Mapping[str, Cells]) -> str:
     """The column that a person would name: by the words of its name, then the one with fewest values, of several the last."""
 
     def rank(name: str) -> tuple[bool, int, int, int]:

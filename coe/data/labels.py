@@ -185,6 +185,23 @@ FEWEST_TO_TELL = 8
 """Logits of this many items never all lie between 0 and 1."""
 
 
+def both_classes(second: NDArray[Any], where: str, remedy: str) -> Probabilities:
+    """(items, 2) from a binary model's one output, (items,) or (items, 1): the probability of the second class.
+
+    Raises `InvalidInput` with this remedy for a value outside 0..1.
+    """
+    second = second.reshape(-1).astype(np.float32)
+    if (outside := (second < 0) | (second > 1)).any():
+        rule = "has one output, which must be the probability of the second class"
+        raise InvalidInput(Problem(where, rule, f"{second[outside][0]:.3g}", remedy))
+    return np.stack([1 - second, second], axis=1)
+
+
+def is_one_output(shape: Sequence[Any], pool: Pool) -> bool:
+    """True for the shape (items,) or (items, 1) where there are two classes."""
+    return len(pool.classes) == 2 and len(shape) > 0 and list(shape[1:]) in ([], [1])
+
+
 class Logits:
     """A converter from logits to probabilities. It refuses probabilities: a second softmax would flatten them.
 
@@ -205,6 +222,15 @@ class Logits:
                 raise InvalidInput(Problem(where, rule, found, "leave out the sigmoid at its end"))
             self._are_logits = True
         return softmax(values)
+
+    def of_one_output(self, values: NDArray[Any], where: str, remedy: str) -> Probabilities:
+        """(items, 2) from the logit of the second class. Raises `InvalidInput` with this remedy where all lie in 0..1."""
+        logits = values.reshape(-1)
+        if not self._are_logits and len(logits) >= FEWEST_TO_TELL and logits.min() >= 0 and 0 < logits.max() <= 1:
+            found = ", ".join(f"{value:.3g}" for value in logits[:4])
+            raise InvalidInput(Problem(where, "must give a logit, and gives a probability", found, remedy))
+        self._are_logits = True
+        return softmax(np.stack([np.zeros_like(logits), logits], axis=1))
 
 
 def in_yaml(names: Sequence[str]) -> str:

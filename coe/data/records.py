@@ -324,15 +324,18 @@ def _moment(cell: Any) -> datetime:
 
 
 class RecordReader:
-    """A reader of JSON objects with these columns, in any order. A column with gaps may be left out."""
+    """A reader of JSON objects with these columns, in any order. A column with gaps may be left out.
 
-    def __init__(self, columns: Sequence[Column]) -> None:
-        self.columns = columns
+    ignored: other columns of the user's table, which an object may have and no model reads.
+    """
+
+    def __init__(self, columns: Sequence[Column], ignored: Sequence[str] = ()) -> None:
+        self.columns, self.ignored = columns, ignored
         self._cells = tuple((column.name, cell_reader(column)) for column in columns)
 
-    def __reduce__(self) -> tuple[type[RecordReader], tuple[Sequence[Column]]]:
+    def __reduce__(self) -> tuple[type[RecordReader], tuple[Sequence[Column], Sequence[str]]]:
         """Its functions cannot be pickled."""
-        return RecordReader, (self.columns,)
+        return RecordReader, (self.columns, self.ignored)
 
     def record(self, where: str, found: Any) -> bytes:
         """The record; `InvalidInput` that names the column of the first mistake."""
@@ -354,7 +357,7 @@ class RecordReader:
                 raise InvalidInput(Problem(f"{where}.{name}", str(error), shown)) from None
             except TypeError:
                 raise InvalidInput(Problem(f"{where}.{name}", "must hold no half of a surrogate pair")) from None
-        if unknown := found.keys() - cells.keys():
+        if unknown := found.keys() - cells.keys() - set(self.ignored):
             name = min(unknown)
             near = difflib.get_close_matches(name, cells.keys() - found.keys(), n=1)
             hint = f"did you mean '{near[0]}'?" if near else f"they are {_few(self.columns)}"
@@ -421,6 +424,16 @@ def blank_record(columns: Sequence[Column]) -> bytes:
 def as_dicts(batch: NDArray[Any]) -> list[dict[str, Any]]:
     """The records of a batch (n, 1) as the client has sent them: numbers, truth values, texts, and None for a gap."""
     return [orjson.loads(record) for record in batch[:, 0].tolist()]
+
+
+def only_columns(batch: NDArray[Any], names: Sequence[str]) -> NDArray[Any]:
+    """(n, 1) records of these columns alone, in this order."""
+    return np.array([[orjson.dumps({name: row[name] for name in names})] for row in as_dicts(batch)], dtype=object)
+
+
+def texts_of(batch: NDArray[Any], name: str) -> NDArray[Any]:
+    """(n, 1) texts from one column of records; a missing value is an empty text."""
+    return np.array([[str(row[name] or "")] for row in as_dicts(batch)], dtype=object)
 
 
 def as_numbers(batch: NDArray[Any]) -> NDArray[np.float32]:

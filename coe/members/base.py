@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.images import BadPicture, is_intact, made_up
-from coe.data.records import are_records, as_numbers, blank_record
+from coe.data.records import are_records, as_numbers, blank_record, columns_called, only_columns, texts_of
 from coe.data.rounding import WHOLE_BELOW
 from coe.errors import InvalidInput, Problem
 from coe.members.code import check_unchanged, make_importable
@@ -28,6 +28,8 @@ from coe.types import IntArray, Member, Pool, Probabilities, Tokens
 from coe.utils.plugins import import_path, resolve
 
 Batch = NDArray[Any]
+ANY_TEXT = "\0text"
+"""In `Runner.trained_columns`: the table's column of texts, whatever its name."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +116,10 @@ class Runner(ABC):
     def library_answers(self, frame: Any) -> IntArray:
         """The class indices that the library's own `predict` gives for a DataFrame; for `coe.members.library_answers.RUNNERS`."""
         raise NotImplementedError
+
+    def notes(self) -> list[str]:
+        """Warnings about the loaded model's files."""
+        return []
 
     def unsaid_options(self) -> Mapping[str, str | int]:
         """Options that the model's file cannot state, each with another value that it may have been trained with."""
@@ -237,8 +243,23 @@ def make_runner(member: Member, pool: Pool, base_dir: Path, *, requests: int | N
         member = member.model_copy(update={"options": {"max_concurrency": requests} | member.options})
     named = resolve(member.runner, RUNNERS, "runner")
     factory: Factory = import_path(named, "runner") if isinstance(named, str) else named
+    own = own_columns(member, pool)
     pool = seen_by(member, pool)
-    return Checked(factory(member, pool, base_dir), member.name, pool, threshold_of(member, pool))
+    return Checked(factory(member, pool, base_dir), member.name, pool, threshold_of(member, pool), own)
+
+
+def own_columns(member: Member, pool: Pool) -> tuple[str, ...]:
+    """The pool's columns that a member's key `columns` names, in its order; empty where it gets whole items.
+
+    Raises `InvalidInput` for a column that the pool lacks.
+    """
+    where = f"member '{member.name}'"
+    if pool.is_record:
+        return tuple(column.name for column in columns_called(member.columns, pool.columns, where))
+    if len(member.columns) > 1 and (len(member.columns),) != pool.input_shape:
+        rule = f"reads the columns {', '.join(member.columns[:8])}, and the data do not have them all"
+        raise InvalidInput(Problem(where, rule, remedy="correct `columns`, or add them to the data"))
+    return ()
 
 
 def seen_by(member: Member, pool: Pool) -> Pool:
@@ -254,6 +275,11 @@ def seen_by(member: Member, pool: Pool) -> Pool:
             "call the model from a function: it gets a list of Pillow's images, to scale and cut as in the training"
         )
         raise InvalidInput(Problem(f"member '{member.name}'", rule, remedy=remedy))
+    if own := own_columns(member, pool):
+        by_name = {column.name: column for column in pool.columns}
+        pool = pool.model_copy(update={"columns": tuple(by_name[name] for name in own)})
+        if member.runner == "transformers" and len(own) <= 2 and all(c.type == "str" for c in pool.columns):
+            return pool if len(own) == 2 else pool.model_copy(update={"input_dtype": "text", "columns": ()})
     if not pool.is_record or member.runner in READ_RECORDS or ":" in member.runner:
         return pool
     if member.runner == "openai":
@@ -263,7 +289,7 @@ def seen_by(member: Member, pool: Pool) -> Pool:
         remedy = "save the model with the steps before it as a scikit-learn pipeline, or call it from a function"
         if member.runner == "transformers":
             rule = f"reads one text, and the data have the columns {', '.join(c.name for c in pool.columns[:8])}"
-            remedy = "leave them that of the texts and that of the labels"
+            remedy = "name the column of the text beside the model, or two for a pair: `columns: [NAME]`"
         raise InvalidInput(Problem(f"member '{member.name}'", rule, remedy=remedy))
     return pool.model_copy(update={"input_dtype": "float32", "input_shape": (len(pool.columns),), "columns": ()})
 
@@ -274,7 +300,12 @@ class Checked:
     Raises `InvalidInput` naming the member for outputs that break it.
     """
 
-    def __init__(self, runner: object, member: str, pool: Pool, threshold: Threshold | None = None) -> None:
+    def __init__(
+        self, runner: object, member: str, pool: Pool, threshold: Threshold | None = None, columns: tuple[str, ...] = ()
+    ) -> None:
+        self.columns = columns
+        """The columns of records that the runner gets; empty for all."""
+        self._takes_one_text = pool.is_text and len(columns) == 1
         self._threshold = threshold
         self._member = member
         self._pool = pool
@@ -291,7 +322,16 @@ class Checked:
 
     def compare(self, batch: Batch | None = None, names: Sequence[str] = ()) -> str:
         """See `Runner.compare_with_pipeline`."""
-        return self.inner.compare_with_pipeline(batch, names)
+        return self.inner.compare_with_pipeline(None if batch is None else self._own_part(batch), names)
+
+    def inputs(self, batch: Batch) -> Batch:
+        """A batch as the runner inside gets it."""
+        return as_inputs(self._own_part(batch), self._pool)
+
+    def _own_part(self, batch: Batch) -> Batch:
+        if not self.columns:
+            return batch
+        return texts_of(batch, self.columns[0]) if self._takes_one_text else only_columns(batch, self.columns)
 
     def predict(self, batch: Batch) -> Probabilities:
         """The runner's probabilities, checked: shape (n, classes), finite, not negative, rows that sum to 1 within 0.001.
@@ -302,7 +342,7 @@ class Checked:
 
     def ask(self, batch: Batch) -> BatchReply:
         """As `predict`, with the model's own answers, and the tokens of a runner that counts them."""
-        batch = as_inputs(batch, self._pool)
+        batch = self.inputs(batch)
         try:
             reply = self.inner.classify(batch)
         except BadPicture:

@@ -44,6 +44,7 @@ def refuse_other_order(
     if member.runner in ("torch", "callable"):
         columns = ", ".join(str(order.index(name)) for name in classes)
         remedy = f"return its columns in the order of the data: [:, [{columns}]]"
+        remedy += f"; a single output must be that of {classes[1]}" if len(classes) == 2 else ""
     else:
         remedy = f"name them in the model's own order: {_with_classes(member, order)}"
     before, after = (f"{(found == labels).mean():.0%}" for found in (answers, _read(answers, meant)))
@@ -79,6 +80,7 @@ def line_with(member: Member, key: str, value: str) -> str:
     """The member's line in `coe.yaml` with one more option, whose value is YAML already."""
     options = {name: own for name, own in member.options.items() if name not in (key, "url")}
     options |= {} if member.threshold is None else {"threshold": member.threshold}
+    options |= {"columns": list(member.columns)} if member.columns else {}
     model = member.weights or member.model or member.options.get("url")
     line = yaml.safe_dump({member.runner: model, **options}, default_flow_style=True, sort_keys=False, width=10**9)
     return f"{member.name}: {line.strip()[:-1]}, {key}: {value}}}"

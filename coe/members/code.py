@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from importlib.machinery import ModuleSpec
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 from coe.errors import InvalidInput, Problem, Stale
@@ -70,6 +71,16 @@ def imported(member: Member, base_dir: Path) -> Callable[..., Any]:
     return import_path(member.model, f"model of member '{member.name}'")
 
 
+def imported_module(name: str, member: Member, base_dir: Path) -> ModuleType:
+    """A module that a member's option ``modules`` names; `InvalidInput` where it cannot be imported."""
+    make_importable(base_dir)
+    try:
+        return importlib.import_module(name)
+    except Exception as error:  # the user's code may raise anything
+        found = f"{type(error).__name__}: {error}"
+        raise InvalidInput(Problem(f"member '{member.name}'", f"module {name} cannot be imported", found)) from error
+
+
 def fingerprint(member: Member, base_dir: Path) -> str:
     """SHA-256 of what affects a member's answers: runner, model, options, threshold, and the bytes of weights and source files.
 
@@ -79,7 +90,8 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     """
     make_importable(base_dir)
     threshold = [] if member.threshold is None else [member.threshold]
-    facts = json.dumps([member.runner, member.model, member.options, *threshold], sort_keys=True, default=str)
+    columns = [member.columns] if member.columns else []
+    facts = json.dumps([member.runner, member.model, member.options, *threshold, *columns], sort_keys=True, default=str)
     paths = _files(member, base_dir)
     try:
         states = [path.stat() for path in paths]
@@ -119,11 +131,15 @@ def check_unchanged(member: Member, base_dir: Path) -> None:
     raise Stale(Problem(f"member '{member.name}'", rule, files, remedy))
 
 
+def model_files(member: Member) -> list[str]:
+    """A member's `weights`, and the further pieces of a scikit-learn model (the option ``then``), as it names them."""
+    pieces = member.options.get("then", ()) if member.runner == "sklearn" else ()
+    return [member.weights, *map(str, pieces)] if member.weights else []
+
+
 def weight_files(member: Member, base_dir: Path) -> list[Path]:
-    """The weights: a file, all files of a folder, or an ONNX graph with the external data beside it (``model.onnx.data``)."""
-    if not member.weights:
-        return []
-    return _files_at(resolved(member.weights, base_dir), member)
+    """The weights: files, all files of a folder, or an ONNX graph with the external data beside it (``model.onnx.data``)."""
+    return [path for name in model_files(member) for path in _files_at(resolved(name, base_dir), member)]
 
 
 def _files_at(path: Path, member: Member) -> list[Path]:
@@ -149,6 +165,8 @@ def _files(member: Member, base_dir: Path) -> list[Path]:
     modules = [path.partition(":")[0] for path in (member.model, member.runner) if ":" in path]
     if member.runner == "sklearn":
         modules += [str(name).rpartition(".")[0] for name in member.options.get("trusted", ())]
+    if member.runner in ("sklearn", "torch") and not member.model:
+        modules += map(str, member.options.get("modules", ()))
     specs = [_spec(module, member) for module in modules]
     return paths + _with_imports([Path(s.origin) for s in specs if s.has_location and s.origin], base_dir.resolve())
 

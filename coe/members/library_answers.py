@@ -7,7 +7,6 @@ for training. Models of the hub are compared with their pipelines in `coe.member
 
 from __future__ import annotations
 
-import json
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
@@ -19,13 +18,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.dataset import DataSet
-from coe.data.formats import Rows, is_table, read_rows
+from coe.data.formats import read_rows
 from coe.data.labels import spelled
+from coe.data.rows import Rows
+from coe.data.table_files import is_table, read_frame
 from coe.errors import InvalidInput, Problem
 from coe.members.base import Checked, make_runner
 from coe.members.class_order import line_with
 from coe.members.predict import answered
-from coe.storage.files import read_text
 from coe.types import BoolArray, FloatArray, IntArray, Member, Pool
 
 RUNNERS = ("sklearn", "xgboost", "lightgbm", "catboost", "onnx")
@@ -77,16 +77,7 @@ def _read_by_pandas(path: Path, data: DataSet, every: NDArray[Any]) -> Any:
 
     if not data.columns and (len(data.features),) != every.shape[1:]:
         return pandas.DataFrame(every.reshape(len(every), -1))
-    ending = path.name.lower().removesuffix(".gz").rpartition(".")[2]
-    if ending in ("jsonl", "ndjson"):
-        frame = pandas.DataFrame([json.loads(line) for line in read_text(path).split("\n") if line.strip()])
-        frame = frame.where(frame.notna(), np.nan)
-    elif ending in ("csv", "tsv"):
-        separator = max(",;\t|", key=lambda one: len(pandas.read_csv(path, sep=one, nrows=0).columns))
-        frame = pandas.read_csv(path, sep=separator, low_memory=False, keep_default_na=not data.is_text)
-    else:
-        frame = pandas.read_parquet(path)
-    frame = frame.rename(columns=spelled)[list(data.features)]
+    frame = read_frame(path, data.is_text).rename(columns=spelled)[list(data.features)]
     gaps = {column.name: column.gaps for column in data.columns if column.type in ("int64", "float64")}
     for name in gaps if data.columns or data.is_text else data.features:
         if frame[name].dtype.kind not in "iufb":  # with ? for a missing value, or with decimal commas
@@ -104,7 +95,7 @@ def compare(member: Member, pool: Pool, folder: Path, sample: FileSample) -> lis
         return []
     ours, runner = _asked(member, {}, pool, folder, sample)
     with closing(runner):
-        sentences = list(_differences(member, runner, pool, sample, ours.answers))
+        sentences = [*runner.inner.notes(), *_differences(member, runner, pool, sample, ours.answers)]
         unsaid = runner.inner.unsaid_options()
     for key, value in unsaid.items():
         changed, runner = _asked(member, {key: value}, pool, folder, sample)
@@ -146,7 +137,7 @@ def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample
 
     def theirs(frame: Any) -> IntArray:
         with warnings.catch_warnings(action="ignore"):
-            return runner.inner.library_answers(frame)
+            return runner.inner.library_answers(frame[list(runner.columns) or list(frame)])
 
     unchecked = f"{member.name} was not compared with its library's own predict"
     if sample.frame is None:

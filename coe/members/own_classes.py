@@ -8,7 +8,7 @@ from pathlib import Path
 import numpy as np
 
 from coe.data.labels import spelled
-from coe.members.base import RUNNERS, Batch, Runner, as_inputs, make_runner, seen_by
+from coe.members.base import RUNNERS, Batch, Runner, make_runner
 from coe.members.hub.source import Source
 from coe.types import Member, Pool
 from coe.utils.plugins import import_path
@@ -37,6 +37,6 @@ def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tup
         return names
     with suppress(Exception), closing(make_runner(member, pool, base_dir)) as loaded:  # it may need the right classes
         loaded.load()
-        _, width = np.shape(loaded.inner.predict(as_inputs(items, seen_by(member, pool))))
+        _, width = np.shape(loaded.inner.predict(loaded.inputs(items)))
         return tuple(map(str, range(width)))
     return ()

@@ -19,6 +19,7 @@ from coe.errors import CoeError, InvalidInput, Problem
 from coe.members.base import BatchReply, Checked, make_runner
 from coe.members.class_order import refuse_other_order
 from coe.members.code import fingerprint
+from coe.members.unusable_values import blaming_cells
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable, Sample
 
@@ -90,7 +91,8 @@ def predict(
         )
 
     for column, member in enumerate(pool.members):
-        runner = make_runner(member, pool, folder)
+        with blaming_cells(data, member.name):
+            runner = make_runner(member, pool, folder)
         has_probs[column] = not runner.inner.only_answers
         left = _fill_in(probs[:, column], answers[:, column], member.name, data, known)
         for part, reply in _outputs(member, runner, data if len(left) == n else data.rows(left)):
@@ -258,9 +260,10 @@ def _other_columns(pool: Pool, data: DataSet) -> Iterator[Problem]:
 
 def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[slice, BatchReply]]:
     """The `replies` of a member, which is loaded, checked against the columns, and closed."""
-    runner.load()
+    with blaming_cells(data, member.name):
+        runner.load()
     if data.columns and runner.takes_numbers:
-        cells = as_frame(data.x, data.columns)
+        cells = as_frame(data.x, [c for c in data.columns if c.name in runner.columns] or data.columns)
         refuse_joined(f"member '{member.name}'", {name: cells[name].to_numpy(np.float64) for name in cells})
     is_ordered = (
         len(runner.inner.features) == len(data.features) and not data.columns
@@ -273,7 +276,8 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
             Problem(f"member '{member.name}'", rule, ", ".join(other[:8]), f"name and order them so: {remedy}")
         )
     try:
-        yield from replies(member, runner, data)
+        with blaming_cells(data, member.name):
+            yield from replies(member, runner, data)
     finally:
         runner.close()
 

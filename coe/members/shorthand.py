@@ -3,10 +3,15 @@
     models:
       ridge: ridge.skops                                          # a file says its kind by its ending
       churn: churn.ubj                                            # XGBoost's own file; also LightGBM's .txt and CatBoost's .cbm
+      pipe:  {joblib: pipeline.joblib}                            # a pickle may run code, so its kind must be written
+      spam:  {joblib: [tfidf.pkl, svm.pkl, labels.pkl]}           # in pieces: transformers, classifier, label encoder
+      flow:  {mlflow: "models:/churn@champion"}                   # or MLflow's folder; also {sagemaker: model.tar.gz}
+      net:   {torch: net.pt2}                                     # torch.export or TorchScript; may run code, too
       trees: s3://models/trees.onnx                               # or http, gs, hf: every node fetches it, and checks its hash
       small: {torch: "nets:small", weights: small.safetensors}    # a function in nets.py that builds the module
       rules: "mymodels:predict"                                   # a function from a batch to probabilities
       near:  {function: "mymodels:near", weights: near.npz}       # one that reads a file or folder: a change of it is noticed
+      young: {function: "mymodels:young", columns: [age, city]}   # any model can name the columns that it reads
       alarm: {xgboost: fraud.ubj, threshold: {fraud: 0.15}}       # the answer is fraud from this probability on
       bert:  {transformers: my-finetuned-bert}                    # a folder, or a name on the Hugging Face hub
       old:   http://triton:8000/v2/models/churn                   # the Open Inference Protocol
@@ -30,7 +35,10 @@ from pydantic import Field, ValidationError
 
 from coe.cost.hosted import ADDRESSES
 from coe.errors import InvalidInput, Problem
+from coe.members import pickles
+from coe.members.discovery import is_whole_module
 from coe.members.hub.source import HubOptions, is_export
+from coe.members.packaged.forms import KINDS, inner_form, packaged_kind
 from coe.members.remote import check_scheme, is_uri
 from coe.members.threshold import read_threshold
 from coe.types import Count, FrozenModel, Member, NotNegative, Positive, PositiveCount
@@ -38,15 +46,16 @@ from coe.types.pool import runner_called
 
 FORMS = (
     "write a file (ridge.skops, churn.ubj, trees.onnx), a function ('mymodels:predict'), the address of an endpoint, "
-    "or one of {torch: 'nets:small', weights: small.safetensors}, {transformers: FOLDER}, "
+    "or one of {joblib: model.joblib}, {mlflow: FOLDER}, {torch: 'nets:small', weights: small.safetensors}, "
+    "{transformers: FOLDER}, "
     "{openai: gpt-5.4-mini, key: OPENAI_API_KEY}"
 )
 OPTIONS = {
-    "sklearn": ("classes", "trusted"),
+    "sklearn": ("classes", "trusted", "then", *pickles.OPTIONS),
     "lightgbm": ("classes", "categories"),
     "xgboost": ("classes", "categories", "gaps", "trees"),
     "catboost": ("classes", "gaps", "leading_zeros"),
-    "onnx": ("output", "output_name", "classes", "gaps", "leading_zeros"),
+    "onnx": ("output", "output_name", "classes", "gaps", "leading_zeros", "white"),
     "table": ("member",),
     "torch": (),
     "callable": (),
@@ -56,6 +65,9 @@ OPTIONS = {
 """Runner -> its options, which short forms name beside the model. Arguments of your own code go into `options`."""
 HUB_KINDS = ("timm", "embeddings", "sentence-transformers", "zero-shot", "zero_shot", "peft", "lora")
 """Kinds that stand for the runner `transformers`, some of them with an option."""
+PICKLE_KINDS = ("joblib", "pickle", "torchscript")
+"""Kinds that opt in to a file that may run code. They stand for the runner `sklearn` or `torch`."""
+TORCH_FILES = (".pt", ".pth", ".pt2", ".ckpt", ".bin", ".torchscript")
 HYPOTHESIS = "This example is {}."
 PROMPT = "{item}\n\nWhich of these is it?\n{classes}\n\nEnd your reply with: Answer: (one of them)"
 
@@ -82,8 +94,12 @@ _FUNCTION = (
     "write a function from a batch to probabilities that calls it, in a module beside this file, "
     'and name the file or folder that it reads: {{function: "mymodels:predict", weights: PATH}}'
 )
-_PICKLE = ("is a pickle, which may run any code when it is read", _SKOPS)
-_TORCH_PICKLE = ("is a pickle, which may run any code when it is read", _SAFETENSORS)
+_RUNS_CODE = "is a pickle, which may run any code when it is read"
+_PICKLE = (_RUNS_CODE, "if you trust it, write {{joblib: {file}}}; or, which is safer, " + _SKOPS)
+_TORCH_PICKLE = (
+    _RUNS_CODE,
+    "for a whole module that you trust write {{pickle: {file}}}; or, which is safer, " + _SAFETENSORS,
+)
 _BOOSTER = (
     "does not say which library wrote it",
     "write {{xgboost: {file}}}, {{lightgbm: {file}}} or {{catboost: {file}}}",
@@ -94,15 +110,18 @@ _SERVED = (
 )
 
 REFUSED = {
-    **dict.fromkeys(("pkl", "pickle", "joblib", "sav", "dill", "cloudpickle"), _PICKLE),
-    **dict.fromkeys(("pt", "pth", "ckpt", "bin", "torchscript"), _TORCH_PICKLE),
+    **dict.fromkeys((ending[1:] for ending in pickles.ENDINGS), _PICKLE),
+    **dict.fromkeys(("pt", "pth", "bin"), _TORCH_PICKLE),
+    **dict.fromkeys(("pt2", "torchscript"), ("may run any code when it is read", "if you trust it, write {{torch: {file}}}")),
+    "ckpt": ("holds weights without the code that they belong to", "write {{torch: 'module:function_that_builds_it', "
+             "weights: {file}}}"),
     "safetensors": ("holds weights without the code that they belong to", "write {{torch: 'module:function_that_builds_it', "
                     "weights: {stem}.safetensors}}, or {{transformers: FOLDER}}"),
     **dict.fromkeys(("keras", "tensorflow", "tf", "h5", "hdf5", "pb"), ("is not run here as it is", _KERAS)),
     **dict.fromkeys(("tflite", "openvino", "coreml", "tensorrt", "pmml"), ("is not run here as it is", _ONNX.format(how=""))),
     **dict.fromkeys(("model", "bst"), _BOOSTER),
     **dict.fromkeys(("gguf", "ggml", "llama.cpp"), _SERVED),
-    **dict.fromkeys(("jax", "flax", "spacy", "fasttext", "mlflow", "bentoml", "r"), ("has no runner of its own", _FUNCTION)),
+    **dict.fromkeys(("jax", "flax", "spacy", "fasttext", "bentoml", "r"), ("has no runner of its own", _FUNCTION)),
 }  # fmt: skip
 """Ending of a file or name of a kind that cannot be run directly -> the reason, and an alternative."""
 
@@ -119,7 +138,12 @@ def member_from(name: str, form: str | Mapping[str, Any], folder: Path) -> Membe
     if not isinstance(form, Mapping) or not all(isinstance(key, str) for key in form):
         raise _invalid(where, "is no model", repr(form), FORMS)
     given = {key: value for key, value in form.items() if not key.startswith("usd_")}
-    fields = given if "runner" in given else _fields(where, given, folder, is_short=is_short)
+    if "runner" in given:
+        fields = given
+    else:
+        fields = _fields(where, inner_form(given, folder, where, is_short=is_short), folder, is_short=is_short)
+    if isinstance(fields.get("columns"), str):
+        fields["columns"] = [fields["columns"]]
     if "threshold" in fields:
         fields["threshold"] = read_threshold(f"{where}.threshold", fields["threshold"])
     try:
@@ -142,7 +166,7 @@ def refusal(kind: str, where: str, value: str = "") -> InvalidInput:
     known = REFUSED.get(kind.lower().lstrip("."))
     if known is None:
         near = difflib.get_close_matches(
-            kind, [*OPTIONS, *HUB_KINDS, *ADDRESSES, "scikit-learn", "pytorch", "function"], n=1
+            kind, [*OPTIONS, *HUB_KINDS, *PICKLE_KINDS, *KINDS, *ADDRESSES, "scikit-learn", "pytorch", "function"], n=1
         )
         return _invalid(where, f"'{kind}' is no kind of model", value, f"did you mean {near[0]}?" if near else FORMS)
     rule, remedy = known
@@ -153,6 +177,10 @@ def refusal(kind: str, where: str, value: str = "") -> InvalidInput:
 def _kind_of_text(where: str, text: str, folder: Path) -> str:
     """The kind of a model that is given as one text: a file, a folder, a function or an address."""
     ending = PurePosixPath(text).suffix.lower()
+    if (kind := packaged_kind(text, folder)) is not None:
+        return kind
+    if pickles.is_pickle(text):
+        raise refusal("pickle", where, text)
     if is_uri(text) and ending in _ENDINGS:
         return _ENDINGS[ending]
     if re.match(r"https?://", text) and ending.lstrip(".") not in REFUSED:
@@ -164,6 +192,8 @@ def _kind_of_text(where: str, text: str, folder: Path) -> str:
         return "callable"
     if ending in _ENDINGS:
         return _ENDINGS[ending]
+    if (folder / Path(text).expanduser() / "saved_model.pb").is_file():
+        raise refusal("tensorflow", where, text)
     if (folder / Path(text).expanduser()).is_dir():
         return "transformers"
     if ending.lstrip(".") in REFUSED:
@@ -178,6 +208,7 @@ def _kind_of_text(where: str, text: str, folder: Path) -> str:
 def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool) -> dict[str, Any]:
     """The fields of a member from its kind, what it names, and the options beside it. is_short: the kind was not written."""
     kinds = [key for key in form if runner_called(key) in OPTIONS or key.lower() in (*ADDRESSES, *HUB_KINDS)]
+    kinds += [key for key in form if key.lower() in PICKLE_KINDS and not isinstance(form[key], bool)]
     if not kinds:
         unknown = next(iter(form), "")
         value = form.get(unknown)
@@ -186,21 +217,30 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
         raise _invalid(where, "must be of one kind", " and ".join(kinds), "give each model a name of its own")
     kind, value = kinds[0], form[kinds[0]]
     at = where if is_short else f"{where}.{kind}"
+    rest = {key: entry for key, entry in form.items() if key != kind}
+    if isinstance(value, list) and value and (runner_called(kind) == "sklearn" or kind.lower() in PICKLE_KINDS):
+        value, *pieces = value
+        rest |= {"then": pieces} if pieces else {}
     if not isinstance(value, str) or not value:
         raise _invalid(at, "must name the model", repr(value), FORMS)
-    rest = {key: entry for key, entry in form.items() if key != kind}
-    fields: dict[str, Any] = {key: rest.pop(key) for key in ("description", "threshold") if key in rest}
+    fields: dict[str, Any] = {key: rest.pop(key) for key in ("description", "threshold", "columns") if key in rest}
     options = dict(rest.pop("options", None) or {})
     if kind.lower() in ADDRESSES:
         return {**fields, "runner": "openai", "options": _language_model(where, kind.lower(), value, rest) | options}
     runner = runner_called(kind, value)
     if kind.lower() in HUB_KINDS or (runner == "onnx" and is_export(folder / Path(value).expanduser())):
         runner = "transformers"
-    fields["runner"] = runner
-    if runner in ("sklearn", "onnx", "lightgbm", "xgboost", "catboost"):
-        if REFUSED.get(PurePosixPath(value).suffix.lower().lstrip(".")) is _PICKLE:
-            raise refusal(PurePosixPath(value).suffix, at, value)
-        fields["weights"] = _file(at, value, folder, {"sklearn": ".skops", "onnx": ".onnx"}.get(runner))
+    if kind.lower() in PICKLE_KINDS or (runner == "torch" and is_whole_module(folder / Path(value).expanduser())):
+        is_torch = kind.lower() not in ("joblib", "pickle") or value.lower().endswith(TORCH_FILES[:3])
+        runner, rest["pickle"] = "torch" if is_torch else "sklearn", True
+    fields["runner"], known = runner, OPTIONS[runner]
+    if runner == "sklearn" or (runner == "torch" and rest.get("pickle")):
+        fields["weights"], known = value, known or pickles.OPTIONS
+        rest |= _saved_objects(at, value, rest | options, folder)
+    elif runner in ("onnx", "lightgbm", "xgboost", "catboost"):
+        if pickles.is_pickle(value):
+            raise refusal("pickle", at, value)
+        fields["weights"] = _file(at, value, folder, ".onnx" if runner == "onnx" else None)
     elif runner in ("torch", "callable"):
         fields["model"] = _function(at, value, folder)
         if "weights" in rest:
@@ -210,8 +250,21 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
         rest |= _hub_options(where, kind.lower(), rest | options, folder)
     else:
         options["url" if runner == "endpoint" else "predictions"] = value
-    _refuse_unknown(where, rest, OPTIONS[runner], runner in ("torch", "callable"))
+    _refuse_unknown(where, rest, known, runner in ("torch", "callable") and "model" in fields)
     return {**fields, "options": rest | options}
+
+
+def _saved_objects(where: str, first: str, given: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+    """Check the files of an estimator or a whole module. Returns the option ``modules``, where pickles refer to some."""
+    for key in ("then", "modules"):
+        if not isinstance(names := given.get(key, []), list) or not all(isinstance(name, str) for name in names):
+            raise _invalid(where, f"{key} must be a list of names", repr(names), f"write {key}: [NAME]")
+    modules = list(given.get("modules", ()))
+    for name in (first, *given.get("then", ())):
+        _file(where, name, folder, None if given.get("pickle") else ".skops")
+        if not is_uri(name) and not name.lower().endswith(".skops"):
+            modules += pickles.own_modules(folder / Path(name).expanduser(), folder)
+    return {"modules": list(dict.fromkeys(modules))} if modules else {}
 
 
 def _hub_model(where: str, kind: str, value: str, folder: Path) -> dict[str, str]:
@@ -299,7 +352,9 @@ def _check_variable(where: str, key: object) -> None:
 def _refuse_unknown(where: str, rest: Mapping[str, Any], known: tuple[str, ...] | list[str], is_code: bool) -> None:
     for key in rest:
         if key not in known:
-            near = difflib.get_close_matches(key, [*known, "weights", "threshold", "description", "options"], n=1)
+            near = difflib.get_close_matches(
+                key, [*known, "weights", "threshold", "columns", "description", "options"], n=1
+            )
             hint = f"did you mean {near[0]}?" if near else f"known: {', '.join([*known, 'options', 'description'])}"
             remedy = f"arguments of your own code stand in options: {{{key}: ...}}" if is_code and not near else hint
             raise _invalid(f"{where}.{key}", "is not a key of this kind of model", remedy=remedy)
@@ -309,7 +364,8 @@ def _weights(where: str, path: str, folder: Path, runner: str) -> str:
     """The path of a torch module's file, or of the file or folder that a function reads."""
     place = folder / Path(path).expanduser()
     if is_uri(path) or not place.is_dir():
-        return _file(where, path, folder, ".safetensors" if runner == "torch" else None)
+        is_any = runner != "torch" or path.lower().endswith(TORCH_FILES)
+        return _file(where, path, folder, None if is_any else ".safetensors")
     if runner == "torch":
         remedy = (
             f'name the one in it; or load the folder in a function: {{function: "mymodels:predict", weights: {path}}}'

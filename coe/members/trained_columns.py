@@ -10,7 +10,9 @@ from coe.utils.plugins import import_path
 
 
 def trained_columns(member: Member, base_dir: Path) -> tuple[str, ...]:
-    """The names that a model's file has; none for a model that does not know them."""
+    """The names that a model's key `columns` or its file has; none for a model that does not know them."""
+    if member.columns:
+        return member.columns
     if member.runner in ("torch", "transformers"):  # they cannot, and take seconds to import
         return ()
     factory = RUNNERS.get(member.runner)

@@ -21,6 +21,8 @@ from urllib.parse import urlsplit
 
 from coe.cost.hosted import ADDRESSES
 from coe.errors import InvalidInput
+from coe.members.pickles import pickled_files
+from coe.members.remote import is_uri, resolved
 from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.file import ProjectFile
@@ -40,9 +42,9 @@ class Actions:
     """What a project does in its user's name. `str()` says it in words."""
 
     functions: tuple[str, ...] = ()
-    """Functions and commands that `coe.yaml` names, and classes that a model of scikit-learn may contain."""
+    """Functions and commands that `coe.yaml` names, pickles, and classes that a model of scikit-learn may contain."""
     code: str = ""
-    """The fingerprint of these with their arguments, and of all Python files in the folder."""
+    """The fingerprint of these with their arguments, of the pickles, and of all Python files in the folder."""
     keys: tuple[tuple[str, str], ...] = ()
     """Variables of the environment, or files, that hold a key, each with the address that it is sent to."""
 
@@ -102,6 +104,7 @@ def of_members(folder: Path, project: ProjectFile) -> Actions:
     ]
     functions = tuple(dict.fromkeys([*(function for found in named.values() for function in found), *map(str, rules)]))
     arguments = [*((m.model, m.runner, sorted(m.options.items())) for m in members if named[m.name]), *rules]
+    arguments += [_pickle_digest(name, folder) for member in members for name in pickled_files(member)]
     keys = []
     for member in members:
         key = member.options.get("api_key_env") or member.options.get("key")
@@ -109,7 +112,13 @@ def of_members(folder: Path, project: ProjectFile) -> Actions:
     return Actions(functions, _fingerprint(folder, arguments) if functions else "", tuple(_unusual(keys)))
 
 
+def _pickle_digest(name: str, folder: Path) -> str:
+    """The hash of a local file. One behind a URI is pinned by the option `sha256`, and is not fetched before the user agrees."""
+    return name if is_uri(name) or not resolved(name, folder).is_file() else file_digest(resolved(name, folder))
+
+
 def _functions(member: Member) -> Iterator[str]:
+    yield from (f"the pickle {name}" for name in pickled_files(member))
     yield from (path for path in (member.model, member.runner) if ":" in path)
     if member.runner == "sklearn":
         yield from map(str, member.options.get("trusted", ()))

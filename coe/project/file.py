@@ -171,11 +171,15 @@ def _students(value: object) -> bool | tuple[str, ...]:
 class Data(ExtendedModel):
     """Rows that no model was trained on, with labels unless the promise is `differs`. Short: the file's name."""
 
-    added: ClassVar[tuple[str, ...]] = ("group", "classes")
+    added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image")
     file: str
-    """CSV, Parquet, JSON Lines, NPZ, or a folder with a folder of pictures for each class."""
+    """CSV, Parquet, JSON, Excel, NPZ, a folder of a table's parts, or one with a folder of pictures for each class."""
     label: str | None = None
     """The column of the answers; needed only where no column has a usual name."""
+    text: Annotated[tuple[str, ...], BeforeValidator(as_tuple), Field(max_length=2)] = ()
+    """The column of the texts, where it is not obvious; or two columns, for models of pairs of texts."""
+    image: str | None = None
+    """The column with the paths of images; needed where only functions read them."""
     sample: Literal["distinct", "traffic"] = "distinct"
     """`traffic`: the rows were drawn as requests come, so copies count. Otherwise equal rows count once."""
     trained_on: Annotated[tuple[str, ...], BeforeValidator(as_tuple)] = ()

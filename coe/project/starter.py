@@ -1,4 +1,7 @@
-"""The files of `coe init`: a `coe.yaml` that runs, four small models, and labelled points; or routes between language models."""
+"""The files of `coe init`: a `coe.yaml` that runs, four small models, and labelled points; or routes between language models.
+
+In a folder that holds models and a table already, only a `coe.yaml` for these.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,19 @@ import numpy as np
 
 from coe.errors import InvalidInput, Problem
 from coe.project.file import FILE
+from coe.project.proposal import proposal
 from coe.storage import files
 
 POINTS = 3000
+
+
+def write_proposal(folder: Path) -> str | None:
+    """Write a `coe.yaml` for the models and the table in a folder, and return its text; None where it has no such files."""
+    if (folder / FILE).exists():
+        raise InvalidInput(Problem(str(folder / FILE), "is there already", remedy="choose another folder"))
+    if (text := proposal(folder)) is not None:
+        files.write_text(folder / FILE, text)
+    return text
 
 
 def write_starter(folder: Path, *, llm: bool = False) -> tuple[str, ...]:

@@ -10,13 +10,11 @@ from __future__ import annotations
 import codecs
 import contextlib
 import difflib
-import gzip
 import json
 import os
 import pkgutil
 import re
 import tempfile
-import zlib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, Any, TypeVar, get_args
@@ -28,6 +26,7 @@ from pydantic_core import ErrorDetails
 
 from coe.errors import InvalidInput, Problem, Unavailable, WrongKind, check_version
 from coe.releases.files import present_form
+from coe.storage.compression import decompressed
 from coe.storage.permissions import take_over
 from coe.types import (
     Access,
@@ -160,13 +159,13 @@ def read_prices(path: str | Path) -> Prices:
 
 
 def read_text(path: Path) -> str:
-    """A text file in UTF-8, or in UTF-16 that says so, plain or gzipped.
+    """A text file in UTF-8, or in UTF-16 that says so, plain or compressed.
 
     Raises `InvalidInput` for a missing file, with a similar name if there is one.
     """
     try:
         data = path.read_bytes()
-        data = gzip.decompress(data) if data[:2] == b"\x1f\x8b" else data
+        data = decompressed(data)
         return data.decode("utf-16" if data[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) else "utf-8-sig")
     except FileNotFoundError:
         near = difflib.get_close_matches(path.name, [p.name for p in _siblings(path)], n=1)
@@ -174,7 +173,7 @@ def read_text(path: Path) -> str:
         raise InvalidInput(Problem(str(path), "does not exist", remedy=remedy)) from None
     except UnicodeDecodeError as error:
         raise InvalidInput(Problem(str(path), "cannot be read as text", str(error), "save it as UTF-8")) from None
-    except (OSError, EOFError, zlib.error) as error:
+    except OSError as error:
         raise InvalidInput(Problem(str(path), "cannot be read as text", str(error))) from None
 
 

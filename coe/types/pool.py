@@ -63,8 +63,10 @@ class Member(ExtendedModel):
     """The fingerprint (`coe.members.code.fingerprint`) that the loaded member must have; plans carry the certified one."""
     threshold: OpenFraction | Annotated[dict[str, OpenFraction], Field(min_length=1, max_length=1)] | None = None
     """A class, and the probability from which it is the answer; a number alone is for the class 1, true or yes of two."""
+    columns: tuple[str, ...] = ()
+    """The columns of a table that the model reads, in its order; by default those that its file names, or all."""
 
-    added: ClassVar[tuple[str, ...]] = ("threshold",)
+    added: ClassVar[tuple[str, ...]] = ("threshold", "columns")
 
     @field_validator("options")
     @classmethod
@@ -124,8 +126,10 @@ class Pool(ExtendedModel):
     is_pixels: bool = False
     """True where the numbers are pictures, (3, height, width) in 0..1, so that requests may hold files of that size."""
     members: Annotated[tuple[Member, ...], Field(min_length=1)]
+    ignored_columns: tuple[str, ...] = ()
+    """Other columns of the labelled table. A request may have them, and no model gets them."""
 
-    added: ClassVar[tuple[str, ...]] = ("columns", "is_pixels")
+    added: ClassVar[tuple[str, ...]] = ("columns", "is_pixels", "ignored_columns")
 
     @model_validator(mode="after")
     def _names_are_unique(self) -> Self:

@@ -302,11 +302,11 @@ def test_what_cannot_be_read_is_named(tmp_path: Path, text: str, options: dict[s
 
 def test_an_unknown_format_lists_the_known(tmp_path: Path) -> None:
     with pytest.raises(
-        InvalidInput, match=r"in no format that is read as data, got '.xlsx'; known are .csv, .tsv, .parquet"
+        InvalidInput, match=r"in no format that is read as data, got '.ods'; known are .csv, .tsv, .parquet"
     ):
-        read_data(written(tmp_path / "d.xlsx", "f,label"))
-    with pytest.raises(InvalidInput, match="did you mean .*d.xlsx"):
-        read_data(tmp_path / "d.xls")
+        read_data(written(tmp_path / "d.ods", "f,label"))
+    with pytest.raises(InvalidInput, match="did you mean .*d.ods"):
+        read_data(tmp_path / "d.od")
     with pytest.raises(InvalidInput, match="is not an NPZ file; is its ending right?"):
         read_data(csv_file(tmp_path / "d.npz"))
 

@@ -74,12 +74,14 @@ def test_mistakes_in_data_and_models_are_told_together(tmp_path: Path) -> None:
     assert [line.partition(": must")[0] for line in told[1:3]] == ["coe.yaml: models.ridge", "coe.yaml: models.trees"]
 
 
-def test_a_project_is_called_after_its_folder_and_asks_for_a_name_where_it_cannot_be(tmp_path: Path) -> None:
-    for folder in ("my shop", "мой"):
+def test_a_project_is_called_after_its_folder(tmp_path: Path) -> None:
+    names = []
+    for folder in ("my shop", "Kündigung März (2)", "мой", "твой"):
         (tmp_path / folder).mkdir()
-    assert coe.open(written(tmp_path / "my shop", FILE)).name == "my-shop"
-    with pytest.raises(InvalidInput, match=r"coe.yaml: name: must be given where .*, got 'мой'; add `name: shop`"):
-        coe.open(written(tmp_path / "мой", FILE)).pool  # noqa: B018
+        names.append(coe.open(written(tmp_path / folder, FILE)).name)
+    assert names[:2] == ["my-shop", "Kundigung-Marz-2"]
+    assert names[2] != names[3]
+    assert all(name.isascii() for name in names)
 
 
 def test_a_folder_without_a_file_says_how_to_get_one(tmp_path: Path) -> None:

@@ -78,6 +78,7 @@ HEAVY = {
     ),
     "torch": (
         "coe/members/runners/torch_runner.py",
+        "coe/members/runners/torch_files.py",
         "coe/members/runners/transformers_runner.py",
         "coe/members/hub/",
         "coe/deploy/profile.py",
@@ -105,7 +106,13 @@ HEAVY = {
     ),
     "scipy.optimize": ("coe/planner/milp.py", "coe/profiling/roofline.py"),
     "typer": ("coe/cli/", "coe/cli/legacy.py"),
-    "sklearn": ("coe/classifier.py", "coe/students/", "coe/members/prefit.py", "deployments/"),
+    "sklearn": (
+        "coe/classifier.py",
+        "coe/students/",
+        "coe/members/prefit.py",
+        "coe/members/runners/sklearn_pieces.py",
+        "deployments/",
+    ),
 }
 """Package -> the only places that may import it."""
 

@@ -16,7 +16,9 @@ from typing import Any
 import torch
 import transformers
 from huggingface_hub.utils.tqdm import are_progress_bars_disabled, enable_progress_bars
+from transformers.models.auto.modeling_auto import MODEL_FOR_AUDIO_CLASSIFICATION_MAPPING_NAMES as AUDIO_MODELS
 
+from coe.data.audio import FOR_AUDIO
 from coe.errors import CoeError, InvalidInput
 from coe.members.hub.source import CONFIG, Source, in_a_line, saved
 from coe.members.runners.torch_runner import MADE_ANEW
@@ -70,6 +72,8 @@ def read_config(source: Source) -> Any:
 
 def check_classifier(source: Source, config: Any, kind: str) -> None:
     """Raise `InvalidInput` unless the model picks one of several classes. kind: as in ``AutoModelFor…``."""
+    if "sampling_rate" in source.settings("preprocessor_config.json") or config.model_type in AUDIO_MODELS:
+        raise source.invalid(f"{source.name} classifies audio, which is not supported", remedy=FOR_AUDIO)
     if config.architectures and not any(f"For{kind}" in name for name in config.architectures):
         rule = f"{source.name} must be a model For{kind}, fine-tuned with a head of classes"
         remedy = ""

@@ -195,7 +195,7 @@ def _opened(item: Any) -> Any:
 
 
 class Texts(Task):
-    """A classifier of texts: an encoder, or a decoder with a head. Long texts are cut off."""
+    """A classifier of texts: an encoder, or a decoder with a head. Long texts are cut off. An item may be a pair of texts."""
 
     kind = "SequenceClassification"
 
@@ -284,8 +284,9 @@ class Texts(Task):
         tokenizer.model_max_length = self._longest
         return self._of_pipeline(items, tokenizer)
 
-    def _of_pipeline(self, texts: Sequence[str], tokenizer: Any) -> Probabilities:
-        return self._in_columns(self._pipeline("text-classification", tokenizer=tokenizer), texts, truncation=True)
+    def _of_pipeline(self, texts: Sequence[Any], tokenizer: Any) -> Probabilities:
+        items = [{"text": one[0], "text_pair": one[1]} if isinstance(one, tuple) else one for one in texts]
+        return self._in_columns(self._pipeline("text-classification", tokenizer=tokenizer), items, truncation=True)
 
 
 class ZeroShot(Texts):

@@ -14,8 +14,9 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.formats import WHOLE, plainly_named
+from coe.data.cells import WHOLE
 from coe.data.labels import alike, listed, spelled
+from coe.data.table import plainly_named
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.recorded.common import (
     PredictionOptions,

@@ -1,6 +1,9 @@
 """A member that is a plain function: batch (n, *input_shape) in, probabilities (n, classes) or n names of classes out.
 
+For two classes it may return n probabilities of the second.
+
 Where items are rows of a table, the batch is a list of dicts: ``{"age": 41, "city": "Rome", "income": None}``.
+With the member's key `columns` it is always that, and has only those columns.
 Where they are files of pictures, it is a list of Pillow's images, upright and in RGB; 16-bit grayscale keeps its mode, I;16.
 """
 
@@ -13,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from coe.data.images import decoded
-from coe.data.labels import named
+from coe.data.labels import both_classes, is_one_output, named
 from coe.data.records import as_dicts
 from coe.members.base import Batch, Runner
 from coe.members.code import imported
@@ -41,13 +44,19 @@ class CallableRunner(Runner):
         """The function's answers; names of classes, or their numbers, as certainties."""
         assert self._function is not None, "load() comes first"
         items = as_dicts(batch) if self._pool.is_record else batch
+        if (names := self._member.columns) and not self._pool.is_picture:
+            rows = [row.values() for row in items] if self._pool.is_record else batch.tolist()
+            items = [dict(zip(names, row if len(row) == len(names) else [row], strict=True)) for row in rows]
         if self._pool.is_picture:
             items = [decoded(content, keep_depth=True) for content in batch[:, 0]]
         found = np.asarray(self._function(items, **self._member.options))
+        where = f"member '{self._member.name}'"
+        if found.dtype.kind == "f" and is_one_output(found.shape, self._pool):
+            return both_classes(found, where, "if it is a logit, return scipy.special.expit(logits)")
         if found.shape != (len(batch),) or found.dtype.kind not in "UOiu":
             return found
         self.in_order = ()
-        return named(found, self._pool, f"member '{self._member.name}'")
+        return named(found, self._pool, where)
 
     def close(self) -> None:
         """Nothing to free."""

@@ -12,6 +12,7 @@ from coe.data.records import cells_of
 from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch
 from coe.members.features import NUMBERS, Cells, Features, text_reader
+from coe.members.runners.onnx_layout import Layout, agrees, layout_for
 from coe.types import Member, Pool
 from coe.types.pool import Column
 
@@ -31,7 +32,7 @@ DTYPES: dict[str, Any] = {
 class GraphInputs:
     """The inputs of a graph; `InvalidInput` where the pool's items do not fit them.
 
-    Batch axes must be free. Numbers that an input's type cannot represent are refused, not rounded.
+    Batch axes must be free, or of length one. Numbers that an input's type cannot represent are refused, not rounded.
     """
 
     def __init__(self, inputs: Sequence[Any], pool: Pool, where: str, member: Member) -> None:
@@ -44,6 +45,11 @@ class GraphInputs:
         """Names of the columns, for a graph with an input for each."""
         self._features: Features | None = None
         self._readers: list[Callable[[Cells], NDArray[Any]]] = []
+        self._layout: Layout = np.asarray
+        self._white = member.options.get("white", 1)
+        if self._white not in (1, 255) or (self._white != 1 and not pool.is_pixels):
+            raise self._invalid("option white must be 1 or 255, and is for data of image files", str(self._white))
+        self._is_row_by_row = any(list(found.shape or ())[:1] == [1] for found in inputs)
         if not inputs:
             raise self._invalid("the graph must have an input, the batch")
         if len(inputs) == 1 and not pool.is_record:
@@ -65,13 +71,30 @@ class GraphInputs:
     def of(self, batch: Batch) -> dict[str, NDArray[Any]]:
         """The arrays for a batch by the names of the inputs."""
         if self._features is None:
-            return {self._inputs[0].name: self._converted(np.asarray(batch), self._dtypes[0])}
+            items = self._layout(np.asarray(batch))
+            items = items if self._white == 1 else np.rint(items * self._white)
+            return {self._inputs[0].name: self._converted(items, self._dtypes[0])}
         return self._of_cells(self._features.cells(batch))
+
+    def run(self, session: Any, outputs: Sequence[Any], arrays: dict[str, NDArray[Any]]) -> list[Any]:
+        """The outputs for these inputs; one row at a time where the graph was exported with a batch size of 1."""
+        if not self._is_row_by_row:
+            return list(session.run(outputs, arrays))
+        rows = range(len(next(iter(arrays.values()))))
+        results = [session.run(outputs, {name: array[n : n + 1] for name, array in arrays.items()}) for n in rows]
+        return [
+            [each[0] for each in parts]
+            if isinstance(parts[0], list)
+            else np.concatenate(list(map(np.atleast_1d, parts)))
+            for parts in zip(*results, strict=True)
+        ]
 
     def of_frame(self, frame: Any) -> dict[str, NDArray[Any]]:
         """The same for rows of the data as pandas reads them."""
         if self._features is None:
-            return {self._inputs[0].name: frame.to_numpy(object if self._pool.is_text else self._dtypes[0])}
+            return {
+                self._inputs[0].name: self._layout(frame.to_numpy(object if self._pool.is_text else self._dtypes[0]))
+            }
         if not (columns := self._features.columns):
             return self._of_cells(frame.to_numpy(np.float64).T.tolist())
         whole = frame.astype({column.name: "Int64" for column in columns if column.type == "int64"})
@@ -88,7 +111,7 @@ class GraphInputs:
         if found.type not in DTYPES:
             raise self._invalid(f"input '{found.name}' must be of a type among {', '.join(DTYPES)}", found.type)
         shape = list(found.shape or ())
-        if shape and isinstance(shape[0], int):
+        if shape and not agrees(shape[0], 1):
             remedy = "export it with a dynamic batch axis"
             raise self._invalid(f"input '{found.name}' must take batches of any size", str(shape), remedy)
         return DTYPES[found.type]
@@ -97,9 +120,10 @@ class GraphInputs:
         """Raise where the only input does not take the pool's items."""
         (found,), expected = self._inputs, self._pool.input_shape
         shape = list(found.shape or ())
-        if len(shape) != 1 + len(expected) or not all(agrees(a, b) for a, b in zip(shape[1:], expected, strict=True)):
+        if not shape or (layout := layout_for(shape[1:], self._pool)) is None:
             rule = f"input '{found.name}' must have the shape {['batch', *expected]}, the pool's input_shape"
             raise self._invalid(rule, str(shape))
+        self._layout = layout
         if (self._dtypes[0] is np.str_) != self._pool.is_text:
             rule = f"input '{found.name}' is {found.type}, and the pool's items are {self._pool.input_dtype}"
             raise self._invalid(rule, remedy="they must both be text, or both be numbers")
@@ -139,8 +163,3 @@ class GraphInputs:
 
     def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
         return InvalidInput(Problem(self._where, rule, found, remedy))
-
-
-def agrees(declared: Any, expected: int) -> bool:
-    """True where an axis of the graph is free (a name or None) or as long as expected."""
-    return not isinstance(declared, int) or declared == expected

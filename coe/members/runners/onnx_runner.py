@@ -8,6 +8,9 @@
       classes: [bird, cat, dog]  # names of its columns and labels 0, 1, 2, where the pool has another order
       gaps: missing              # the text that stood for gaps in columns of categories
       leading_zeros: true        # categories such as 01234 had their zeros
+      white: 255                 # the graph takes images in 0..255, not 0..1
+
+For two classes one output is enough: the logit or the probability of the second.
 
 Exports of scikit-learn, XGBoost and LightGBM need no options: they have two outputs, label and probabilities, the latter possibly
 as maps by class. The label decides, and maps are read by name.
@@ -25,14 +28,24 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import Logits, Scores, known_by_order, pool_classes, spread, with_names
+from coe.data.labels import (
+    Logits,
+    Scores,
+    both_classes,
+    is_one_output,
+    known_by_order,
+    pool_classes,
+    spread,
+    with_names,
+)
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
 from coe.members.local_hardware import on_cpu
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
-from coe.members.runners.onnx_inputs import GraphInputs, agrees
+from coe.members.runners.onnx_inputs import GraphInputs
+from coe.members.runners.onnx_layout import agrees
 from coe.types import IntArray, Member, Pool, Probabilities
 
 try:
@@ -43,7 +56,7 @@ except ImportError as error:
 GIB = 2**30
 PROVIDERS = ("CUDAExecutionProvider", "CPUExecutionProvider")
 OUTPUTS = ("logits", "probabilities")
-OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros")
+OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros", "white")
 LABELS = ("tensor(int64)", "tensor(string)")
 REGRESSED = "variable"
 """The name that skl2onnx and onnxmltools give to the output of a regressor."""
@@ -152,7 +165,7 @@ class OnnxRunner(Runner):
         shape, classes = list(found.shape or ()), len(self._pool.classes)
         if wanted == REGRESSED and "output" not in self._member.options:
             raise no_classifier(self._where, is_multi_label=False, found=f"output '{wanted}' of shape {shape}")
-        if shape and (len(shape) != 2 or not agrees(shape[1], classes)):
+        if shape and not is_one_output(shape, self._pool) and (len(shape) != 2 or not agrees(shape[1], classes)):
             raise self._invalid(f"output '{wanted}' must have the shape ['batch', {classes}]: classes", str(shape))
         return str(wanted)
 
@@ -166,7 +179,7 @@ class OnnxRunner(Runner):
         assert self._inputs is not None
         names = [self._output_name, *([self._label_name] if self._label_name else [])]
         try:
-            found, *labels = self._session.run(names, self._inputs.of(batch))
+            found, *labels = self._inputs.run(self._session, names, self._inputs.of(batch))
         except InvalidInput:
             raise
         except Exception as error:
@@ -178,7 +191,7 @@ class OnnxRunner(Runner):
                 self._columns = pool_classes(list(found[0]), self._pool, self._where)
             found = [list(scores.values()) for scores in found]
         values = np.asarray(found, dtype=np.float32)
-        if values.ndim != 2:
+        if values.ndim != 2 and not is_one_output(values.shape, self._pool):
             raise self._invalid("the graph must give the shape (items, classes)", str(values.shape))
         probs = self._probabilities(values)
         if self._columns is not None:
@@ -195,9 +208,15 @@ class OnnxRunner(Runner):
     def library_answers(self, frame: Any) -> IntArray:
         """The pool's classes of the graph's labels for rows of the data as pandas reads them."""
         assert self._inputs is not None, "load() comes first"
-        return self._answers(np.asarray(self._session.run([self._label_name], self._inputs.of_frame(frame))[0]))
+        return self._answers(
+            np.asarray(self._inputs.run(self._session, [self._label_name], self._inputs.of_frame(frame))[0])
+        )
 
     def _probabilities(self, values: NDArray[np.float32]) -> Probabilities:
+        if self._label_name is None and is_one_output(values.shape, self._pool):
+            if self._output == "probabilities":
+                return both_classes(values, self._where, "write the option output: logits")
+            return self._logits.of_one_output(values, self._where, "write the option output: probabilities")
         if self._label_name is not None and "output" not in self._member.options:
             return self._scores.probabilities(values)
         if self._output == "probabilities":

@@ -95,6 +95,18 @@ def _learnt_in_pipeline(steps: Sequence[Any], places: Sequence[int]) -> Iterator
             yield place, np.append(own, first.missing_values) if isinstance(first.missing_values, str) else own
 
 
+def first_steps(model: Any) -> list[Any]:
+    """The estimators inside a model that get its input as it is."""
+    if hasattr(model, "steps"):
+        return first_steps(next((part for _, part in model.steps if part not in (None, "passthrough")), None))
+    return [first for part in _parts(model) for first in first_steps(part)] or [model]
+
+
+def begins_with_vectorizer(model: Any) -> bool:
+    """True for a model that takes texts, and would take the names of a table's columns for them."""
+    return any(base.__name__ == "_VectorizerMixin" for step in first_steps(model) for base in type(step).__mro__)
+
+
 def _parts(step: Any) -> list[Any]:
     """The estimators inside a step that get all of its inputs."""
     if type(step).__name__ == "FrozenEstimator":

@@ -1,9 +1,10 @@
-"""A member that is a fitted scikit-learn classifier or pipeline, saved with skops. Pickles are never read.
+"""A member that is a fitted scikit-learn classifier or pipeline, saved with skops, or pickled (`coe.members.pickles`).
 
     runner: sklearn
     weights: ridge.skops                      # skops.io.dump(model, "ridge.skops")
     options:
       trusted: [mymodels.Scaler]              # classes and functions of your own inside it, which may then run
+      then: [svm.skops, labels.skops]         # further pieces of the model, in order
       classes: [bird, cat, dog]               # only where the estimator's `classes_` are not the pool's names
 
 Answers are those of `predict`, whatever the class of the estimator. Certainties come from `predict_proba`,
@@ -14,12 +15,14 @@ uses no more than its share.
 from __future__ import annotations
 
 import importlib
+import io
 import json
 import sys
 import warnings
 import zipfile
 from collections.abc import Callable, Sequence
 from importlib.abc import MetaPathFinder
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -27,13 +30,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spelled, spread
-from coe.data.records import as_frame, cells_of, columns_called
+from coe.data.records import as_frame, cells_of, columns_called, texts_of
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, BatchReply, Runner
-from coe.members.code import make_importable
+from coe.members import pickles
+from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner
+from coe.members.code import make_importable, model_files, weight_files
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier, places_in
-from coe.members.runners.sklearn_categories import encoded_features
+from coe.members.runners.sklearn_categories import begins_with_vectorizer, encoded_features
 from coe.storage.files import write_atomically
 from coe.types import IntArray, Member, Pool, Probabilities
 from coe.types.pool import Column
@@ -56,6 +60,8 @@ try:
     import joblib
     import skops.io as skops
     from threadpoolctl import threadpool_limits
+
+    from coe.members.runners.sklearn_pieces import assembled
 except ImportError as error:
     raise Unavailable(
         f"runner 'sklearn' needs scikit-learn and skops ({error}): pip install scikit-learn skops"
@@ -87,14 +93,19 @@ class SklearnRunner(Runner):
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self._where = f"member '{member.name}'"
-        unknown = sorted(set(member.options) - {"trusted", "classes"})
+        unknown = sorted(set(member.options) - {"trusted", "classes", "then", *pickles.OPTIONS})
         if unknown:
             raise self._invalid("runner 'sklearn' takes the options trusted and classes", ", ".join(unknown))
         if member.weights is None or member.model:
             found = f"model '{member.model}'" if member.model else "no weights"
             raise self._invalid("runner 'sklearn' takes its estimator from `weights`, a .skops file", found)
         self._path = resolved(member.weights, base_dir)
+        self._member = member
         self._options = member.options
+        self._class_names: list[Any] | None = None
+        """The names that a label encoder gives to the estimator's classes."""
+        self._other_version = ""
+        """The version of scikit-learn that wrote a pickle, if it is not the installed one."""
         self._pool = pool
         self._base_dir = base_dir
         self._model: Any = None
@@ -117,11 +128,14 @@ class SklearnRunner(Runner):
     @classmethod
     def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
         """The columns that a member was trained on; empty where it does not know their names."""
-        return _names_in(read_estimator(member, base_dir))
+        model = read_estimator(member, base_dir)
+        return (ANY_TEXT,) if begins_with_vectorizer(model) else _names_in(model)
 
     @classmethod
     def own_classes(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
-        return tuple(map(spelled, getattr(read_estimator(member, base_dir), "classes_", ())))
+        runner = cls(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), base_dir)
+        classes = getattr(runner._read(), "classes_", ())
+        return tuple(map(spelled, runner._class_names or classes))
 
     def load(self) -> None:
         """Read the estimator; `InvalidInput` where it contains untrusted code, or does not fit the pool."""
@@ -132,6 +146,7 @@ class SklearnRunner(Runner):
         if classes is None or not len(classes):
             raise self._invalid(f"{self._path} must hold a fitted classifier with one label", type(model).__name__)
         named = self._options.get("classes")
+        classes = self._class_names or classes
         self._classes = pool_classes(list(classes), self._pool, self._where, named)
         self.in_order = known_by_order(list(classes), self._classes, self._pool, named)
         self._with_categories = saving_with_categories(_last_estimator(model)) is not None and _passes_on(model)
@@ -151,6 +166,12 @@ class SklearnRunner(Runner):
             remedy = f"leave it those that the model was trained on, beside the labels: {columns}" if columns else ""
             raise self._invalid(f"{self._path} takes {takes} numbers an item, and the data have others", found, remedy)
         self._reads_texts = self._pool.is_text and takes is None
+        if begins_with_vectorizer(model) and not self._pool.is_text:
+            if [column.type for column in self._columns] != ["str"]:
+                found = f"the columns {listed([c.name for c in self._columns])}" if self._columns else "numbers"
+                remedy = "name the column of the text beside the model: `columns: [NAME]`"
+                raise self._invalid("begins with a vectorizer, so it reads one text", found, remedy)
+            self._reads_texts, takes = True, None
         if takes is not None and not self._pool.is_text:
             encoded = encoded_features(model, given, self._columns, self._where)
             self._readers = {place: feature.as_trained for place, feature in encoded.items()}
@@ -158,34 +179,62 @@ class SklearnRunner(Runner):
         self._model = model
 
     def _read(self) -> Any:
-        if not self._path.is_file():
-            remedy = f'save it with skops.io.dump(model, "{self._path.name}"), or fix the path'
-            raise self._invalid(f"the estimator {self._path} does not exist", remedy=remedy)
+        """The estimator that the member's files make up."""
         make_importable(self._base_dir)
+        pickled = pickles.pickled_files(self._member)
+        saved = [
+            self._unpickled(name) if name in pickled else self._from_skops(resolved(name, self._base_dir))
+            for name in model_files(self._member)
+        ]
+        model, self._class_names = assembled(saved, self._where)
+        return model
+
+    def _unpickled(self, name: str) -> Any:
+        content = pickles.verified(name, self._options, self._base_dir, self._where)
+        written = pickles.sklearn_version(resolved(name, self._base_dir))
+        if written not in ("", version("scikit-learn")):
+            self._other_version = written
+        hint = "".join(self.notes())
+        with pickles.loading(name, self._member, self._base_dir, hint), warnings.catch_warnings(action="ignore"):
+            return joblib.load(io.BytesIO(content))
+
+    def notes(self) -> list[str]:
+        """A warning for a pickle of another version of scikit-learn."""
+        if not self._other_version:
+            return []
+        return [
+            f"{self._member.name} was saved by scikit-learn {self._other_version}, and {version('scikit-learn')} is installed, "
+            f"which may change its answers: train it again, or `pip install scikit-learn=={self._other_version}`."
+        ]
+
+    def _from_skops(self, path: Path) -> Any:
+        if not path.is_file():
+            remedy = f'save it with skops.io.dump(model, "{path.name}"), or fix the path'
+            raise self._invalid(f"the estimator {path} does not exist", remedy=remedy)
         trusted = tuple(self._options.get("trusted", ()))
         try:
-            types = skops.get_untrusted_types(file=self._path)
+            types = skops.get_untrusted_types(file=path)
             own = [t for t in types if t not in trusted and not is_library_class(t)]
             if own:
-                rule = f"{self._path} holds code that scikit-learn does not have, which would run when it is read"
+                rule = f"{path} holds code that scikit-learn does not have, which would run when it is read"
                 if set(own) <= BOOSTING_HOLDS:
-                    rule = f"{self._path} holds functions, as histogram boosting with categories does"
+                    rule = f"{path} holds functions, as histogram boosting with categories does"
                 elif all(name.startswith("sklearn.") for name in own):
-                    rule = f"{self._path} holds functions of scikit-learn, which a forged file could misuse"
+                    rule = f"{path} holds functions of scikit-learn, which a forged file could misuse"
                 remedy = f"if it is yours, say so in the member's options: trusted: [{', '.join([*trusted, *own])}]"
                 raise self._invalid(rule, ", ".join(own), remedy)
-            return skops.load(self._path, trusted=types)
+            return skops.load(path, trusted=types)
         except InvalidInput:
             raise
         except ImportError as error:
             remedy = "put the module beside the file that names the model, or install it"
-            raise self._invalid(f"{self._path} needs a module that is not here", str(error), remedy) from error
+            raise self._invalid(f"{path} needs a module that is not here", str(error), remedy) from error
         except Exception as error:  # a broken archive, or another version's estimator, may raise anything
             found = f"{type(error).__name__}: {error}"[:300]
             remedy = "save it with skops.io.dump, and with the version of scikit-learn that is installed here"
             if isinstance(error, zipfile.BadZipFile):
                 found, remedy = "a damaged or other file", "copy it here again, or save it with skops.io.dump"
-            raise self._invalid(f"{self._path} cannot be read by skops", found, remedy) from error
+            raise self._invalid(f"{path} cannot be read by skops", found, remedy) from error
 
     def predict(self, batch: Batch) -> Probabilities:
         """Certainties of a batch of numbers, flattened to one row per item, or of texts."""
@@ -226,6 +275,8 @@ class SklearnRunner(Runner):
             raise
 
     def _table(self, batch: Batch) -> Any:
+        if self._reads_texts:
+            return texts_of(batch, self._columns[0].name)[:, 0]
         return self._as_trained(as_frame(batch, self._columns, with_dates=self._with_dates, readers=self._readers))
 
     def _as_trained(self, frame: Any) -> Any:
@@ -237,8 +288,13 @@ class SklearnRunner(Runner):
         return frame if getattr(self._model, "n_features_in_", None) is None else frame.to_numpy()
 
     def _reply(self, inputs: Any) -> BatchReply:
-        with joblib.parallel_config("sequential"):
-            scores, answers = scores_and_answers(self._model, inputs, self._where)
+        try:
+            with joblib.parallel_config("sequential"):
+                scores, answers = scores_and_answers(self._model, inputs, self._where)
+        except AttributeError as error:
+            if not self._other_version:
+                raise
+            raise self._invalid("fails in this version of scikit-learn", str(error), *self.notes()) from error
         return BatchReply(spread(scores, self._classes, len(self._pool.classes)), answers=self._classes[answers])
 
     def library_answers(self, frame: Any) -> IntArray:
@@ -251,7 +307,7 @@ class SklearnRunner(Runner):
                 frame[name] = self._readers[place](cells_of(frame[name]))
             elif self._with_dates and self._columns[place].type == "date":
                 frame[name] = pandas.to_datetime(frame[name], format="ISO8601")
-        inputs = frame.iloc[:, 0] if self._reads_texts else self._as_trained(frame)
+        inputs = frame.iloc[:, 0].fillna("") if self._reads_texts else self._as_trained(frame)
         with joblib.parallel_config("sequential"):
             return self._classes[places_in(self._model.classes_, self._model.predict(inputs), self._where)]
 
@@ -263,8 +319,8 @@ class SklearnRunner(Runner):
         self._model = None
 
     def memory_gib(self) -> float:
-        """Size of the file."""
-        return self._path.stat().st_size / GIB
+        """Size of the files."""
+        return sum(path.stat().st_size for path in weight_files(self._member, self._base_dir)) / GIB
 
 
 def read_estimator(member: Member, base_dir: Path) -> Any:

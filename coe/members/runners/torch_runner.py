@@ -1,7 +1,8 @@
-"""A member that is a torch module: a factory from the user's code, weights from a safetensors file.
+"""A member that is a torch module: a factory from the user's code, weights from a safetensors file or a checkpoint.
 
-Code never comes from a pickle. The module maps a batch (n, *input_shape) to logits (n, classes). It runs on the GPU where there
-is one, and otherwise on one CPU thread, so that a replica uses no more than its share.
+Without a factory, `weights` holds the whole module (`coe.members.runners.torch_files`). It maps a batch (n, *input_shape) to
+logits (n, classes); for two classes one logit or one sigmoid is enough. It runs on the GPU where there is one,
+and otherwise on one CPU thread, so that a replica uses no more than its share.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.labels import Logits
+from coe.data.labels import Logits, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import Batch, Runner
 from coe.members.code import imported
@@ -23,6 +24,8 @@ try:
     import torch
     from safetensors import SafetensorError
     from safetensors.torch import load_file
+
+    from coe.members.runners import torch_files
 except ImportError as error:
     raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
 
@@ -34,6 +37,9 @@ class TorchRunner(Runner):
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self.in_order = pool.classes
+        self._pool = pool
+        self._where = f"member '{member.name}'"
+        self._is_sigmoid: bool | None = None
         self._member = member
         self._base_dir = base_dir
         self._device = "cuda" if torch.cuda.is_available() and not on_cpu.get() else "cpu"
@@ -43,10 +49,12 @@ class TorchRunner(Runner):
     def load(self) -> None:
         """Build the module and load its weights; `InvalidInput` where the two do not fit."""
         torch.set_num_threads(1)
-        self._module = self.module().to(self._device).eval()
+        self._module = torch_files.for_inference(self.module(self._device).to(self._device), self._where)
 
-    def module(self) -> Any:
-        """A new module with its weights, on the CPU."""
+    def module(self, device: str = "cpu") -> Any:
+        """A new module with its weights, on the CPU; one that is saved whole is loaded onto `device`."""
+        if self._member.weights is not None and not self._member.model:
+            return torch_files.whole_module(self._member, self._base_dir, device)
         module = self._built()
         if self._member.weights is not None:
             self._load_weights(module, resolved(self._member.weights, self._base_dir))
@@ -64,7 +72,9 @@ class TorchRunner(Runner):
 
     def _load_weights(self, module: Any, path: Path) -> None:
         try:
-            module.load_state_dict(_fitting(load_file(path), module))
+            is_checkpoint = path.suffix.lower() in (".ckpt", ".pt", ".pth", ".bin")
+            weights = torch_files.checkpoint_weights(path, self._where) if is_checkpoint else load_file(path)
+            module.load_state_dict(_fitting(weights, module))
         except FileNotFoundError:
             raise self._invalid(f"the weights {path} do not exist", remedy="train the model, or fix the path") from None
         except (SafetensorError, OSError) as error:
@@ -83,10 +93,19 @@ class TorchRunner(Runner):
         inputs = torch.tensor(np.asarray(batch))  # a copy, since torch does not take read-only arrays
         with torch.inference_mode():
             logits = self._module(inputs.to(self._device))
+            if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == len(batch):
+                return self._of_one_output(logits.float().cpu().numpy(), inputs)
             if logits.ndim != 2:
                 raise self._invalid("must return logits of shape (items, classes)", str(tuple(logits.shape)))
             values = logits.float().cpu().numpy()
         return self._logits.probabilities(values, f"member '{self._member.name}'", "leave out the softmax at its end")
+
+    def _of_one_output(self, values: Any, inputs: Any) -> Probabilities:
+        if self._is_sigmoid is None:
+            self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs.to(self._device))
+        if self._is_sigmoid:
+            return both_classes(values, self._where, "")
+        return self._logits.of_one_output(values, self._where, "end it with the logit, or with torch.sigmoid")
 
     def close(self) -> None:
         """Release the module and its memory."""
@@ -115,6 +134,7 @@ def _fitting(weights: dict[str, Any], module: Any) -> dict[str, Any]:
     keeps one. Buffers that are always the same may be in the file or in the module alone.
     """
     own = module.state_dict()
+    weights = torch_files.without_training_state(weights, own)
     if not own.keys() & weights.keys():
         first = next(iter(weights), "")
         prefixes = [first.removesuffix(name) for name in own if first.endswith(f".{name}")]

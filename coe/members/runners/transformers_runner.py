@@ -21,6 +21,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.labels import listed
+from coe.data.records import as_dicts
 from coe.errors import Unavailable
 from coe.members.base import Batch, Runner
 from coe.members.hub.source import Source
@@ -60,7 +61,8 @@ class TransformersRunner(Runner):
         """The task, without its weights."""
         if self._task is None:
             options = self._source.options
-            kind: type[Task] = ZeroShot if options.hypothesis else Texts if self._pool.is_text else Pictures
+            has_texts = self._pool.is_text or self._pool.is_record  # records are pairs of texts
+            kind: type[Task] = ZeroShot if options.hypothesis else Texts if has_texts else Pictures
             if (options.head or options.hypothesis) and not self._pool.is_text:
                 raise self._source.invalid("reads texts, and the data hold none", self._pool.input_dtype)
             if options.head:
@@ -122,6 +124,8 @@ class TransformersRunner(Runner):
 
     def _items(self, batch: Batch) -> list[Any]:
         items = np.asarray(batch)
+        if self._pool.is_record:
+            return [tuple(text or "" for text in row.values()) for row in as_dicts(items)]
         return list(self._pixels(items) if self._pool.input_dtype == "float32" else items[:, 0].tolist())
 
     def _pixels(self, items: NDArray[Any]) -> NDArray[np.uint8]:

@@ -10,22 +10,20 @@ from datetime import date
 from functools import cached_property, partial
 from pathlib import Path
 
-from pydantic import TypeAdapter, ValidationError
-
 from coe.cost.hosted import listed_price, no_price, refuse_half_price
-from coe.data.dataset import DataSet, read_data
-from coe.data.formats import is_table
+from coe.data.dataset import DataSet, content_hashes, read_data
 from coe.data.label_column import quoted
 from coe.data.labels import spelled
+from coe.data.table_files import is_table
 from coe.errors import CoeError, InvalidInput, Problem, gathered
 from coe.members.code import fingerprint
 from coe.members.own_classes import own_classes
 from coe.members.shorthand import member_from
-from coe.members.trained_columns import trained_columns
 from coe.planner.candidates import HOSTED_RUNNER
 from coe.profiling.quote import quotes
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers import hub_models
+from coe.project.classifiers.model_inputs import model_inputs, with_text_columns
 from coe.project.file import FILE, Data, Promise
 from coe.project.folder import ProjectFolder
 from coe.project.offers import offers_of
@@ -33,13 +31,12 @@ from coe.storage import files
 from coe.types import (
     BEST,
     ApiPrice,
-    Name,
     Plan,
     Pool,
     Prices,
 )
 
-COLUMNS, CLASSES = "columns.json", "reference-classes.json"
+CLASSES = "reference-classes.json"
 
 
 class ProjectInputs(ProjectFolder):
@@ -51,12 +48,14 @@ class ProjectInputs(ProjectFolder):
         wanted = self._data
         step = f"read {wanted.file}"
         self.progress(step, 0, 1)
+        read_by, inputs = model_inputs(self.file, wanted, self.folder, self.cache)
         found = read_data(
             self.folder / wanted.file,
             label=wanted.label,
             sample=wanted.sample,
             trained_on=[self.folder / name for name in wanted.trained_on],
-            read_by=self._read_by(),
+            read_by=read_by,
+            inputs=inputs,
             as_files=self._take_files(),
             group=wanted.group,
             needs_labels=not self.file.is_label_free,
@@ -70,39 +69,14 @@ class ProjectInputs(ProjectFolder):
             return hub_models.take_files([member_from(*named, self.folder) for named in self.file.models.items()])
         return False
 
-    def _read_by(self) -> tuple[tuple[str, ...], ...]:
-        """For each model the columns that it was trained on; nothing where one does not know them, or cannot be read."""
-        if not is_table(self.folder / self._data.file):
-            return ()
-        try:
-            members = [member_from(name, form, self.folder) for name, form in self.file.models.items()]
-            inputs = {f"model {member.name}": fingerprint(member, self.folder) for member in members}
-            if self.cache.stale(COLUMNS, inputs) is None:
-                return tuple(map(tuple, json.loads(files.read_text(self.cache.path(COLUMNS)))))
-            known = []
-            for member in members:  # reading a model may take seconds, and one that does not know decides it
-                known.append(trained_columns(member, self.folder))
-                if not known[-1]:
-                    break
-        except CoeError:  # reported where the models are asked
-            return ()
-        found = tuple(known) if all(known) else ()
-        with suppress(OSError, CoeError):  # the folder may be read-only
-            self.cache.keep(COLUMNS, inputs, lambda path: files.write_text(path, json.dumps(found)))
-        return found
-
     @cached_property
     def _own_pool(self) -> Pool:
         """The models of `coe.yaml`, with the classes and inputs of the data."""
-        try:
-            TypeAdapter(Name).validate_python(self.name)
-        except ValidationError:
-            rule = "must be given where the folder's own has other characters than A-Z, a-z, 0-9 and _.+-"
-            raise InvalidInput(Problem(f"{self._where}: name", rule, f"'{self.name}'", "add `name: shop`")) from None
         data, *members = gathered(
             lambda: self._rows,
             *(partial(member_from, name, form, self.folder) for name, form in self.file.models.items()),
         )
+        assert data.found is not None
         pool = Pool(
             name=self.name,
             classes=("0", "1") if self.file.is_label_free else _label_names(data),
@@ -114,9 +88,10 @@ class ProjectInputs(ProjectFolder):
             else "picture"
             if data.is_picture
             else "float32",
-            is_pixels=not data.is_picture and (self.folder / self._data.file).is_dir(),
+            is_pixels=not data.is_picture and data.found.has_images,
             columns=data.columns,
-            members=tuple(members),
+            ignored_columns=data.found.other_columns if data.columns else (),
+            members=tuple(with_text_columns(member, self._data, bool(data.columns)) for member in members),
         )
         if self.file.is_label_free:
             return pool.model_copy(update={"classes": self._classes_without_labels(pool)})
@@ -180,6 +155,8 @@ class ProjectInputs(ProjectFolder):
         contents = ((file_digest(p), *p.relative_to(path).parts) for path in self.data_files for p in _contents(path))
         found = self._rows.found
         unread = () if found is None else found.unread  # rows may be equal but for these columns
+        if found is not None and found.has_images and is_table(self.folder / self._data.file):  # it may only name them
+            unread = (*unread, *content_hashes(self._rows.x))
         return digest(self._data.fingerprint(), *itertools.chain.from_iterable(contents), *unread)
 
     def _hosted_prices(self) -> Iterator[ApiPrice]:

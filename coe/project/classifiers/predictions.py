@@ -25,6 +25,7 @@ from coe.members import library_answers
 from coe.members.asked_again import asked_again
 from coe.members.code import fingerprint
 from coe.members.majority import no_better_than_majority
+from coe.members.packaged.mlflow_models import is_mlflow_uri
 from coe.members.predict import predict
 from coe.planner.candidates import HOSTED_RUNNER
 from coe.project.by_class import named
@@ -193,6 +194,7 @@ class ProjectPredictions(ProjectTeaching):
         """Warnings about the models' answers."""
         table, x = self.predictions(), self.data.x[:LOOKED_AT]
         yield from self._compare_with_libraries()
+        yield from (f"{m.name}: {m.description}." for m in self.pool.members if is_mlflow_uri(m.description))
         if self.data.columns:
             has_zeros = any(cell == 0 for row in as_dicts(x) for cell in row.values())
         else:
@@ -278,7 +280,7 @@ class ProjectPredictions(ProjectTeaching):
 
 
 def _is_self_contained(member: Member) -> bool:
-    return member.runner in SELF_CONTAINED and not member.options.get("trusted")
+    return member.runner in SELF_CONTAINED and not member.options.get("trusted") and not member.options.get("pickle")
 
 
 @functools.cache

@@ -194,12 +194,17 @@ def _parsed_item(
 
 
 def predict_schema(
-    item_shape: Sequence[int], max_items: int, *, is_text: bool = False, columns: Sequence[Column] = ()
+    item_shape: Sequence[int],
+    max_items: int,
+    *,
+    is_text: bool = False,
+    columns: Sequence[Column] = (),
+    ignored: Sequence[str] = (),
 ) -> protocol.JsonSchema:
     """JSON schema of the same body."""
     one = protocol.numbers_schema(item_shape)
     if columns:
-        one = protocol.record_schema(columns)
+        one = protocol.record_schema(columns, ignored)
     elif is_text:
         one = {"anyOf": [protocol.TEXT, {"type": "array", "items": protocol.TEXT, "minItems": 1, "maxItems": 1}]}
     item = ITEM.schema({"id": protocol.ID, "input": one})
@@ -308,7 +313,11 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
             "requestBody": with_pictures(
                 protocol.json_body(
                     predict_schema(
-                        pool.input_shape, service.access.max_items, is_text=pool.is_text, columns=pool.columns
+                        pool.input_shape,
+                        service.access.max_items,
+                        is_text=pool.is_text,
+                        columns=pool.columns,
+                        ignored=pool.ignored_columns,
                     )
                 ),
                 pool,

@@ -76,8 +76,8 @@ class Service:
     def records(self) -> RecordReader | None:
         """The reader of items that are rows of a table; None where they are not."""
         if self._records[0] is not self.plan:
-            columns = self.plan.pool.columns
-            self._records = self.plan, RecordReader(columns) if columns else None
+            pool = self.plan.pool
+            self._records = self.plan, RecordReader(pool.columns, pool.ignored_columns) if pool.columns else None
         return self._records[1]
 
 
@@ -179,7 +179,8 @@ def most_bytes(pool: Pool, max_items: int) -> int:
     if pool.is_picture:
         return others + max_items * 2 * MAX_FILE_BYTES
     if pool.input_dtype != "float32":
-        names = sum(CHAR_BYTES * len(column.name) + NUMBER_BYTES for column in pool.columns)
+        keys = (*(column.name for column in pool.columns), *pool.ignored_columns)
+        names = sum(CHAR_BYTES * len(key) + NUMBER_BYTES for key in keys)
         return others + max_items * names + CHAR_BYTES * MAX_TEXT_CHARS
     return others + max_items * NUMBER_BYTES * math.prod(pool.input_shape)
 
@@ -318,7 +319,7 @@ _JSON_TYPES: Mapping[str, JsonSchema] = {
 }
 
 
-def record_schema(columns: Sequence[Column]) -> JsonSchema:
+def record_schema(columns: Sequence[Column], ignored: Sequence[str] = ()) -> JsonSchema:
     """An object with a key for each column; those with gaps may be null or absent."""
     properties = {}
     for column in columns:
@@ -326,6 +327,7 @@ def record_schema(columns: Sequence[Column]) -> JsonSchema:
         if column.has_gaps:
             schema["type"] = [schema["type"], "null"]
         properties[column.name] = schema | {"examples": [column.example]}
+    properties |= {name: {"description": "No model reads it."} for name in ignored}
     required = [column.name for column in columns if not column.has_gaps]
     schema = {"type": "object", "properties": properties, "additionalProperties": False}
     return {**schema, "required": required} if required else schema

@@ -104,7 +104,7 @@ class ServedModel:
     def of(cls, plan: Plan) -> ServedModel:
         """The model of a plan, named after the service; its version is the start of the plan's fingerprint."""
         pool = plan.pool
-        records = RecordReader(pool.columns) if pool.columns else None
+        records = RecordReader(pool.columns, pool.ignored_columns) if pool.columns else None
         version = plan.fingerprint()[:VERSION_CHARS]
         return cls(plan.name, version, pool.input_shape, pool.classes, pool.is_text, records, pool.is_picture)
 

@@ -1,0 +1,101 @@
+"""The one column of a table that models of texts or images read, among ids, dates and annotators."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+
+from coe.data import images
+from coe.data.audio import is_audio, no_audio
+from coe.data.cells import holds_texts
+from coe.data.image_rows import file_in
+from coe.data.label_column import few, quoted
+from coe.data.table import Cells
+from coe.errors import InvalidInput, Problem
+
+LOOKED_AT = 1000
+MAX_CATEGORIES = 20
+"""A column with no more different values than this, each of them repeated, holds categories and no texts."""
+_PROSE = re.compile(r"[^\W\d_]\S*\s+\S*[^\W\d_]|[\u0e00-\ud7ff]")
+"""Two words, or a script that has no spaces."""
+_DATE = re.compile(r"\d{4}-\d\d-\d\d|.*\b\d\d:\d\d:\d\d\b.{0,12}$")
+
+
+@dataclass(frozen=True)
+class ModelInputs:
+    """What a project knows about its models' inputs, beside the columns that they were trained on."""
+
+    text: tuple[str, ...] = ()
+    image: str = ""
+    """The columns that `coe.yaml` names for texts, and for images."""
+    takes_text: bool = False
+    takes_images: bool = False
+    """True where a model can read one text, or one image, whatever its column is called."""
+    by_name: bool = False
+    """True where a model has the key `columns`, so that rows keep their names even if they are all numbers."""
+    folder: Path | None = None
+    """The project's folder, at which paths of images may start."""
+
+
+def item_column(path: Path, columns: Mapping[str, Cells], inputs: ModelInputs) -> tuple[str | None, bool]:
+    """The column that alone makes up an item, or None where all do; and whether it holds images.
+
+    Raises `InvalidInput` where several may, with the line for ``coe.yaml``; and for audio.
+    """
+    if inputs.image or inputs.text:
+        return inputs.image or None, bool(inputs.image)
+    files = {name: file_in(cells[0]) for name, cells in columns.items()}
+    embedded = [name for name, file in files.items() if file and not isinstance(columns[name][0], str)]
+    for name in embedded:
+        if is_audio(file, b"") if isinstance(file := files[name], str) else is_audio("", file or b""):
+            raise no_audio(f"{path}: {name}")
+    paths = {name: file.lower() for name, file in files.items() if isinstance(file, str) and inputs.takes_images}
+    pictures = [name for name in embedded if _is_image(files[name])]
+    pictures = pictures or [name for name, file in paths.items() if file.endswith(images.ENDINGS) and "://" not in file]
+    texts = _text_columns({n: cells for n, cells in columns.items() if n not in pictures}) if inputs.takes_text else []
+    if (
+        not pictures
+        and (sounds := [name for name, file in paths.items() if is_audio(file)])
+        and set(texts) <= {*sounds}
+    ):
+        raise no_audio(f"{path}: {sounds[0]}")
+    if pictures:
+        texts = [name for name in texts if _is_prose(columns[name])]
+    if len(pictures) + len(texts) > 1:
+        key, name = ("image", pictures[0]) if pictures else ("text", max(texts, key=lambda n: _length(columns[n])))
+        remedy = f"name it: `data: {{file: {quoted(path.name)}, {key}: {quoted(name)}}}`"
+        if len(texts) > 1:
+            remedy += f"; or a pair of texts in the model's order: `text: [{quoted(texts[0])}, {quoted(texts[1])}]`"
+        rule = "has several columns that the models may read"
+        raise InvalidInput(Problem(str(path), rule, few([*pictures, *texts]), remedy))
+    return next(iter([*pictures, *texts]), None), bool(pictures)
+
+
+def _is_image(file: bytes | str | None) -> bool:
+    if isinstance(file, bytes):
+        return images.is_picture(file) or file.startswith((b"GIF8", b"BM", b"II*\0", b"MM\0*"))
+    return str(file).lower().endswith(images.ENDINGS)
+
+
+def _text_columns(columns: Mapping[str, Cells]) -> list[str]:
+    """The columns of texts that are neither categories nor dates; those of sentences, if there are any."""
+    found = []
+    for name, cells in columns.items():
+        texts = [] if isinstance(cells, np.ndarray) else [cell for cell in cells if isinstance(cell, str) and cell]
+        is_varied = len(set(texts)) > min(MAX_CATEGORIES, len(cells) / 2)
+        if is_varied and holds_texts(texts[:LOOKED_AT]) and not all(map(_DATE.match, texts[:LOOKED_AT])):
+            found.append(name)
+    return [name for name in found if _is_prose(columns[name])] or found
+
+
+def _is_prose(cells: Cells) -> bool:
+    texts = [cell for cell in cells[:LOOKED_AT] if isinstance(cell, str) and cell]
+    return 4 * sum(_PROSE.search(text) is not None for text in texts) > len(texts)
+
+
+def _length(cells: Cells) -> int:
+    return sum(len(str(cell)) for cell in cells[:LOOKED_AT])

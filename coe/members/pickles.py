@@ -1,0 +1,151 @@
+"""Pickled models. Loading one runs code, so a member must opt in with the option ``pickle``.
+
+    options:
+      pickle: true
+      sha256: 9f86d081...      # of the file, or a list for several; required outside the project's folder
+      modules: [steps]         # modules of the project whose classes the pickle refers to
+
+`coe.project.consent` asks before one is loaded. `mentions`, `own_modules` and `sklearn_version` only search a file's bytes.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import lzma
+import os
+import re
+import sys
+import zipfile
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+from coe.errors import InvalidInput, Problem
+from coe.members.code import imported_module, model_files
+from coe.members.remote import forget, is_uri, resolved
+from coe.storage.compression import decompressed
+from coe.types import Member
+
+OPTIONS = ("pickle", "sha256", "modules")
+ENDINGS = (".pkl", ".pickle", ".joblib", ".sav", ".dill", ".cloudpickle")
+_VERSION = re.compile(rb"_sklearn_version.{1,12}?(\d+\.\d+(?:\.\d+|\.dev\d+|rc\d+)*)", re.DOTALL)
+
+
+def is_pickle(name: str) -> bool:
+    """True for the name of a pickle or joblib file, compressed or not."""
+    return re.sub(r"\.(gz|z|bz2|xz|lzma|lz4)$", "", name.lower()).endswith(ENDINGS)
+
+
+def pickled_files(member: Member) -> list[str]:
+    """The files of a member that may run code when they are loaded."""
+    if member.runner not in ("sklearn", "torch") or member.model or not member.options.get("pickle"):
+        return []
+    return [name for name in model_files(member) if not name.lower().endswith(".skops")]
+
+
+def is_elsewhere(name: str) -> bool:
+    """True for a URI, and for a path that leaves the project's folder."""
+    return is_uri(name) or Path(name).expanduser().is_absolute() or Path(os.path.normpath(name)).parts[:1] == ("..",)
+
+
+def verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) -> bytes:
+    """The bytes of a file, checked against the option ``sha256``. Load these, since the file may change after the check."""
+    given = options.get("sha256")
+    if given is None and is_elsewhere(name):
+        rule = "is outside the project's folder and may run code, so it needs its hash"
+        remedy = "add `sha256: HASH`, as `sha256sum` prints it for a copy that you trust"
+        raise InvalidInput(Problem(where, rule, name, remedy))
+    hashes = [str(one).lower() for one in (given if isinstance(given, list | tuple) else [given])]
+    for is_first in (True, False):
+        try:
+            content = resolved(name, base_dir).read_bytes()
+        except OSError as error:
+            raise InvalidInput(Problem(where, f"{name} cannot be read", error.strerror or "")) from None
+        if given is None or (found := hashlib.sha256(content).hexdigest()) in hashes:
+            return content
+        if not (is_first and is_uri(name) and forget(name)):  # this machine may have had an older copy
+            break
+    remedy = "it was not loaded. Restore the file, or change `sha256` if you trust this one"
+    raise InvalidInput(Problem(where, f"{name} must have the hash that `sha256` gives", found, remedy))
+
+
+@contextmanager
+def loading(name: str, member: Member, base_dir: Path, hint: str = "") -> Iterator[None]:
+    """A context for unpickling, in which failures become `InvalidInput`. hint: their likely cause, if one is known.
+
+    Classes that the training script defined itself are pickled under ``__main__``. They are looked up in the option ``modules``.
+    """
+    main, stand_in = sys.modules["__main__"], ModuleType("__main__")
+    for module in member.options.get("modules", ()):
+        names = vars(imported_module(module, member, base_dir))
+        vars(stand_in).update({key: value for key, value in names.items() if not key.startswith("__")})
+    sys.modules["__main__"] = stand_in
+    try:
+        yield
+    except Exception as error:  # a pickle may raise anything
+        found, remedy = f"{type(error).__name__}: {error}"[:300], hint or "is it a complete pickle or joblib file?"
+        if isinstance(error, AttributeError) and "__main__" in str(error):
+            remedy = "the training script defined this itself: copy it into steps.py, and add `modules: [steps]`"
+        elif isinstance(error, ImportError) and not str(error.name).startswith("sklearn"):
+            remedy = f"install {str(error.name).partition('.')[0]}, or put the module beside coe.yaml"
+        raise InvalidInput(Problem(f"member '{member.name}'", f"{name} cannot be unpickled", found, remedy)) from error
+    finally:
+        sys.modules["__main__"] = main
+
+
+def plain_bytes(path: Path) -> bytes:
+    """A pickle without its compression; of a ZIP archive, as torch and skops write them, the parts that name classes."""
+    data = b""
+    with suppress(OSError, zlib.error, lzma.LZMAError, zipfile.BadZipFile):  # reported when the file is loaded
+        data = path.read_bytes()
+        if data.startswith(b"PK\3\4"):
+            with zipfile.ZipFile(path) as archive:
+                return b"".join(archive.read(name) for name in archive.namelist() if name.endswith((".pkl", ".json")))
+        if data.startswith(b"\x78"):  # joblib's default
+            return zlib.decompress(data)
+        return lzma.decompress(data) if data.startswith(b"\x5d\0") else decompressed(data)
+    return data
+
+
+def mentions(content: bytes, text: str) -> bool:
+    """True where a pickle has this string or module name, in any protocol; or the schema of skops has it."""
+    word = text.encode()
+    size = len(word).to_bytes(4, "little")
+    forms = (b"\x8c" + size[:1] + word, b"X" + size + word, b"c%b\n" % word, b"V%b\n" % word, b'"%b"' % word)
+    return any(form in content for form in forms)
+
+
+def own_modules(path: Path, folder: Path) -> tuple[str, ...]:
+    """The modules of a project's folder that a pickle refers to. They belong to its fingerprint, and are deployed with it."""
+    modules = []
+    for place, packages, names in os.walk(folder):
+        packages[:] = [name for name in packages if name.isidentifier() and name != "__pycache__"]
+        packages[:] = [name for name in packages if not Path(place, name, "pyvenv.cfg").exists()]
+        parts = Path(place).relative_to(folder).parts
+        modules += [".".join((*parts, name[:-3])).removesuffix(".__init__") for name in names if name.endswith(".py")]
+    state = path.stat()
+    return _mentioned(path.resolve(), (state.st_size, state.st_mtime_ns), tuple(sorted(modules))) if modules else ()
+
+
+@functools.cache
+def _mentioned(path: Path, _state: tuple[int, int], modules: tuple[str, ...]) -> tuple[str, ...]:
+    """A module's name must be followed by a name and the opcode STACK_GLOBAL, or stand in the opcode GLOBAL: a word of a
+    vectorizer's vocabulary, such as "train", is no module."""
+    content, memo = plain_bytes(path), rb"(?:\x94|q.|r....)?"
+    name = rb"(?:\x8c.[\w.\x80-\xff]+?" + memo + rb"|h.|j....)"
+
+    def is_named(word: bytes) -> bool:
+        stacked = re.escape(b"\x8c" + bytes([len(word) % 256]) + word) + memo + name + rb"\x93"
+        return bool(re.search(stacked, content, re.DOTALL) or re.search(b"c" + re.escape(word) + rb"\n\w+\n", content))
+
+    return tuple(module for module in modules if module != "__main__" and is_named(module.encode()))
+
+
+def sklearn_version(path: Path) -> str:
+    """The version of scikit-learn that wrote a pickle; empty where it does not say."""
+    found = _VERSION.search(plain_bytes(path))
+    return found[1].decode() if found else ""

@@ -1,0 +1,129 @@
+"""The files that torch and Lightning write, and the one output of a binary network.
+
+A checkpoint is read with ``weights_only``, which runs no code. A whole module (`torch.export`, TorchScript, `torch.save`) may run
+code, and is loaded like any pickle (`coe.members.pickles`).
+"""
+
+from __future__ import annotations
+
+import io
+import re
+import warnings
+import zipfile
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch.utils._python_dispatch import TorchDispatchMode
+
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members import pickles
+from coe.types import Member
+
+WRAPPERS = ("state_dict", "model_state_dict", "model", "net")
+"""Keys under which checkpoints hold the weights, beside the optimizer's state."""
+_OF_TRAINING = re.compile(r"loss|criterion|metric", re.IGNORECASE)
+
+
+class _Skipped:
+    """A stand-in for an object of a checkpoint that is no weight, such as a `Namespace` of hyperparameters."""
+
+    def __init__(self, *_arguments: object) -> None:
+        pass
+
+    def __setstate__(self, _state: object) -> None:
+        pass
+
+
+def checkpoint_weights(path: Path, where: str) -> dict[str, Any]:
+    """The tensors of a ``.ckpt``, ``.pt`` or ``.pth`` file by name. No class that the file names is imported."""
+    if torch.__version__ < "2.6":
+        raise Unavailable(f"{path}: reading a checkpoint without running code needs torch 2.6: pip install -U torch")
+    remedy = (
+        f'save_file(model.state_dict(), "{path.stem}.safetensors"); for a whole module write {{pickle: {path.name}}}'
+    )
+    try:
+        others = torch.serialization.get_unsafe_globals_in_checkpoint(path) if zipfile.is_zipfile(path) else []
+        stand_ins = [(type("Skipped", (_Skipped,), {}), name) for name in others]
+        with torch.serialization.safe_globals(stand_ins), warnings.catch_warnings(action="ignore"):
+            found = torch.load(path, map_location="cpu", weights_only=True)
+    except FileNotFoundError:
+        raise
+    except Exception as error:  # torch raises many kinds
+        rule = f"{path} cannot be read without running code"
+        raise InvalidInput(Problem(where, rule, type(error).__name__, f"use {remedy}")) from error
+    if isinstance(found, Mapping):
+        found = next((found[key] for key in WRAPPERS if isinstance(found.get(key), Mapping)), found)
+    if not isinstance(found, Mapping) or not all(isinstance(one, torch.Tensor) for one in found.values()):
+        raise InvalidInput(Problem(where, f"{path} must hold a state dict", remedy=f"use {remedy}"))
+    return dict(found)
+
+
+def without_training_state(weights: dict[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+    """The weights without buffers of losses and metrics that the module lacks, such as Lightning's ``loss_fn.weight``."""
+    return {name: w for name, w in weights.items() if name in own or not _OF_TRAINING.search(name.partition(".")[0])}
+
+
+def whole_module(member: Member, base_dir: Path, device: str) -> Any:
+    """The module in a member's file."""
+    name, where = str(member.weights), f"member '{member.name}'"
+    if not pickles.pickled_files(member):
+        raise InvalidInput(Problem(where, "needs `model`, or the option pickle for a whole module in `weights`", name))
+    file = io.BytesIO(pickles.verified(name, member.options, base_dir, where))
+    hint = f"was it saved by torch {torch.__version__}, which is installed here?"
+    with pickles.loading(name, member, base_dir, hint), warnings.catch_warnings(action="ignore"):
+        parts = zipfile.ZipFile(file).namelist() if zipfile.is_zipfile(file) else []
+        file.seek(0)
+        if name.endswith(".pt2") or any(part.endswith("archive_format") for part in parts):
+            from torch.export.passes import move_to_device_pass
+
+            module = move_to_device_pass(torch.export.load(file), device).module()
+        elif any(part.endswith("constants.pkl") for part in parts):
+            module = torch.jit.load(file, map_location=device)
+        else:
+            module = torch.load(file, map_location=device, weights_only=False)
+    if not isinstance(module, torch.nn.Module):
+        remedy = f'name the code that these weights belong to: {{torch: "module:function", weights: {name}}}'
+        raise InvalidInput(Problem(where, f"{name} must hold a whole module", type(module).__name__, remedy))
+    return module
+
+
+def for_inference(module: Any, where: str) -> Any:
+    """A module in evaluation mode, for batches of any size. An exported program keeps the mode and shapes of its export."""
+    with suppress(NotImplementedError):
+        return module.eval()
+    inputs = [node.meta.get("val") for node in module.graph.nodes if node.op == "placeholder"]
+    size = inputs[0].shape[0] if inputs and isinstance(inputs[0], torch.Tensor) else None
+    if type(size) is int and size > 1:
+        remedy = 'export it with dynamic_shapes=({0: torch.export.Dim("batch")},)'
+        raise InvalidInput(
+            Problem(where, "must take batches of any size, or of one", f"a fixed size of {size}", remedy)
+        )
+    return _RowByRow(module) if type(size) is int else module
+
+
+class _RowByRow(torch.nn.Module):  # type: ignore[misc]
+    def __init__(self, inner: Any) -> None:
+        super().__init__()
+        self.inner = inner
+
+    def forward(self, batch: Any) -> Any:
+        return torch.cat([torch.atleast_1d(self.inner(row)) for row in batch.split(1)])
+
+
+def ends_with_sigmoid(module: Any, inputs: Any) -> bool:
+    """True where a module's output is the result of a sigmoid. The values of a small batch could not tell it from logits."""
+    results = []
+
+    class Recorder(TorchDispatchMode):  # type: ignore[misc]
+        def __torch_dispatch__(self, operation: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
+            result = operation(*args, **(kwargs or {}))
+            if operation.__name__.startswith(("sigmoid", "special_expit")):
+                results.append(result)
+            return result
+
+    with torch.jit.optimized_execution(False), Recorder():
+        output = module(inputs[:1])
+    return any(torch.equal(result.flatten(), output.flatten()) for result in results)
