@@ -30,7 +30,7 @@ def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tup
             return own_classes(head, pool, base_dir, items)
         source.check_pinned()
         labels = source.settings("config.json").get("id2label") or {}
-        return tuple(spelled(labels[number]) for number in sorted(labels, key=int))
+        return tuple(dict.fromkeys(spelled(labels[number]) for number in sorted(labels, key=int)))
     factory = RUNNERS.get(member.runner)
     runner = import_path(factory, "runner") if isinstance(factory, str) else factory
     if isinstance(runner, type) and issubclass(runner, Runner) and (names := runner.own_classes(member, base_dir)):

@@ -44,11 +44,10 @@ def predict(
     keep: Callable[[PredictionTable], None] | None = None,
     *,
     known: PredictionTable | None = None,
-    has_labels: bool = True,
 ) -> PredictionTable:
     """Ask every member of the pool about every item. `progress` gets (answers so far, answers in all), and `keep` the answers of
     each member as soon as it has given them all. `known` holds probabilities of some members for some items,
-    which are not asked again. Without `has_labels` the labels are placeholders, and answers are not compared with them.
+    which are not asked again. Rows without a label get the class 0 in the table.
 
     Of items with equal content only one is used, unless the data are a sample of traffic.
 
@@ -79,7 +78,7 @@ def predict(
             members=tuple(member.name for member in members),
             classes=pool.classes,
             items=data.items,
-            labels=data.y,
+            labels=np.maximum(data.y, 0),
             splits=data.splits,
             answers=answers[:, columns],
             probs=probs[:, columns] if has_probs[columns].any() else None,
@@ -104,8 +103,9 @@ def predict(
             if progress is not None:
                 progress((column + 1) * n - len(left) + part.stop, n * m)
         own = answers[:, column]
-        if has_labels:
-            refuse_other_order(member, runner.inner.in_order, own, data.y, pool.classes, runner.inner.is_by_name)
+        if (labelled := data.y >= 0).any():
+            order, is_by_name = runner.inner.in_order, runner.inner.is_by_name
+            refuse_other_order(member, order, own[labelled], data.y[labelled], pool.classes, is_by_name)
         probs[own == MISSING_VOTE, column] = 0.0
         if keep is not None:
             keep(table(slice(column, column + 1)))

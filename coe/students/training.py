@@ -69,8 +69,10 @@ def students(
             progress(f"train {name}", 0, 1)
             try:
                 record = _trained(recipe, lesson, fingerprint, lesson.folder / place)
-            except Unavailable as error:
-                yield f"{name} was not trained: {error}."
+            except (
+                Exception
+            ) as error:  # of any library, or of the reference on synthetic rows; the other students may do
+                yield f"{name} was not trained ({type(error).__name__}): {' '.join(str(error).split())[:300]}"
                 continue
             finally:
                 progress(f"train {name}", 1, 1)

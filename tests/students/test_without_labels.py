@@ -87,8 +87,8 @@ def test_students_never_train_on_rows_that_choose_or_certify(folder, monkeypatch
     monkeypatch.setattr(training.FirstTrees, "train", lambda _, lesson, __: lessons.append(lesson) or 1 / 0)
     shutil.rmtree(folder / "coe-students/first-trees")
     project = coe.open(folder)
-    with pytest.raises(ZeroDivisionError):
-        project.check()
+    assert "student-first-trees" not in [member.name for member in project.pool.members]
+    assert "student-first-trees was not trained (ZeroDivisionError): division by zero" in project._students
     assert 900 < len(lessons[0].x) < 1100
     assert len(lessons[0].x) + len(project.data) == 2000
     assert not set(content_hashes(lessons[0].x)) & set(content_hashes(project.data.x))
@@ -137,6 +137,17 @@ def test_true_accuracy_is_shown_where_some_rows_have_labels(folder):
     assert check.on_labels.reference_accuracy < 0.05, "the labels are the opposite of the truth"
     assert f"Accuracy on the {check.on_labels.rows} held-out rows with labels" in str(check)
     assert check.as_dict()["differs"] <= 0.02, "labels have no part in the certificate"
+
+
+def test_labels_show_a_reference_whose_classes_are_in_another_order(tmp_path):
+    rows, truth = machines(400, 1)
+    rows.assign(label=np.where(np.arange(400) % 2, truth, "")).to_csv(tmp_path / "week.csv", index=False)
+    (tmp_path / "plant.py").write_text(
+        "import numpy as np\ndef large(x):\n    return np.eye(2)[1 * (x[:, 0] + x[:, 1] > 2)]\n"
+    )
+    (tmp_path / "coe.yaml").write_text(FILE.replace("large.skops", "'plant:large'"))
+    with pytest.raises(InvalidInput, match="knows its classes by their order alone, which is not alarm, fine"):
+        coe.open(tmp_path).check()
 
 
 def test_each_class_holds_for_the_references_answers(folder):

@@ -29,12 +29,12 @@ def reference_answers(
 ) -> PredictionTable:
     """The answers of the pool's one model to the rows. Its labels are placeholders.
 
+    rows: in the pool's classes. Labels that they have show a model whose classes are in another order.
     agree: is called with the number of rows before they are asked. A hosted model's answers are stored after each batch.
     """
     (member,), content = pool.members, content_hashes(rows.x)
     distinct = np.unique(content, return_index=True)[1]
-    zeros = np.zeros(len(distinct), dtype=np.int64)
-    asked = replace(rows.rows(distinct), y=zeros, items=content[distinct], classes=pool.classes, groups=None)
+    asked = replace(rows.rows(distinct), items=content[distinct], groups=None)
     inputs = {"model": fingerprint(member, project.folder), "form": digest(pool.classes, rows.features)}
     known = _stored(project, pool, asked, inputs)
     new = np.flatnonzero(~np.isin(asked.items, () if known is None else known.items))
@@ -45,7 +45,7 @@ def reference_answers(
         # named as in the file, for messages about a row
         part = replace(asked, items=rows.items[distinct]).rows(new[start : start + size])
         progress = partial(_progress, project, f"ask {member.name}", start, len(new))
-        table = _by_content(predict(pool, project.folder, part, progress, has_labels=False))
+        table = _by_content(predict(pool, project.folder, part, progress))
         known = table if known is None else _joined(known, table)
         project.cache.keep(FILES[0], inputs, partial(files.write_predictions, table=known))
     assert known is not None

@@ -27,7 +27,8 @@ from coe.types.tables import PredictionTable
 
 TRAINING_SHARES = {"calibration": 0.5, "certification": 0.3, "test": 1.0}
 """The share of each split that trains students instead. So 50% of all rows train, 15% are searched and 35% certify."""
-MIN_TRAINING_ROWS = 20
+MIN_TRAINING_ROWS, MAX_TRAINING_ROWS = 20, 20_000
+"""Of more rows a random sample trains the students, so that training takes minutes at most."""
 
 
 def training_rows(data: DataSet, seed: int = 1) -> BoolArray:
@@ -93,7 +94,7 @@ class ProjectTeaching(ProjectInputs):
         """The reference's answers to all rows, those for training included."""
         assert self._teacher is not None
         pool = self._own_pool.model_copy(update={"members": (self._teacher,)})
-        return reference_answers(self, pool, self._rows, self._agree)
+        return reference_answers(self, pool, replace(self._rows, y=self._labels, classes=pool.classes), self._agree)
 
     def _held_out_answers(self) -> PredictionTable | None:
         """The reference's answers to `data`, where they are known before the search."""
@@ -111,7 +112,9 @@ class ProjectTeaching(ProjectInputs):
             return [
                 f"No recipe for a student applies to {teacher.name} on such items. Add a cheaper model of your own."
             ]
-        rows = self._is_training & (taught.answers[:, 0] >= 0)
+        assert taught.content is not None
+        rows = np.flatnonzero(self._is_training & (taught.answers[:, 0] >= 0))
+        rows = rows[np.argsort(taught.content[rows], kind="stable")][:MAX_TRAINING_ROWS]  # whatever the file's order
         x, answers = self._rows.x[rows], taught.answers[rows, 0]
         if len(x) < MIN_TRAINING_ROWS or len(np.unique(answers)) < 2:
             found = f"{len(x):,} rows, with {len(np.unique(answers))} different answers of {teacher.name}"
@@ -123,7 +126,7 @@ class ProjectTeaching(ProjectInputs):
         lesson = Lesson(
             teacher, pool, self.folder, x, answers, probs, None if teacher.runner in REMOTE else self._ask_teacher
         )
-        facts = fingerprint(teacher, self.folder), pool.classes, pool.columns, *content_hashes(x), *answers
+        facts = fingerprint(teacher, self.folder), pool.classes, pool.columns, *taught.content[rows], *answers
         return list(students(lesson, digest(*facts), recipes, self.progress))
 
     def _ask_teacher(self, x: NDArray[Any]) -> IntArray:
@@ -144,10 +147,13 @@ class ProjectTeaching(ProjectInputs):
 
     def true_labels(self) -> IntArray:
         """The labels that the file gives to the rows of `data`, as class indices; -1 where it gives none."""
-        rows = self._rows if self._teacher is None else self._rows.rows(~self._is_training)
-        labels, is_labelled = rows.y.copy(), rows.y >= 0
+        return self._labels if self._teacher is None else self._labels[~self._is_training]
+
+    @cached_property
+    def _labels(self) -> IntArray:
+        labels, is_labelled = self._rows.y.copy(), self._rows.y >= 0
         if is_labelled.any():
-            labels[is_labelled] = rows.rows(is_labelled).in_classes(self.pool.classes).y
+            labels[is_labelled] = self._rows.rows(is_labelled).in_classes(self._own_pool.classes).y
         return labels
 
     def _notes(self, plan: Plan) -> Iterator[str]:
