@@ -7,6 +7,7 @@ import math
 from pathlib import Path
 from typing import Any
 
+from coe.members import pickles
 from coe.members.remote import resolved
 from coe.students.recipe import Lesson, Recipe, Unsuitable
 from coe.types import Member, Pool
@@ -49,7 +50,7 @@ class FirstTrees(Recipe):
     name = "first-trees"
 
     def applies(self, reference: Member, pool: Pool) -> bool:  # noqa: ARG002
-        return reference.runner in FILES
+        return reference.runner in FILES and "then" not in reference.options  # pieces cannot be saved as one file
 
     def train(self, lesson: Lesson, folder: Path) -> None:
         reference = lesson.reference
@@ -79,5 +80,6 @@ class FirstTrees(Recipe):
                 raise Unsuitable(f"its file would hold code: {', '.join(untrusted)}")
 
     def member(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
-        own = reference.model_dump(include={"runner", "options", "threshold"})
-        return own | {"weights": f"{folder}/{FILES[reference.runner]}"}
+        options = {key: value for key, value in reference.options.items() if key not in pickles.OPTIONS}
+        own = reference.model_dump(include={"runner", "threshold"})
+        return own | {"weights": f"{folder}/{FILES[reference.runner]}", "options": options}

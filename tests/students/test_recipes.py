@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+import joblib
 import numpy as np
 import pandas as pd
 import pytest
@@ -81,6 +82,14 @@ def test_first_trees_of_a_library_are_its_own_first_iterations(tmp_path, library
         model.save_model(str(tmp_path / (file := "large.cbm")))
         expected = model.predict_proba(X, ntree_end=5)[:, 1]
     np.testing.assert_allclose(taught(tmp_path, file, X, "first-trees")[1][:, 1], expected, atol=1e-5)
+
+
+def test_first_trees_of_a_pickled_model_are_no_pickle(tmp_path):
+    large, small = (ensemble.RandomForestClassifier(n, random_state=0).fit(X, Y) for n in (30, 3))
+    joblib.dump(large, tmp_path / "forest.joblib")
+    ours = taught(tmp_path, {"joblib": "forest.joblib"}, X, "first-trees")[1]
+    np.testing.assert_allclose(ours, small.predict_proba(X), atol=1e-6)
+    assert (tmp_path / "coe-students/first-trees/model.skops").exists()
 
 
 @pytest.mark.parametrize("recipe", ["mlp", "trees"])
