@@ -26,6 +26,7 @@ nav:
   - Models from the hub: hub.md
   - Language models:
       - When cheap ones may answer: one-address.md
+      - Agents and prompt caches: agents.md
       - The gateway: gateway.md
       - Beside LiteLLM, vLLM and Ollama: beside-others.md
       - Planning your own servers: server-plans.md

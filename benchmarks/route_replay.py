@@ -45,6 +45,7 @@ def route_of(dear: Model, cheap: list[Model], worse: float = WORSE, answers: str
     """The route that a user of these models would configure."""
     models = {"dear": {"openai": dear.name}} | {f"cheap{i}": {"openai": m.name} for i, m in enumerate(cheap)}
     form = {"ask": [*models][1:], "else": "dear", "judge": "recorded:right", "worse": worse}
+    form["tools"] = "any"  # every recorded question has tools of its own
     return route_from(dear.name, form | ({"answers": answers} if answers else {}), models)
 
 

@@ -75,6 +75,11 @@ def last_day(model: str, addresses: Sequence[str]) -> str | None:
     return None if sold is None else sold.ends
 
 
+def publisher_of(model: str) -> str | None:
+    """The provider in `UNPUBLISHED` that makes a model; None for any other model."""
+    return next((entry.provider for entry in _entries(model) if entry.provider in UNPUBLISHED), None)
+
+
 def is_listed(model: str) -> bool:
     """True where any seller in the list has a model of that name."""
     return bool(_entries(model))

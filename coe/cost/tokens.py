@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from typing import Any
 
 import numpy as np
@@ -22,6 +22,10 @@ TIME_OUTS = frozenset({408, 504, 524})
 
 LISTED_TIERS = (None, "auto", "default", "standard", "on_demand")
 """Service tiers at the list price, as replies name them; `on_demand` is Groq's."""
+LISTED_PLACES = (None, "", "global", "not_available")
+"""Values of Anthropic's `inference_geo` at the list price."""
+OWN_ITERATIONS = ("message", "compaction")
+"""Entries of Anthropic's `usage.iterations` that the requested model has run."""
 FREE_TOOLS = frozenset(
     {"function_call", "custom_tool_call", "computer_call", "local_shell_call", "apply_patch_call", "mcp_call"}
 )
@@ -62,6 +66,10 @@ class TokenUsage:
         is more than prompt and completion, the missing tokens are added: Gemini, for one, reports reasoning only in the total.
         Raises `ValueError` for an object without prompt tokens, and for anything that is not a count.
         """
+        if steps := _objects(usage.get("iterations")):  # Anthropic's own counts leave out those of a compaction
+            parts = [cls.from_openai(step) for step in steps if step.get("type") == "compaction"]
+            parts.append(cls.from_openai({**usage, "iterations": None}))
+            return cls(*map(sum, zip(*map(astuple, parts), strict=True)))
         prompt = _count(usage, "prompt_tokens", "input_tokens")
         if prompt is None:
             raise ValueError("usage has no prompt_tokens")
@@ -95,10 +103,10 @@ class TokenUsage:
 
 
 def has_list_price(reply: Mapping[str, Any]) -> bool:
-    """True where tokens at the list price are all that a reply costs.
+    """True where tokens at the list price of its `service_tier` are all that a reply costs.
 
-    Other service tiers, such as flex and priority, have prices of their own. So have the provider's tools, such as web search,
-    sound and drawn pictures, and what is written to a cache for hours.
+    The provider's tools, such as web search, have prices of their own. So have sound and drawn pictures, what is written to a
+    cache for hours, Anthropic's fast mode and data residency, and other models that a call has consulted.
     """
     kinds = [str(item.get("type")) for item in _objects(reply.get("output"))]
     has_tools = any(kind.endswith("_call") and kind not in FREE_TOOLS for kind in kinds)
@@ -107,7 +115,16 @@ def has_list_price(reply: Mapping[str, Any]) -> bool:
         _details(usage, "completion_tokens_details", "output_tokens_details") if isinstance(usage, Mapping) else {}
     )
     has_extras = _counts_any(usage, EXTRAS) or _counts_any(written, DRAWN)
-    return reply.get("service_tier") in LISTED_TIERS and not has_tools and not has_extras and not _has_searched(reply)
+    told = usage if isinstance(usage, Mapping) else {}
+    is_usual = told.get("speed") in (None, "standard") and told.get("inference_geo") in LISTED_PLACES
+    is_alone = all(step.get("type") in OWN_ITERATIONS for step in _objects(told.get("iterations")))
+    return is_usual and is_alone and not has_tools and not has_extras and not _has_searched(reply)
+
+
+def service_tier(reply: Mapping[str, Any]) -> str | None:
+    """The service tier that a reply names, such as ``flex``; None for the standard one."""
+    tier = reply.get("service_tier") or _details(reply, "usage").get("service_tier")
+    return None if tier in LISTED_TIERS else str(tier)
 
 
 def _has_searched(reply: Mapping[str, Any]) -> bool:
@@ -144,12 +161,42 @@ def call_usd(price: TokenPrice, usage: TokenUsage) -> float:
     return usd / PER_MILLION + price.usd_per_call
 
 
-def known_usd(price: TokenPrice | None, usage: TokenUsage | None) -> float | None:
-    """Dollars of one call; None where price or tokens are unknown, or the price of those written to a cache (`PerToken`)."""
-    if price is None or usage is None:
+def known_usd(price: TokenPrice | None, usage: TokenUsage | None, tier: str | None = None) -> float | None:
+    """Dollars of one call; None where its tokens are unknown, or any price that it needs. tier: see `service_tier`."""
+    if price is None or usage is None or missing_price(price, usage, tier):
         return None
-    written = _for_prompt(price, usage.prompt_tokens).usd_per_million_cache_written_tokens
-    return call_usd(price, usage) if not usage.cache_written_tokens or written is not None else None
+    return call_usd(_for_tier(price, usage.prompt_tokens, tier) or price, usage)
+
+
+def missing_price(price: TokenPrice, usage: TokenUsage, tier: str | None = None) -> str:
+    """The key that a price lacks for a call; empty where it lacks none."""
+    if not price.is_by_token:
+        return ""
+    of_tier = _for_tier(price, usage.prompt_tokens, tier)
+    if of_tier is None:
+        return "usd_for_service_tiers"
+    rates = _for_prompt(of_tier, usage.prompt_tokens)
+    if usage.cached_tokens and rates.usd_per_million_cached_tokens is None:
+        return "usd_per_million_cached_tokens"
+    if usage.cache_written_tokens and rates.usd_per_million_cache_written_tokens is None:
+        return "usd_per_million_cache_written_tokens"
+    return ""
+
+
+def _for_tier(price: TokenPrice, prompt_tokens: int, tier: str | None) -> TokenPrice | None:
+    """The price in a service tier; None where there is none, or none for a prompt so long that the standard price changes."""
+    if tier is None:
+        return price
+    above = getattr(_for_prompt(price, prompt_tokens), "above_prompt_tokens", 0)
+    fitting = [
+        each
+        for each in price.usd_for_service_tiers
+        if each.tier == tier and above <= each.above_prompt_tokens < max(1, prompt_tokens)
+    ]
+    if not fitting:
+        return None
+    rates = max(fitting, key=lambda each: each.above_prompt_tokens)
+    return TokenPrice(**rates.model_dump(include=set(PerToken.model_fields)), usd_per_call=price.usd_per_call)
 
 
 def _for_prompt(price: TokenPrice, prompt_tokens: int) -> PerToken:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
 
 import numpy as np
 from orjson import JSONEncodeError
@@ -13,10 +14,12 @@ from orjson import JSONEncodeError
 from coe.cost.tokens import TokenUsage
 from coe.gateway.access.clients import Client
 from coe.gateway.calls import CHEAP, EXPENSIVE, JSON, ProviderReply, ProviderRequest, Unreachable
-from coe.gateway.exchange import Exchange
-from coe.gateway.forwarding import Json
+from coe.gateway.forwarding import Chat, Json, in_own_protocol
+from coe.gateway.protocols.anthropic import MESSAGES
+from coe.gateway.protocols.replies import TextWatcher
+from coe.gateway.protocols.responses import RESPONSES, is_stored
 from coe.gateway.providers import Provider
-from coe.gateway.routes.answers import is_whole
+from coe.gateway.routes.answers import is_whole, text_of
 from coe.gateway.routes.money import NOBODY
 from coe.gateway.routes.proof import MIN_PATIENCE_S, PATIENCE
 from coe.gateway.routes.rent import Payer
@@ -26,20 +29,12 @@ from coe.types import MISSING_VOTE, IntArray
 
 LATEST = 0.05
 """The weight of the latest reply in the expensive model's usual time."""
+PREAMBLE_MARGIN, PREAMBLE_KEPT = 1.5, 0.995
+"""A text counts as prose once it is so many times as long as the longest that has lately preceded a tool call; and the share of
+that length that is remembered with each further call."""
+OF_STREAMS = ("stream", "stream_options")
 
 CheapReply = asyncio.Task[ProviderReply | None]
-
-
-@dataclass(frozen=True)
-class Chat:
-    """A chat completion that a client wants."""
-
-    exchange: Exchange
-    client: Client
-    body: bytes
-    request: Json
-    """The object in the body."""
-    arrival_s: float
 
 
 class Replies:
@@ -107,43 +102,83 @@ class RouteModels:
         self._models, self.expensive = models, models[expensive]
         self._usual_s, self._replies = 5.0, 0
         """Usual seconds of the expensive model: a mean of its latest replies, with a guess before the first."""
+        self._preambles: dict[tuple[str, str], float] = {}
+        """Task and cheap model -> the letters that it writes before a tool call, at most."""
 
     def can_agree(self, routing: Routing) -> bool:
         """True where the cheap models without a recent failure are enough for an answer."""
         groups = [MISSING_VOTE if self._models[name].is_unavailable else 0 for name in routing.ask]
         return routing.vote(np.array(groups, dtype=np.int64)).reply is not None
 
-    async def ask_cheap(self, name: str, chat: Chat, *, is_extra: bool) -> ProviderReply | None:
-        """The whole reply of a cheap model; None where there is none. is_extra: no client waits for it."""
-        provider = self._models[name]
+    def senders(self, chat: Chat, names: Sequence[str]) -> list[int]:
+        """The positions of the cheap models whose reply the client may get: a stored response must be in the expensive model's
+        account, or a follow-up to its id would fail."""
+        is_open = chat.protocol is not RESPONSES or not is_stored(chat.original)
+        return [n for n, name in enumerate(names) if is_open or self._is_asked_natively(self._models[name], chat)]
+
+    def _is_asked_natively(self, provider: Provider, chat: Chat) -> bool:
+        """True where a model gets the client's own request, and no chat completion."""
+        if provider is self.expensive:
+            return chat.protocol in (MESSAGES, RESPONSES)
+        is_beside = provider.account == self.expensive.account and not provider.dialect.is_set_by_hand
+        return chat.protocol is RESPONSES and is_beside
+
+    async def ask_cheap(
+        self, name: str, chat: Chat, routing: Routing, on_prose: Callable[[], None] | None = None
+    ) -> ProviderReply | None:
+        """The whole reply of a cheap model; None where there is none.
+
+        on_prose: where a client waits; it is called as soon as the model writes prose in place of a tool call.
+        """
+        provider, key = self._models[name], (routing.task, name)
         if provider.is_unavailable:
             return None
-        reply = await self.ask_for_whole(provider, chat, is_extra=is_extra)
+        watcher = None
+        if (
+            on_prose is not None
+            and routing.may_be_prose
+            and ("no field", "stream_options") not in provider.dialect.rules
+        ):
+            watcher = TextWatcher(PREAMBLE_MARGIN * self._preambles.get(key, 0.0), on_prose)
+        reply = await self.ask_for_whole(provider, chat, is_extra=on_prose is None, watcher=watcher)
         if reply is None:
             return None
         if reply.call.end_s - reply.call.start_s <= self._patience_s:
             provider.record_in_time()
         for message in messages_in(reply.data) if reply.data is not None else ():
             self.expensive.dialect.adopt(message)
+            if message.get("tool_calls"):
+                letters = max(len(text_of(reply.data or {})), 0 if watcher is None else watcher.letters)
+                self._preambles[key] = max(letters, PREAMBLE_KEPT * self._preambles.get(key, 0.0))
         return reply
 
-    async def ask_for_whole(self, provider: Provider, chat: Chat, *, is_extra: bool = True) -> ProviderReply | None:
-        """A model's reply to a client's request, not streamed; None where there is none.
+    async def ask_for_whole(
+        self, provider: Provider, chat: Chat, *, is_extra: bool = True, watcher: TextWatcher | None = None
+    ) -> ProviderReply | None:
+        """A model's whole reply to a client's request; None where there is none. With a watcher it is read as a stream.
 
         It is made with the client's key, and billed to the same account, where the operator has no key and the expensive model's
         provider serves this model, too.
         """
         sends_key = provider.key is None and provider.origins <= self.expensive.origins
+        key = chat.client.key if sends_key else None
         request = ProviderRequest(
-            fields={key: value for key, value in chat.request.items() if key not in ("stream", "stream_options")},
             headers=(JSON, *chat.client.account) if sends_key else (JSON,),
             tier=EXPENSIVE if provider is self.expensive else CHEAP,
             is_extra=is_extra,
             calls=[] if is_extra else chat.exchange.calls,
             payer=Payer(chat.exchange.route, NOBODY if is_extra else chat.client.name),
+            on_chunk=None if watcher is None else watcher.feed,
         )
+        streamed: Json = {} if watcher is None else {"stream": True}
         try:
-            reply = await provider.ask(request, chat.client.key if sends_key else None)
+            reply = None
+            if self._is_asked_natively(provider, chat):
+                own = _in_own_words(request, chat, provider, streamed, with_account=sends_key)
+                reply = await in_own_protocol(chat, provider, own, key, whole=True)
+            if reply is None:
+                options = {"stream_options": {"include_usage": True}} if streamed else {}
+                reply = await provider.ask(replace(request, fields=_whole(chat.request) | streamed | options), key)
         except (Unreachable, JSONEncodeError):  # the latter where it is nested too deeply to be written again
             return None
         return reply if reply.is_good else None
@@ -153,28 +188,39 @@ class RouteModels:
         routing: Routing,
         replies: Replies,
         cheap: Sequence[CheapReply],
-        expensive: asyncio.Task[ProviderReply] | None = None,
+        senders: Collection[int],
+        rival: asyncio.Future[Any],
     ) -> int | None:
         """The number of the cheap reply for the client, or None.
 
-        None means that they do not agree; or, without `expensive`, not in time; or, with it, not before it has a good reply.
+        senders: see the method.
+        rival: the expensive model's task; or, before there is one, a future that is done when a cheap model writes prose.
+
+        None means that they do not agree; or not in time; or, once the expensive model is asked, not before its good reply.
         """
-        loop = asyncio.get_running_loop()
+        loop, is_asked = asyncio.get_running_loop(), isinstance(rival, asyncio.Task)
         ends_s = loop.time() + self._patience_s
         while True:
             waiting = {task for task in cheap if not task.done()}
-            vote = routing.vote(replies.votes(cheap))
-            if vote.reply is not None or vote.is_settled or not waiting:
-                return vote.reply
-            left_s = None if expensive is not None else max(0.0, ends_s - loop.time())
-            also = {expensive} if expensive is not None and not expensive.done() else set()
+            groups = replies.votes(cheap)
+            vote = routing.vote(groups)
+            if vote.reply is not None:
+                same = [n for n in senders if groups[n] == groups[vote.reply]]
+                if same or all(cheap[n].done() for n in senders):
+                    return same[0] if same else None
+            elif vote.is_settled or not waiting:
+                return None
+            if rival.done() and not is_asked:
+                return None
+            left_s = None if is_asked else max(0.0, ends_s - loop.time())
+            also = set() if rival.done() else {rival}
             done, _ = await asyncio.wait(waiting | also, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
             if not done:
                 for name, task in zip(routing.ask, cheap, strict=True):
                     if task in waiting:
                         self._models[name].record_late()
                 return None
-            if expensive is not None and expensive in done and _is_good(expensive):
+            if is_asked and rival in done and _is_good(rival):
                 return None
 
     def record_time(self, seconds: float) -> None:
@@ -193,6 +239,21 @@ def id_of(data: Json | None) -> str:
     return "" if data is None else str(data.get("id", ""))
 
 
-def _is_good(expensive: asyncio.Task[ProviderReply]) -> bool:
+def _whole(request: Json) -> Json:
+    """A request without its wish for a stream."""
+    return {key: value for key, value in request.items() if key not in OF_STREAMS}
+
+
+def _in_own_words(
+    request: ProviderRequest, chat: Chat, provider: Provider, fields: Json, *, with_account: bool
+) -> ProviderRequest:
+    """A request with the client's own path, headers and body, and these fields."""
+    headers = chat.exchange.headers_to_forward(with_account=with_account)
+    kept = [header for header in headers if header[0] not in (b"idempotency-key", b"accept")]
+    body = provider.written(b"", {**_whole(chat.original), **fields, "model": None}, is_chat=False)
+    return replace(request, body=body, target=chat.exchange.target, headers=kept)
+
+
+def _is_good(expensive: asyncio.Future[ProviderReply]) -> bool:
     """True where the expensive model has answered without an error."""
     return not expensive.cancelled() and expensive.exception() is None and expensive.result().is_good

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Mapping, Sequence
+import re
+from collections.abc import AsyncIterable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from coe.cost.tokens import TokenUsage, has_list_price
+from coe.cost.tokens import TokenUsage, has_list_price, service_tier
 from coe.errors import CoeError
 from coe.gateway.replicas import Replica
 from coe.gateway.routes.rent import OPERATOR, Payer
@@ -17,6 +18,11 @@ CHEAP, EXPENSIVE = 0, 1
 """Tiers of a route in its ledger."""
 JSON: Header = (b"content-type", b"application/json")
 CHAT = b"/chat/completions"
+FREE_PATHS = re.compile(
+    rb"/(?:messages/count_tokens|responses/input_tokens|responses/[\w-]+/cancel|moderations|(?:de)?tokenize|files|conversations)"
+    rb"(?:\?.*)?"
+)
+"""Paths at which a POST request costs nothing."""
 OTHER = "unknown"
 """The model's name in the ledger for a call that names none."""
 
@@ -59,6 +65,10 @@ class ProviderRequest:
     calls: list[Call] = field(default_factory=list, repr=False, compare=False)
     """Gets every call that is made for it."""
     payer: Payer = OPERATOR
+    deployment: str | None = None
+    """The name of the model that the client wants, where coe.yaml does not have it. At Azure it is part of the path."""
+    on_chunk: Callable[[bytes], None] | None = None
+    """Gets each part of a stream that is read as a whole reply."""
 
 
 @dataclass
@@ -74,6 +84,8 @@ class Call:
     """The usage that the provider reported."""
     has_list_price: bool = True
     """False where the reply cost more or less than its tokens, see `coe.cost.tokens`."""
+    service_tier: str | None = None
+    """The tier that the reply names, such as ``flex``; None for the standard one."""
     may_be_billed: bool = True
     """False where the provider refused, or never got the request."""
     usd: float | None = None
@@ -90,6 +102,7 @@ class Call:
         """Find what the reply costs in its JSON objects."""
         billed = billed_in(objects)
         self.usage, self.has_list_price = billed.get("usage"), has_list_price(billed)
+        self.service_tier = service_tier(billed)
 
 
 @dataclass
@@ -102,6 +115,10 @@ class ProviderReply:
     call: Call
     data: dict[str, Any] | None = None
     """The chat completion in a whole body; that of a stream once it has been sent to the client."""
+    response: Mapping[str, Any] | None = None
+    """The same as an object of the Responses API, where it came as one."""
+    is_native: bool = False
+    """True where it is in the client's protocol, and needs no translation."""
     rest: Response | None = None
     hides_usage: bool = False
     """True where the client did not ask for the usage at the end of the stream."""

@@ -36,6 +36,11 @@ NOT_CHANGED = frozenset({"model", "messages", "stream"})
 OPENAI = "https://api.openai.com/v1"
 _ADDRESS = re.compile(r"https?://[^/\s@]+(/\S*)?")
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,99}")
+_KEY_LINE = re.compile(
+    r"""(?:(?:export\s+|set\s+|\$env:)?[A-Za-z_]\w*\s*=(?!=|$)\s*|(?![A-Z]+_[A-Z_]+=))"""
+    r"""(?P<quote>["']?)(?P<key>[^\s"']+)(?P=quote)(?:\s+#.*)?"""
+)
+"""The line of a file with a key. An equals sign at its end is the padding of Base64."""
 _LOOKS_SECRET = re.compile(r"^(sk|gsk|xai|coe|AIza|Bearer)[-_ ]|[A-Za-z0-9]{32,}")
 
 
@@ -174,14 +179,23 @@ def key_of(model: LanguageModel, where: str) -> str | None:
     if model.key is None:
         return None
     if "/" in model.key:
-        try:
-            key = Path(model.key).read_text(encoding="utf-8").strip()
-        except OSError as error:
+        if not Path(model.key).exists():
             remedy = "mount the file of secrets where the gateway runs"
-            raise InvalidInput(Problem(f"{where}.key", f"{model.key}: {error.strerror}", remedy=remedy)) from None
+            raise InvalidInput(Problem(f"{where}.key", f"{model.key}: No such file or directory", remedy=remedy))
+        key = _key_in(files.read_text(Path(model.key)), f"{where}.key", model.key)
     else:
         key = os.environ.get(model.key, "").strip()
     if not key or not key.isprintable() or not key.isascii():
         remedy = "set it in the environment of the gateway (for Ray Serve: on the cluster's nodes, before Ray starts)"
         raise InvalidInput(Problem(f"{where}.key", f"{model.key} holds no key", remedy=remedy))
     return key
+
+
+def _key_in(text: str, where: str, path: str) -> str:
+    """The key in a file: alone, in quotes, or as ``NAME="value"``. Empty lines and comments do not count."""
+    lines = [line.strip() for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]
+    found = _KEY_LINE.fullmatch(lines[0]) if len(lines) == 1 else None
+    if lines and found is None:
+        remedy = 'write one line into it: the key alone, or NAME="key"'
+        raise InvalidInput(Problem(where, f"{path} must hold one key and nothing else", remedy=remedy))
+    return "" if found is None else found["key"]

@@ -8,11 +8,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping, 
 from typing import Any, Protocol
 from urllib.parse import quote
 
-import orjson
-
 from coe.gateway.access.clients import ACCOUNT, Refused
 from coe.gateway.access.headers import ID, headers_for_provider
 from coe.gateway.calls import JSON, Call
+from coe.llm.bodies import Unreadable, dumps, for_model, object_in
 from coe.web.access import first_headers
 from coe.web.http_client import Header
 from coe.web.web_server import BODY_IS_WHOLE, BODY_S
@@ -27,7 +26,8 @@ READER_S = 60.0
 """Seconds in which a client must take the next part of its response; a provider's connection waits for it."""
 LOOKS_AFTER_S = 1.0
 """Seconds after which the gateway checks whether the client is still there; most requests are over before."""
-_AZURE = re.compile(r"/openai/(?:deployments/(?P<model>[^/]+)|v1)(?=/)")
+BEGINNING_BYTES = 2_000
+_AZURE = re.compile(r"/openai(?:/deployments/(?P<model>[^/]+)|/v1|(?=/responses\b))(?=/)")
 """What stands in place of `/v1` in the paths of Azure's clients, with the model's name."""
 _ACCOUNT = frozenset(name.encode() for name in ACCOUNT)
 RETRY_COUNT = "x-stainless-retry-count"
@@ -35,10 +35,10 @@ RETRY_COUNT = "x-stainless-retry-count"
 
 
 class Translation(Protocol):
-    """The interface of `coe.gateway.anthropic.Translation`."""
+    """The translation of a chat completion into the response of another protocol."""
 
-    def whole(self, status: int, body: bytes) -> bytes:
-        """A whole response."""
+    def whole(self, status: int, body: bytes) -> tuple[int, bytes]:
+        """Status and body of a whole response."""
 
     def feed(self, chunk: bytes) -> bytes:
         """The next part of a stream."""
@@ -85,6 +85,11 @@ class Exchange:
         """The id to send with the response; None where the server in front does."""
         self.translation: Translation | None = None
         """Turns the response into another protocol's."""
+        self.deployment = None if self._azure is None else self._azure["model"]
+        """The model that the path of an Azure client names."""
+        self.on_beginning: Callable[[bytes], None] | None = None
+        """Gets the response's first bytes, as they grow to `BEGINNING_BYTES`, before the client does."""
+        self._beginning = b""
         self._whole_body: bytes | None = None
         self._scope, self._receive, self._send = scope, receive, send
         self._timer: asyncio.TimerHandle | None = None
@@ -157,21 +162,21 @@ class Exchange:
         assert task is not None
         self._timer = loop.call_later(LOOKS_AFTER_S, self._watch, task)
         self._whole_body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
-        if self._azure is not None and self._azure["model"]:
-            self._whole_body = _for_model(self._whole_body, self._azure["model"])
+        if self.deployment:
+            self._whole_body = _for_model(self._whole_body, self.deployment)
         return self._whole_body
 
     async def answer(self, status: int, headers: Sequence[Header], body: bytes) -> None:
         """Send a response with a whole body."""
         if self.translation is not None:
-            body, headers = self.translation.whole(status, body), [JSON, *(h for h in headers if h[0] != JSON[0])]
-            self.translation = None
+            (status, body), self.translation = self.translation.whole(status, body), None
+            headers = as_json(headers)
         await self.begin(status, [*headers, (b"content-length", b"%d" % len(body))])
         await self.end(body)
 
     async def answer_json(self, data: Any, status: int = 200, headers: Sequence[Header] = ()) -> None:
         """Send a response in JSON."""
-        await self.answer(status, [(b"content-type", b"application/json"), *headers], orjson.dumps(data))
+        await self.answer(status, [(b"content-type", b"application/json"), *headers], dumps(data))
 
     async def begin(self, status: int, headers: Sequence[Header]) -> None:
         """Send the head of a response."""
@@ -197,6 +202,9 @@ class Exchange:
         """Send a part of the response. A client that does not take it in time counts as gone."""
         task = asyncio.current_task()
         assert task is not None
+        if self.on_beginning is not None and len(self._beginning) < BEGINNING_BYTES:
+            self._beginning += message.get("body", b"")[:BEGINNING_BYTES]
+            self.on_beginning(self._beginning)
         timer = asyncio.get_running_loop().call_later(READER_S, self._cancel, task)
         try:
             await self._send(message)
@@ -224,10 +232,13 @@ class Exchange:
         task.cancel()
 
 
+def as_json(headers: Sequence[Header]) -> list[Header]:
+    """Headers for a body that has been written again as JSON."""
+    return [JSON, *(header for header in headers if header[0] != JSON[0])]
+
+
 def _for_model(body: bytes, model: str) -> bytes:
     """A request for the model that its path names; unchanged where it is no JSON object."""
-    try:
-        asked = orjson.loads(body)
-    except ValueError:
-        return body
-    return orjson.dumps({**asked, "model": model}) if isinstance(asked, dict) else body
+    asked = object_in(body)
+    is_object = bool(asked) or (bool(body) and not isinstance(asked, Unreadable))
+    return for_model(asked, model) if is_object and asked.get("model") != model else body

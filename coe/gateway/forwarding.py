@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
-import orjson
-
 from coe.cost.hosted import is_listed
+from coe.gateway.access.clients import Client, Refused
 from coe.gateway.access.headers import forwarded_headers
-from coe.gateway.anthropic import as_chat_events
 from coe.gateway.calls import CHAT, OTHER, ProviderReply, ProviderRequest, Status
 from coe.gateway.config import LanguageModel
 from coe.gateway.exchange import Exchange
+from coe.gateway.protocols.anthropic import MESSAGES, is_own_error
+from coe.gateway.protocols.base import CHAT_COMPLETIONS, Protocol
+from coe.gateway.protocols.replies import read_stream, read_whole
 from coe.gateway.providers import Provider
 from coe.gateway.routes.rent import Payer
-from coe.llm.streams import ForwardedStream, messages_in
+from coe.llm.base_url import OpenAIAddress
+from coe.llm.bodies import Unreadable, dumps, object_in
+from coe.llm.streams import ForwardedStream, is_object, messages_in
 from coe.web.http_client import ConnectionLost, Header
 
 Json = dict[str, Any]
@@ -24,6 +27,41 @@ LONGEST_NAME = 100
 NOTICED = 10
 """Chunks of a stream that show how its model writes."""
 _INCLUDE_USAGE = b'"stream_options":{"include_usage":true}'
+NO_SUCH_PATH = (404, 405)
+
+
+@dataclass(frozen=True)
+class Chat:
+    """A client's request for a model's reply, in any of the protocols."""
+
+    exchange: Exchange
+    client: Client
+    protocol: Protocol
+    body: bytes
+    original: Json
+    """The object in the body."""
+    request: Json
+    """The same as a chat completion, or empty."""
+    refusal: Refused | None
+    """Why it has no such form."""
+    arrival_s: float
+
+    @classmethod
+    def read(
+        cls, exchange: Exchange, client: Client, protocol: Protocol, body: bytes, original: Json, at_s: float
+    ) -> Chat:
+        """The request in a body."""
+        try:
+            if isinstance(original, Unreadable):
+                raise Refused("the body is no valid JSON object", 400)
+            return cls(exchange, client, protocol, body, original, protocol.as_chat(original), None, at_s)
+        except Refused as refusal:
+            return cls(exchange, client, protocol, body, original, {}, refusal, at_s)
+
+    @property
+    def is_stream(self) -> bool:
+        """True where the client wants a stream."""
+        return self.original.get("stream") is True
 
 
 async def content_of(exchange: Exchange, most_bytes: int) -> tuple[bytes | AsyncIterator[bytes], Json]:
@@ -35,13 +73,12 @@ async def content_of(exchange: Exchange, most_bytes: int) -> tuple[bytes | Async
     return body, object_in(body)
 
 
-def object_in(body: bytes) -> Json:
-    """A body's JSON object; empty for anything else, for which the provider has its own error message."""
-    try:
-        found = orjson.loads(body) if body else None
-    except ValueError:
-        return {}
-    return found if isinstance(found, dict) else {}
+def check_destination(request: Json, models: Mapping[str, LanguageModel]) -> None:
+    """Raise `Refused` for a request whose model cannot be read, unless there is only one provider that it can be meant for."""
+    if isinstance(request, Unreadable) and not request:
+        servers = {(OpenAIAddress(model.at[0]).origin, model.server) for model in models.values()}
+        if len(servers) > 1:
+            raise Refused("the body must be an uncompressed JSON object, so that its model can be read", 400)
 
 
 def billed_as(request: Mapping[str, Any], models: Mapping[str, LanguageModel]) -> str:
@@ -56,9 +93,20 @@ def billed_as(request: Mapping[str, Any], models: Mapping[str, LanguageModel]) -
 
 
 def provider_request(
-    exchange: Exchange, body: bytes | AsyncIterator[bytes], *, model: str | None, with_account: bool
+    exchange: Exchange,
+    body: bytes | AsyncIterator[bytes],
+    *,
+    model: str | None,
+    with_account: bool,
+    named: object = None,
 ) -> ProviderRequest:
-    """A client's request for a provider. model, with_account: see `ProviderRequest` and `Exchange.headers_to_forward`."""
+    """A client's request for a provider. model, with_account: see `ProviderRequest` and `Exchange.headers_to_forward`.
+
+    named: the field `model` of the request.
+    """
+    deployment = None if model is None else exchange.deployment or (named if isinstance(named, str) else None)
+    if deployment in (".", ".."):
+        raise Refused("model must be the name of a model", 400, param="model")
     return ProviderRequest(
         body,
         method=exchange.method.encode(),
@@ -68,6 +116,7 @@ def provider_request(
         retries=exchange.retries,
         calls=exchange.calls,
         payer=Payer(exchange.route, exchange.client),
+        deployment=deployment,
     )
 
 
@@ -100,10 +149,11 @@ async def forward(
 
 async def send_stream(
     exchange: Exchange, provider: Provider, reply: ProviderReply, headers: Sequence[Header]
-) -> list[Json]:
-    """Send the beginning of a reply to the client, then the rest as it arrives; at last bill its call. Returns its JSON objects.
+) -> Json | None:
+    """Send the beginning of a reply to the client, then the rest as it arrives; at last bill its call.
 
-    Raises `ConnectionLost` where the provider's connection breaks: then the client's is closed, too.
+    Returns it as a chat completion, if it is a whole one. Raises `ConnectionLost` where the provider's connection breaks:
+    then the client's is closed, too.
     """
     assert reply.rest is not None
     stream = ForwardedStream(hides_usage=reply.hides_usage)
@@ -122,12 +172,16 @@ async def send_stream(
         raise
     finally:
         reply.rest.close()
-        events = as_chat_events(stream.events())
-        reply.call.read(events)
+        events = stream.events()
+        found = read_whole(events[0]) if events and is_object(reply.body) else read_stream(events)
+        is_counted = (
+            status == "ok" or found.completion is not None
+        )  # else the model may have written more than was counted
+        reply.call.read(found.billed if is_counted else ())
         provider.end_call(reply.call, status)
     for delta in messages_in({"choices": [c for e in events[:NOTICED] for c in e.get("choices") or ()]}, "delta"):
         provider.dialect.notice(delta)
-    return events
+    return found.completion
 
 
 def cost_header(usd: float | None) -> list[Header]:
@@ -135,55 +189,62 @@ def cost_header(usd: float | None) -> list[Header]:
     return [] if usd is None else [(b"x-coe-cost-usd", b"%.9f" % usd)]
 
 
-# --- Chat completions ---------------------------------------------------------------------------------------------------
+# --- Requests for a model's reply ------------------------------------------------------------------------------------------
 
 
-async def forward_chat(
-    exchange: Exchange, model: Provider, body: bytes, request: Json, key: str | None, price_of: str | None = None
-) -> ProviderReply:
-    """A model's reply to a chat completion, or the beginning of its stream. The request is sent as `Provider.written` says.
+async def forward_chat(chat: Chat, model: Provider, key: str | None, price_of: str | None = None) -> ProviderReply:
+    """A model's reply, or the beginning of its stream. The request is sent as `Provider.written` says, if the server has its
+    protocol, and else as a chat completion.
 
     price_of: the name of another model at the same provider, which is asked instead.
     """
-    if price_of is None:
-        body = model.written(body, request)
-    is_stream = request.get("stream") is True
+    is_chat, request = chat.protocol is CHAT_COMPLETIONS, chat.request
+    body = chat.body if price_of is not None else model.written(chat.body, chat.original, is_chat=is_chat)
+    is_whole = bool(chat.original) and not chat.is_stream and not isinstance(chat.original, Unreadable)
+    named = chat.original.get("model")
+    outgoing = provider_request(chat.exchange, body, model=price_of, with_account=key is not None, named=named)
+    if not is_chat:
+        if (reply := await in_own_protocol(chat, model, outgoing, key, whole=is_whole)) is not None:
+            return reply
+        if chat.refusal is not None:
+            raise chat.refusal
+        outgoing = replace(outgoing, target=CHAT, fields=request)  # nobody but us has written it so
     options = request.get("stream_options", {})
     has_usage = not isinstance(options, dict) or options.get("include_usage") is True
-    hides_usage = is_stream and not has_usage and model.takes_stream_options
-    is_whole = bool(request) and not is_stream  # a request that cannot be read may ask for a stream
-    outgoing = provider_request(exchange, body, model=price_of, with_account=key is not None)
-    if exchange.translation is not None:
-        if (reply := await _in_own_protocol(exchange, model, key, whole=is_whole)) is not None:
-            return reply
-        outgoing = replace(outgoing, target=CHAT, fields=request)  # nobody but us has written it so
-    if not hides_usage:
+    if not chat.is_stream or has_usage or not model.takes_stream_options:
         return await model.ask(outgoing, key, whole=is_whole)
     reply = await model.ask(replace(outgoing, body=_with_usage(body, options)), key, whole=False)
     reply.hides_usage = True
     if reply.status in (400, 422) and b"stream_options" in reply.body:  # our field: send the original
         reply = await model.ask(outgoing, key, whole=False)
-        model.takes_stream_options = reply.status != 200
+        model.takes_stream_options.record(has_worked=reply.status != 200)
     return reply
 
 
-async def _in_own_protocol(
-    exchange: Exchange, model: Provider, key: str | None, *, whole: bool
+async def in_own_protocol(
+    chat: Chat, model: Provider, request: ProviderRequest, key: str | None, *, whole: bool
 ) -> ProviderReply | None:
-    """The reply of a server that speaks Anthropic's protocol itself; None for others. It gets the client's request as it came, so
-    with its marks for the prompt cache."""
-    if not model.speaks_messages:
+    """The reply to a request in the client's protocol; None where the server lacks Anthropic's.
+
+    A server that has spoken it once is never asked otherwise, which would lose the prompt cache and thinking.
+    """
+    speaks = model.speaks_messages
+    if chat.protocol is MESSAGES and not speaks:
         return None
-    body = await exchange.body(0)  # it has been read
-    own = model.written(body, object_in(body), is_chat=False)
-    reply = await model.ask(provider_request(exchange, own, model=None, with_account=key is not None), key, whole=whole)
-    model.speaks_messages = reply.status not in (404, 405)
-    return reply if model.speaks_messages else None
+    reply = await model.ask(request, key, whole=whole)
+    if chat.protocol is MESSAGES:
+        if reply.status in NO_SUCH_PATH and not speaks.has_worked and not is_own_error(reply.body):
+            speaks.record(has_worked=False)
+            return None
+        if reply.status == 200:
+            speaks.record(has_worked=True)
+    reply.is_native = True
+    return reply
 
 
 def _with_usage(body: bytes, options: Json) -> bytes:
     """A streaming request that also asks for the usage; otherwise unchanged. options: its own `stream_options`."""
     if options:
-        return orjson.dumps({**object_in(body), "stream_options": {**options, "include_usage": True}})
+        return dumps({**object_in(body), "stream_options": {**options, "include_usage": True}})
     start = body.index(b"{") + 1
     return b"%b%b,%b" % (body[:start], _INCLUDE_USAGE, body[start:])

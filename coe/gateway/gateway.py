@@ -1,6 +1,6 @@
-"""The gateway's web application: OpenAI's protocol, answered by cheap models that agree, or by the expensive one.
+"""The gateway's web application: requests in three protocols, answered by cheap models that agree, or by the expensive one.
 
-`Gateway` finds out who asks and which route answers. Everything but chat completions of a route is forwarded unchanged.
+`Gateway` finds out who asks and which route answers. Whatever is no request for a route's reply is forwarded unchanged.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import orjson
@@ -17,15 +18,26 @@ from coe.gateway.access.budget import Budget
 from coe.gateway.access.clients import Client, Refused
 from coe.gateway.access.headers import STOP, forwarded_headers
 from coe.gateway.access.own_keys import OwnKeys
-from coe.gateway.anthropic import Translation, as_chat, estimated_tokens
 from coe.gateway.calls import OTHER, Unreachable
 from coe.gateway.config import GatewayConfig
 from coe.gateway.exchange import Exchange, Receive, Scope, Send
-from coe.gateway.forwarding import billed_as, content_of, forward, object_in, provider_request
+from coe.gateway.forwarding import (
+    LONGEST_NAME,
+    NO_SUCH_PATH,
+    Chat,
+    billed_as,
+    check_destination,
+    content_of,
+    forward,
+    provider_request,
+)
 from coe.gateway.page import Page
+from coe.gateway.protocols.anthropic import MESSAGES, estimated_tokens
+from coe.gateway.protocols.base import CHAT_COMPLETIONS, Protocol
+from coe.gateway.protocols.responses import RESPONSES
 from coe.gateway.routes.money import PART
-from coe.gateway.routes.validity import is_valid
 from coe.gateway.service import GatewayService
+from coe.llm.bodies import object_in
 from coe.web.access import (
     ID_IS_SENT,
     FreshIds,
@@ -42,6 +54,7 @@ MAX_LETTERS = 60
 """The longest name of a team."""
 FOR_BROWSERS = frozenset({"/favicon.ico", "/robots.txt"})
 """What browsers and crawlers ask any server for. It concerns no provider."""
+PROTOCOLS = {protocol.path: protocol for protocol in (CHAT_COMPLETIONS, MESSAGES, RESPONSES)}
 NO_LIMIT: AbstractContextManager[None] = nullcontext()
 MODELS_SINCE_S = 0
 """The creation time of a model, which OpenAI's clients require; a route has none."""
@@ -123,11 +136,8 @@ class Gateway:
             await self._own_keys.check(client)
         if names is not None:
             await exchange.answer_json(names)
-        elif path == "/chat/completions" and exchange.method == "POST":
-            body = await exchange.body(self.service.config.access.max_body_bytes)
-            await self._answer_chat(exchange, client, body, object_in(body))
-        elif path == "/messages" and exchange.method == "POST" and await self._names_a_model(exchange):
-            await self._answer_messages(exchange, client)
+        elif path in PROTOCOLS and exchange.method == "POST":
+            await self._answer_chat(exchange, client, PROTOCOLS[path])
         elif path == "/messages/count_tokens" and exchange.method == "POST" and await self._names_a_model(exchange):
             await self._count_tokens(exchange, client)
         else:
@@ -137,22 +147,6 @@ class Gateway:
         """True for a request for a route, or for a model of the config."""
         name = str(object_in(await exchange.body(self.service.config.access.max_body_bytes)).get("model"))
         return name in self.service.routes or self.service.model(name) is not None
-
-    async def _answer_messages(self, exchange: Exchange, client: Client) -> None:
-        """Answer a request in Anthropic's protocol like a chat completion."""
-        asked = object_in(await exchange.body(self.service.config.access.max_body_bytes))
-        name = str(asked.get("model"))
-        model = self.service.routes[name].expensive if name in self.service.routes else self.service.model(name)
-        exchange.translation = Translation()
-        try:
-            request = as_chat(asked)
-        except Refused:
-            if model is None or not model.speaks_messages:
-                raise
-            exchange.translation = None
-            await self._forward(exchange, client)  # what only such a server can do
-        else:
-            await self._answer_chat(exchange, client, orjson.dumps(request), request)
 
     async def _count_tokens(self, exchange: Exchange, client: Client) -> None:
         """Say how many tokens a message has: as its model's server counts them, or else about."""
@@ -165,24 +159,42 @@ class Gateway:
         if model.speaks_messages:
             own = model.written(body, asked, is_chat=False)
             reply = await model.ask(provider_request(exchange, own, model=None, with_account=key is not None), key)
-            if reply.status not in (404, 405):
+            if reply.status not in NO_SUCH_PATH:
                 await exchange.answer(reply.status, forwarded_headers(reply.headers), reply.body)
                 return
         await exchange.answer_json({"input_tokens": estimated_tokens(asked)})
 
-    async def _answer_chat(self, exchange: Exchange, client: Client, body: bytes, request: dict[str, Any]) -> None:
-        """Answer a chat completion: by its route, or else by the model that it names. request: the object in the body."""
+    async def _answer_chat(self, exchange: Exchange, client: Client, protocol: Protocol) -> None:
+        """Answer a request for a model's reply: by its route, or else by the model that it names."""
+        body = await exchange.body(self.service.config.access.max_body_bytes)
+        request = object_in(body)
         name = str(request.get("model"))
-        if (route := self.service.routes.get(name)) is not None:
-            if not is_valid(request):
-                client = replace(client, only_expensive=True)
-            await route.answer(exchange, client, body, request)
+        route, model = self.service.routes.get(name), self.service.model(name)
+        if route is None and protocol is not CHAT_COMPLETIONS and (model is None or protocol is RESPONSES):
+            await self._forward(exchange, client)
             return
-        model = self.service.model(name)
-        key = client.key if model is None else self.service.key_for(model, client)
-        if model is None and request:
-            request["model"] = billed_as(request, self.service.config.models)
-        await self.service.default.forward(exchange, client, body, request, model, key)
+        exchange.translation = protocol.translation(request)
+        check_destination(request, self.service.config.models)
+        chat = Chat.read(exchange, client, protocol, body, request, (route or self.service.default).clock())
+        if route is not None:
+            if client.key is None:
+                self._guard_stored(exchange, client, request)
+            await route.answer(chat)
+        elif model is not None:
+            await self.service.default.forward(chat, model, self.service.key_for(model, client))
+        else:
+            route = self.service.default_for(name)
+            await route.forward(chat, route.expensive, client.key, billed_as(request, self.service.config.models))
+
+    def _guard_stored(self, exchange: Exchange, client: Client, request: dict[str, Any]) -> None:
+        """Keep a team from the responses of others in the operator's account, and remember whose the next one is."""
+        path = exchange.path.removeprefix("/v1")
+        if not path.startswith(RESPONSES.path):
+            return
+        if not permissions.is_operator(client, path, self.service.config.access.endpoints):
+            self._stored.check(client, request)
+        if path == RESPONSES.path:
+            exchange.on_beginning = partial(self._stored.add, client, str(request.get("model"))[:LONGEST_NAME])
 
     def _names(self, method: str, path: str) -> dict[str, Any] | None:
         """The answer to a request for the names of the routes, or for one of them; None for any other."""
@@ -192,34 +204,35 @@ class Gateway:
         return _model(name) if method == "GET" and name != path and name in self.service.routes else None
 
     async def _forward(self, exchange: Exchange, client: Client) -> None:
-        """Forward any request but a chat completion."""
+        """Forward a request that no route compares."""
         path, opened = exchange.path.removeprefix("/v1"), self.service.config.access.endpoints
-        if client.key is None:
+        is_own = self._stored.is_own(client, path)
+        if client.key is None and not is_own:
             permissions.check(client, exchange.method, path, opened)
         body, request = await content_of(exchange, self.service.config.access.max_body_bytes)
-        name, key = str(request.get("model") or OTHER), client.key
+        check_destination(request, self.service.config.models)
+        name, key = str(request.get("model") or exchange.deployment or self._stored.model_at(path) or OTHER), client.key
         route, model = self.service.routes.get(name), self.service.model(name)
         if route is not None:
             model, exchange.route = route.expensive, name
         elif model is not None:
             key = self.service.key_for(model, client)
         if key is None:
-            permissions.check(client, exchange.method, path, opened)
-        is_stored = key is None and path == "/responses"
-        if is_stored and not permissions.is_operator(client, path, opened):
-            self._stored.check(client, request)
-        if model is not None and isinstance(body, bytes):
+            if not is_own:
+                permissions.check(client, exchange.method, path, opened)
+            self._guard_stored(exchange, client, request)
+        if model is not None and isinstance(body, bytes) and "model" in request:
             body = model.written(body, request, is_chat=False)
         price_of = billed_as(request, self.service.config.models) if model is None else None
-        outgoing = provider_request(exchange, body, model=price_of, with_account=key is not None)
+        outgoing = provider_request(
+            exchange, body, model=price_of, with_account=key is not None, named=request.get("model")
+        )
         try:
-            reply = await forward(exchange, model or self.service.default.expensive, outgoing, key)
-            if is_stored:
-                self._stored.add(client, reply.body)
+            await forward(exchange, model or self.service.default_for(name).expensive, outgoing, key)
         finally:
             if route is not None and exchange.calls:
-                call = exchange.calls[-1]
-                route.state.pay_forwarded(call.usd, call.start_s, client=client.name)
+                is_known = f"{exchange.method} {path}" in permissions.MODELS
+                route.record_passed_on(exchange.calls[-1], client, f"go to {path if is_known else 'other endpoints'}")
 
     async def _live(self, receive: Receive, send: Send) -> None:
         """Start and stop with the web server."""

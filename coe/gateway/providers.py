@@ -14,22 +14,31 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
-import orjson
-
 from coe.cost.tokens import TIME_OUTS
 from coe.gateway.access.headers import STOP, without_key
-from coe.gateway.anthropic import as_completion
-from coe.gateway.calls import CHAT, CHEAP, EXPENSIVE, Call, ProviderReply, ProviderRequest, Status, Unreachable
+from coe.gateway.calls import (
+    CHAT,
+    CHEAP,
+    EXPENSIVE,
+    FREE_PATHS,
+    Call,
+    ProviderReply,
+    ProviderRequest,
+    Status,
+    Unreachable,
+)
 from coe.gateway.config import LanguageModel
+from coe.gateway.protocols.replies import read_stream, read_whole
 from coe.gateway.replicas import OwnServers, Replica, next_of
 from coe.gateway.routes.outages import Failure
 from coe.llm.base_url import OpenAIAddress
+from coe.llm.bodies import Unreadable, for_model
 from coe.llm.dialect import REFUSALS, Dialect, field_to_drop
 from coe.llm.retry_after import retry_after_s
-from coe.llm.streams import is_object, messages_in, objects_in, with_plain_texts
+from coe.llm.streams import is_object, messages_in, objects_in
 from coe.utils.backoff import Backoff
 from coe.web.clock import now_s
-from coe.web.http_client import ConnectionLost, Header, HttpConnectionPool, TimedOut
+from coe.web.http_client import ConnectionLost, Header, HttpConnectionPool, Response, TimedOut
 
 LATE_IN_A_ROW = 3
 """Requests that a cheap model has kept waiting in a row before it is not asked for a while, too."""
@@ -45,6 +54,27 @@ DEAD_ENGINE = b"EngineCore encountered an issue"
 """vLLM's error in the moments between the death of its engine and its own end."""
 DYING_S = 15.0
 NO_COMPLETION = "its reply is no chat completion"
+PROBED_EVERY_S = 300.0
+"""Seconds after which a server is tried again for a feature that it has lacked."""
+MISSES_OF_A_PATH = 3
+
+
+class Capability:
+    """A feature that a server may lack. It is true while worth trying: never false for longer than `PROBED_EVERY_S`."""
+
+    def __init__(self, clock: Callable[[], float], max_misses: int = 1) -> None:
+        """max_misses: the requests in a row that must fail for lack of it."""
+        self.has_worked = False
+        self._clock, self._max_misses, self._misses, self._off_until_s = clock, max_misses, 0, 0.0
+
+    def __bool__(self) -> bool:
+        return self._clock() >= self._off_until_s
+
+    def record(self, *, has_worked: bool) -> None:
+        """Record the result of a request that needs it."""
+        self.has_worked |= has_worked
+        self._misses = 0 if has_worked else self._misses + 1
+        self._off_until_s = self._clock() + PROBED_EVERY_S if self._misses >= self._max_misses else 0.0
 
 
 @dataclass(kw_only=True)
@@ -70,9 +100,9 @@ class _Address(_Pause):
     at: OpenAIAddress
     replica: Replica | None = None
 
-    def target(self, target: bytes) -> bytes:
-        """Path and query of a request. target: those below the address."""
-        return self.at.target(target.decode("latin-1")).encode("latin-1")
+    def target(self, request: ProviderRequest) -> bytes:
+        """Path and query of a request."""
+        return self.at.target(request.target.decode("latin-1"), request.deployment).encode("latin-1")
 
     def key_header(self, key: str, target: bytes) -> Header:
         """The header that carries a key."""
@@ -104,10 +134,11 @@ class Provider:
         self.key = key
         self.dialect = Dialect(name, drop=model.drop, set_to=model.set, served_as=model.openai)
         """What it takes of a request that was written for another model."""
-        self.takes_stream_options = True
-        """False where its server has refused them."""
-        self.speaks_messages = True
-        """False where its server has no `/messages`, Anthropic's protocol."""
+        self.takes_stream_options = Capability(clock)
+        self.speaks_messages = Capability(clock, MISSES_OF_A_PATH)
+        """Whether its server has `/messages`, Anthropic's protocol."""
+        self.account = (frozenset(OpenAIAddress(each).base for each in model.at), key, model.server)
+        """Equal for models whose stored responses are in the same place."""
         self.origins = frozenset(OpenAIAddress(each).origin for each in model.at)
         self._model = model
         self._place = model.at[0] if model.server is None else f"models.{name}.serve"
@@ -197,9 +228,12 @@ class Provider:
 
         request: the object in the body.
         """
-        if is_chat and request and self.dialect.is_set_by_hand:
-            return _for_model(self.dialect.by_hand(request), self.served_as)
-        return body if request.get("model") == self.served_as else _for_model(request, self.served_as)
+        if isinstance(request, Unreadable) and not request:
+            return body
+        if is_chat and request and not isinstance(request, Unreadable) and self.dialect.is_set_by_hand:
+            return for_model(self.dialect.by_hand(request), self.served_as)
+        name = self.served_as if is_chat else self._addresses[0].at.deployment or self.served_as
+        return body if request.get("model") == name else for_model(request, name)
 
     async def _understood_reply(self, request: ProviderRequest, key: str | None, *, whole: bool) -> ProviderReply:
         """`ask`, without reporting what has failed. Where the model refuses some of `fields`, it is asked again without them."""
@@ -207,7 +241,7 @@ class Provider:
             return await self._first_reply(request, key, whole=whole)
         sent = self.dialect.written(request.fields)
         while True:
-            asking = replace(request, body=_for_model(sent, self.served_as))
+            asking = replace(request, body=for_model(sent, self.served_as))
             reply = await self._first_reply(asking, key, whole=whole)
             again = self.dialect.corrected(request.fields, sent, reply.status, reply.body)
             if again is None:
@@ -289,7 +323,7 @@ class Provider:
         """Send the request to a replica, with that server's own key, and its own name for the model."""
         name, body = replica.endpoint.served_as, request.body
         if name != self.served_as and request.model is None and isinstance(body, bytes) and is_object(body):
-            request = replace(request, body=next((_for_model(each, name) for each in objects_in(body)), body))
+            request = replace(request, body=next((for_model(each, name) for each in objects_in(body)), body))
         address = _Address(replica.pool, replica.at, replica)
         reply = await self._send(address, request, replica.endpoint.key, whole=whole)
         if reply.status >= 500 and DEAD_ENGINE in reply.body:
@@ -301,8 +335,9 @@ class Provider:
         self, address: _Address, request: ProviderRequest, key: str | None, *, whole: bool
     ) -> ProviderReply:
         """Send the request to one address. A call whose reply is not complete yet is billed later, by `end_call`."""
-        is_post, is_chat = request.method == b"POST", request.target.startswith(CHAT)
-        call = Call(request.model or self.name, request, self._clock(), may_be_billed=is_post, provider=self.name)
+        is_chat = request.target.startswith(CHAT)
+        has_price = request.method == b"POST" and not FREE_PATHS.fullmatch(request.target)
+        call = Call(request.model or self.name, request, self._clock(), may_be_billed=has_price, provider=self.name)
         if address.replica is not None:
             call.replica = address.replica
             call.replica.in_flight += 1
@@ -310,7 +345,7 @@ class Provider:
         self._billing.begun(call)
         response, is_begun = None, False
         headers = request.headers if key is None else [*request.headers, address.key_header(key, request.target)]
-        target = address.target(request.target)
+        target = address.target(request)
         try:
             response = await address.pool.request(
                 request.method, target, headers, request.body, timeout_s=self._model.timeout_s
@@ -319,7 +354,7 @@ class Provider:
                 reply = ProviderReply(200, response.headers, await response.next_chunk(), call, rest=response)
                 is_begun = True
                 return reply
-            reply = ProviderReply(response.status, response.headers, await response.read(), call)
+            reply = ProviderReply(response.status, response.headers, await _body(response, request), call)
             if response.status < 300:
                 _read(reply, is_chat=is_chat)
                 for message in messages_in(reply.data) if reply.data is not None else ():
@@ -407,12 +442,22 @@ def _read(reply: ProviderReply, *, is_chat: bool) -> None:
     if is_chat and not objects and not is_object(reply.body):
         coding = next((value.decode("latin-1") for name, value in reply.headers if name == b"content-encoding"), "")
         raise ConnectionLost(f"its reply is compressed ({coding}), which nobody asked for" if coding else NO_COMPLETION)
-    reply.call.read(objects)
-    found = objects[0] if is_object(reply.body) and objects else {}
-    if found.get("type") == "message":
-        found = as_completion(found)
-    if found.get("choices"):
-        reply.data = with_plain_texts(found)
+    is_whole = is_object(reply.body)
+    found = read_whole(objects[0]) if is_whole and objects else read_stream(objects)
+    reply.call.read(found.billed)
+    if is_whole or reply.call.request.on_chunk is not None:
+        reply.data, reply.response = found.completion, found.response
+
+
+async def _body(response: Response, request: ProviderRequest) -> bytes:
+    """The whole body of a response."""
+    if request.on_chunk is None:
+        return await response.read()
+    chunks = []
+    async for chunk in response:
+        chunks.append(chunk)
+        request.on_chunk(chunk)
+    return b"".join(chunks)
 
 
 class Biller(Protocol):
@@ -444,11 +489,6 @@ class Pools:
         for pool in self._by_origin.values():
             pool.close()
         self.servers.close()
-
-
-def _for_model(request: Mapping[str, Any], model: str) -> bytes:
-    """The body of a request to a model, whose name comes first."""
-    return orjson.dumps({"model": model, **{key: value for key, value in request.items() if key != "model"}})
 
 
 def _retry_after_s(reply: ProviderReply) -> float:

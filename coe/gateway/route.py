@@ -1,4 +1,4 @@
-"""One route in service: it decides how a chat completion is answered, has the models asked, and sends one of the replies.
+"""One route in service: it decides how a request is answered, has the models asked, and sends one of the replies.
 
 `coe.gateway.routes.state` decides, `asking` asks, and `learning` compares the replies after the client has one.
 """
@@ -8,26 +8,31 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from collections import OrderedDict
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
-
-import orjson
 
 from coe.gateway.access.clients import Client, ClientList
 from coe.gateway.access.headers import forwarded_headers
-from coe.gateway.asking import Chat, Replies, RouteModels, id_of
-from coe.gateway.calls import CHEAP, EXPENSIVE, OTHER, ProviderReply, Unreachable, total_usd
-from coe.gateway.exchange import Exchange
-from coe.gateway.forwarding import Json, cost_header, forward_chat, send_stream
+from coe.gateway.asking import Replies, RouteModels, id_of
+from coe.gateway.calls import CHEAP, EXPENSIVE, Call, ProviderReply, Unreachable, total_usd
+from coe.gateway.exchange import as_json
+from coe.gateway.forwarding import Chat, Json, cost_header, forward_chat, send_stream
 from coe.gateway.judges import Judge, judge_for
+from coe.gateway.protocols.anthropic import MESSAGES
+from coe.gateway.protocols.responses import RESPONSES, STATEFUL, as_events, as_response
 from coe.gateway.providers import Provider
 from coe.gateway.routes.answers import is_whole
-from coe.gateway.routes.money import PART
+from coe.gateway.routes.facts import FACTS
+from coe.gateway.routes.prompt_cache import fingerprints
 from coe.gateway.routes.routing import Routing
 from coe.gateway.routes.state import RouteState, as_shared
 from coe.gateway.routes.tasks import OUTDATED
+from coe.gateway.routes.validity import is_valid
 from coe.gateway.shadow import Learning
-from coe.llm.streams import as_openai_writes, as_stream, assembled
+from coe.llm.bodies import dumps
+from coe.llm.streams import as_openai_writes, as_stream, new_id
 from coe.types import ABSTAINED, MISSING_VOTE
 from coe.types.records import Answer, Record
 from coe.web.clock import now_s
@@ -38,10 +43,15 @@ TOO_MANY, SERVER_ERRORS = 429, 500
 """Statuses for which no client is to blame: this one, and all from the other one on."""
 RATE_AFTER_S = 3600.0
 """Seconds of traffic from which a month may be forecast."""
+REMEMBERED = 20_000
+"""The most cheap replies that are remembered, for the cost of a follow-up."""
+STREAM = (b"content-type", b"text/event-stream; charset=utf-8")
+INVALID = "are not valid"
+STORED_ELSEWHERE = "need a stored response, and no cheap model is in the same account (send store: false)"
 
 
 class ServedRoute:
-    """The handler of one route's chat completions. It is the only owner of the route's state."""
+    """The handler of one route's requests. It is the only owner of the route's state."""
 
     def __init__(
         self,
@@ -67,13 +77,15 @@ class ServedRoute:
         self._clients, self._record = clients, record
         self._since_s, self._before = clock(), dict(state.requests)
         self._answering = 0
+        self._cheap_replies: OrderedDict[str, tuple[str, int]] = OrderedDict()
+        """A response's id, or a request's fingerprint -> the task, and the tokens that the expensive model has not seen."""
 
-    async def answer(self, exchange: Exchange, client: Client, body: bytes, request: Json) -> None:
-        """Answer a chat completion. request: the object in the body."""
+    async def answer(self, chat: Chat) -> None:
+        """Answer a request."""
+        exchange, client = chat.exchange, chat.client
         exchange.route = self._route.name
         self._answering += 1
         try:
-            chat = Chat(exchange, client, body, request, self.clock())
             routing = self._routing_for(chat)
             if routing.action == "ask_first":
                 await self._ask_first(chat, routing)
@@ -94,9 +106,12 @@ class ServedRoute:
             self.state.count("", ())
             return Routing("forward", reason=OUTDATED)
         try:
-            team = client.name.partition(PART)[2]
+            reason = "" if client.only_expensive else self._reason_against(chat)
+            if reason:
+                self.state.count("", ())
+                return Routing("forward", reason=reason)
             routing = self.state.routing_for(
-                chat.request, chat.arrival_s, self.chance(), only_expensive=client.only_expensive, team=team
+                chat.request, chat.arrival_s, self.chance(), only_expensive=client.only_expensive, client=client.name
             )
         except Exception:  # a fault in this optional part must not keep a request from its answer
             log.exception("route %s passes a request on", self.state.route.name)
@@ -104,7 +119,29 @@ class ServedRoute:
         if routing.action != "ask_first":
             return routing
         may_save = self._clients.is_accepted(client, self.expensive.origins)
-        return routing if may_save and self._models.can_agree(routing) else replace(routing, action="forward")
+        may_save = may_save and bool(self._senders(chat, routing)) and self._models.can_agree(routing)
+        return routing if may_save else replace(routing, action="forward")
+
+    def _reason_against(self, chat: Chat) -> str:
+        """Why only the expensive model may get a request, as far as its protocol shows that; else empty."""
+        if chat.refusal is not None:
+            if chat.refusal.param in STATEFUL:
+                return f"depend on state at the provider ({chat.refusal.param})"
+            return f"have {chat.refusal.param} that only this model takes" if chat.refusal.param else INVALID
+        try:
+            if not is_valid(chat.request):
+                return INVALID
+            is_native = chat.protocol is not MESSAGES or bool(self.expensive.speaks_messages)
+            reason = chat.protocol.reason_against(chat.original, is_native=is_native)
+        except (LookupError, TypeError, AttributeError):
+            return INVALID
+        return reason or ("" if self._models.senders(chat, self._route.members) else STORED_ELSEWHERE)
+
+    def _senders(self, chat: Chat, routing: Routing) -> list[int]:
+        """The positions of the cheap models whose reply may be sent. Replies that state facts only resemble each other, so none
+        stands in for the first one's."""
+        senders = self._models.senders(chat, routing.ask)
+        return [] if routing.task.startswith(FACTS) and 0 not in senders else senders
 
     # --- Answered by the expensive model ----------------------------------------------------------------------------------
 
@@ -120,39 +157,65 @@ class ServedRoute:
             if chat.exchange.calls:
                 call = chat.exchange.calls[-1]
                 self.state.pay_forwarded(call.usd, chat.arrival_s, call.tokens, chat.client.name)
+                self._pay_follow_up(chat, call)
                 if not is_watched:
                     self.learning.listen(routing, reply, call.usd)
 
+    def _pay_follow_up(self, chat: Chat, call: Call) -> None:
+        """Count what a follow-up to a cheap reply has cost more, since the expensive model had not seen its beginning."""
+        if not self._cheap_replies:
+            return
+        name = str(chat.original.get("previous_response_id"))
+        with suppress(LookupError, TypeError, AttributeError):  # a request that is not valid, or has no messages
+            name = fingerprints(chat.request["messages"])[0]
+        known = self._cheap_replies.pop(name, None)
+        if known is not None and call.usd and call.tokens is not None:
+            self.state.pay_cold(known[0], call.usd, call.tokens, known[1], chat.arrival_s, chat.client.name)
+
+    def _remember(self, chat: Chat, routing: Routing, reply: ProviderReply) -> None:
+        """Keep what `_pay_follow_up` needs of a cheap reply."""
+        names = [] if reply.response is None else [id_of(reply.data)]
+        if self.state.has_cached_conversations(routing.task):
+            names.append(fingerprints(chat.request["messages"])[1])
+        for name in names:
+            self._cheap_replies[name] = (
+                routing.task,
+                0 if reply.call.tokens is None else reply.call.tokens.prompt_tokens,
+            )
+            if len(self._cheap_replies) > REMEMBERED:
+                self._cheap_replies.popitem(last=False)
+
+    def record_passed_on(self, call: Call, client: Client, reason: str) -> None:
+        """Add a request for another endpoint to the bill, and to the requests that are not compared."""
+        self.state.pay_forwarded(call.usd, call.start_s, client=client.name)
+        self.learning.listen(Routing("forward", reason=reason), None, call.usd)
+
     async def _ask_expensive(self, chat: Chat) -> ProviderReply:
         """The expensive model's reply, or the beginning of its stream."""
-        reply = await forward_chat(chat.exchange, self.expensive, chat.body, chat.request, chat.client.key)
+        reply = await forward_chat(chat, self.expensive, chat.client.key)
         if reply.is_good:
             self._clients.accept(chat.client, self.expensive.origins)
         return reply
 
-    async def forward(
-        self, exchange: Exchange, client: Client, body: bytes, request: Json, model: Provider | None, key: str | None
-    ) -> None:
-        """Answer a request for a model without a route.
-
-        model: the one of the config that it names; None for the expensive one's provider.
-        key: the client's, if that is sent.
-        """
-        price_of = str(request.get("model") or OTHER) if model is None else None
-        model = model or self.expensive
-        reply = await forward_chat(exchange, model, body, request, key, price_of)
+    async def forward(self, chat: Chat, model: Provider, key: str | None, price_of: str | None = None) -> None:
+        """Answer a request for a model without a route. key: the client's, if that is sent.   price_of: see `forward_chat`."""
+        reply = await forward_chat(chat, model, key, price_of)
         if key is not None and reply.is_good:
-            self._clients.accept(client, model.origins)
-        await self._send(Chat(exchange, client, body, request, self.clock()), model, reply)
+            self._clients.accept(chat.client, model.origins)
+        await self._send(chat, model, reply)
 
     async def _send(self, chat: Chat, model: Provider, reply: ProviderReply) -> None:
         """Send a model's reply to the client, a stream as it arrives, and record the answer."""
         exchange, headers = chat.exchange, forwarded_headers(reply.headers)
         if model is self.expensive:
             headers.append((b"x-coe-tier", b"2"))
+        if reply.is_native and (reply.rest is not None or reply.data is not None):
+            exchange.translation = None
         try:
             if reply.rest is not None:
-                reply.data = assembled(await send_stream(exchange, model, reply, headers))
+                if exchange.translation is not None:
+                    headers = [STREAM, *(header for header in headers if header[0] != STREAM[0])]
+                reply.data = await send_stream(exchange, model, reply, headers)
             else:
                 headers += cost_header(total_usd(exchange.calls))
                 await exchange.answer(reply.status, headers, reply.body)
@@ -176,17 +239,23 @@ class ServedRoute:
     # --- Answered by cheap models that agree ------------------------------------------------------------------------------
 
     async def _ask_first(self, chat: Chat, routing: Routing) -> None:
-        """Ask the cheap models together, and the expensive one where they do not agree in time."""
-        start = asyncio.get_running_loop().create_task
-        cheap = [start(self.learning.ask_cheap(name, chat, routing, is_extra=False)) for name in routing.ask]
+        """Ask the cheap models together, and the expensive one where they do not agree in time, or write prose."""
+        loop, senders = asyncio.get_running_loop(), self._senders(chat, routing)
+        start, prose = loop.create_task, loop.create_future()
+
+        def on_prose() -> None:
+            if not prose.done():
+                prose.set_result(None)
+
+        cheap = [start(self.learning.ask_cheap(name, chat, routing, on_prose)) for name in routing.ask]
         expensive: asyncio.Task[ProviderReply] | None = None
         forwarded: ProviderReply | None = None
         replies = Replies(routing)
         try:
-            chosen = await self._models.vote(routing, replies, cheap)
+            chosen = await self._models.vote(routing, replies, cheap, senders, prose)
             if chosen is None:
                 expensive = start(self._ask_expensive(chat))
-                chosen = await self._models.vote(routing, replies, cheap, expensive)
+                chosen = await self._models.vote(routing, replies, cheap, senders, expensive)
             if chosen is None and expensive is not None:
                 forwarded = await expensive
                 await self._send(chat, self.expensive, forwarded)
@@ -196,6 +265,7 @@ class ServedRoute:
                 reply = cheap[chosen].result()
                 assert reply is not None
                 await self._send_agreed(chat, replies, reply, replies.groups[chosen])
+                self._remember(chat, routing, reply)
         except BaseException:  # the client has gone, or the expensive model has no whole reply
             for task in cheap:
                 task.cancel()
@@ -209,18 +279,23 @@ class ServedRoute:
     async def _send_agreed(self, chat: Chat, replies: Replies, reply: ProviderReply, group: int) -> None:
         """Answer with the whole reply of one cheap model. group: of its answer."""
         assert reply.data is not None
-        exchange, data = chat.exchange, as_openai_writes(reply.data)
+        exchange, is_response = chat.exchange, chat.protocol is RESPONSES
+        if is_response and reply.response is None:
+            reply.data["id"] = new_id("resp")
+        data = reply.response or as_openai_writes(reply.data, _tool_ids(chat.request))
+        if is_response and reply.response is None:
+            data = as_response(data, chat.original)
         agreed, voted = replies.groups.count(group), sum(g not in (MISSING_VOTE, ABSTAINED) for g in replies.groups)
         usd = total_usd(exchange.calls)
         headers = [(b"x-coe-tier", b"1"), (b"x-coe-votes", b"%d/%d" % (agreed, voted)), *cost_header(usd)]
-        if chat.request.get("stream") is True:
-            await exchange.begin(200, [(b"content-type", b"text/event-stream; charset=utf-8"), *headers])
+        if chat.is_stream:
+            await exchange.begin(200, [STREAM, *headers])
             with_usage = bool((chat.request.get("stream_options") or {}).get("include_usage"))
-            await exchange.end(b"".join(as_stream(data, with_usage=with_usage)))
+            await exchange.end(b"".join(as_events(data) if is_response else as_stream(data, with_usage=with_usage)))
         else:
             extension = {"tier": CHEAP + 1, "agreed": agreed, "voted": voted, **({} if usd is None else {"usd": usd})}
-            body = orjson.dumps({**data, "coe": extension})
-            await exchange.answer(200, [*forwarded_headers(reply.headers), *headers], body)
+            body = dumps({**data, "coe": extension})
+            await exchange.answer(200, [*as_json(forwarded_headers(reply.headers)), *headers], body)
         self._record(
             Answer(
                 id_of(reply.data),
@@ -274,3 +349,8 @@ class ServedRoute:
     def is_busy(self) -> bool:
         """True while requests are being answered, or replies compared."""
         return bool(self._answering) or self.learning.is_busy
+
+
+def _tool_ids(request: Json) -> set[str]:
+    """The ids of the tool calls in a valid chat completion."""
+    return {message["tool_call_id"] for message in request["messages"] if message["role"] == "tool"}

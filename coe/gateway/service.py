@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from coe.cost.hosted import publisher_of
 from coe.errors import InvalidInput, Unavailable
 from coe.gateway import deprecations
 from coe.gateway.access.clients import Client, ClientList, Refused
@@ -91,6 +92,16 @@ class GatewayService:
     def default(self) -> ServedRoute:
         """The route whose expensive provider gets requests without a route."""
         return next(iter(self.routes.values()))
+
+    def default_for(self, model: str) -> ServedRoute:
+        """The same for a model that the config does not name: a route to the same publisher, such as Anthropic, comes first."""
+        publisher = publisher_of(model)
+        same = (
+            route
+            for route in self.routes.values()
+            if publisher and publisher_of(route.expensive.served_as) == publisher
+        )
+        return next(same, self.default)
 
     @property
     def problems(self) -> tuple[str, ...]:

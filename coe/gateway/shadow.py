@@ -8,9 +8,9 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from coe.gateway.asking import Chat, CheapReply, Replies, RouteModels
+from coe.gateway.asking import CheapReply, Replies, RouteModels
 from coe.gateway.calls import CHEAP, EXPENSIVE, ProviderReply, total_usd
-from coe.gateway.forwarding import Json
+from coe.gateway.forwarding import Chat, Json
 from coe.gateway.judges import Judge, Pair
 from coe.gateway.routes.answers import OwnAnswers, text_of
 from coe.gateway.routes.judging import Question
@@ -38,9 +38,11 @@ class Learning:
         self._logged_s = clock()
         """The latest change of a task that was logged, or came before."""
 
-    async def ask_cheap(self, name: str, chat: Chat, routing: Routing, *, is_extra: bool) -> ProviderReply | None:
+    async def ask_cheap(
+        self, name: str, chat: Chat, routing: Routing, on_prose: Callable[[], None] | None = None
+    ) -> ProviderReply | None:
         """The whole reply of a cheap model, in which a user's function has found the answer; None where there is none."""
-        reply = await self._models.ask_cheap(name, chat, is_extra=is_extra)
+        reply = await self._models.ask_cheap(name, chat, routing, on_prose)
         if reply is not None:
             await _read(routing, reply)
         return reply
@@ -63,7 +65,7 @@ class Learning:
         """Ask the cheap models what the expensive one has answered, and perhaps that one again. reply: of that one."""
         replies, models = Replies(routing), self._models
         again = [models.ask_for_whole(models.expensive, chat)] if routing.repeat else []
-        cheap_ones = (self.ask_cheap(name, chat, routing, is_extra=True) for name in routing.ask)
+        cheap_ones = (self.ask_cheap(name, chat, routing) for name in routing.ask)
         found = await asyncio.gather(*cheap_ones, *again)
         cheap = len(routing.ask)
         every = (*found[:cheap], reply, *found[cheap:])

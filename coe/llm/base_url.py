@@ -9,11 +9,15 @@
 
 from __future__ import annotations
 
-from urllib.parse import urlsplit
+import re
+from urllib.parse import quote, unquote, urlsplit
 
 CHAT = "/chat/completions"
 MESSAGES = "/messages"
 """The path of Anthropic's protocol, which other servers speak, too."""
+_DEPLOYMENT = re.compile(r"(.*/openai)/deployments/([^/]+)")
+_OF_DEPLOYMENTS = ("/chat/", "/completions", "/embeddings", "/audio/", "/images/")
+"""Azure has these paths below a deployment, and all others beside the deployments."""
 
 
 class OpenAIAddress:
@@ -25,12 +29,21 @@ class OpenAIAddress:
         """Scheme, host and port: the server that gets a request."""
         self._server = f"{url.scheme}://{url.netloc}"
         self._path, self._query = url.path.rstrip("/").removesuffix(CHAT), url.query
+        azure = _DEPLOYMENT.fullmatch(self._path)
+        self._root = self._path if azure is None else azure[1]
+        self.deployment = None if azure is None else unquote(azure[2])
+        """The deployment that an address at Azure names: there the path chooses the model."""
+        self.base = self.origin + self._root
+        """The address without that deployment."""
 
-    def target(self, target: str) -> str:
-        """The path and query of a request. target: those below the address."""
+    def target(self, target: str, deployment: str | None = None) -> str:
+        """The path and query of a request. target: those below the address.   deployment: at Azure, another than its own."""
+        path = self._path if target.startswith(_OF_DEPLOYMENTS) else self._root
+        if deployment and path != self._root:
+            path = f"{self._root}/deployments/{quote(deployment, safe='', errors='replace')}"
         if not self._query:
-            return self._path + target
-        return f"{self._path}{target}{'&' if '?' in target else '?'}{self._query}"
+            return path + target
+        return f"{path}{target}{'&' if '?' in target else '?'}{self._query}"
 
     def url(self, target: str) -> str:
         """The whole URL of a request."""

@@ -373,11 +373,16 @@ def _short(name: object) -> str:
 
 
 def plain_text(content: object) -> object:
-    """The text after the thinking: Mistral sends a list with both, and servers that do not know a model's tags leave these in."""
+    """The text after the thinking: Mistral sends a list with both, and servers that do not know a model's tags leave these in.
+
+    The opening tag may have been part of the prompt. A tag that the text only mentions stays.
+    """
     text = text_in(content) if isinstance(content, list) else content
     if not isinstance(text, str) or THOUGHT not in text:
         return text
-    return text.rpartition(THOUGHT)[2].lstrip()
+    thought, _, said = text.partition(THOUGHT)
+    is_quoted = thought.endswith((" ", "`", '"', "'")) or "<think>" in thought
+    return said.lstrip() if thought.lstrip().startswith("<think>") or not is_quoted else text
 
 
 def text_in(parts: Sequence[object]) -> str:

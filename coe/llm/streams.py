@@ -6,13 +6,13 @@ https://platform.openai.com/docs/api-reference/chat-streaming
 
 from __future__ import annotations
 
+import codecs
 import re
 import secrets
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
-import orjson
-
+from coe.llm.bodies import dumps, loads
 from coe.llm.dialect import plain_text, text_in
 
 Json = Mapping[str, Any]
@@ -24,7 +24,9 @@ READ_BYTES = 2**23
 """Larger replies are forwarded without being read: they are files, not answers."""
 PIECE_CHARS = 40
 """Characters of a reply's text in one chunk, where a whole reply is streamed."""
-_EVENT_ENDS = re.compile(rb"\r?\n\r?\n")
+_EVENT_ENDS = re.compile(rb"(?:\r\n|\r(?!\n)|\n){2}")
+_TOOL_ID = re.compile(rf"[A-Za-z0-9_-]{{1,{LONGEST_ID}}}")
+"""The ids of tool calls that both OpenAI and Anthropic take."""
 
 
 class ForwardedStream:
@@ -61,16 +63,19 @@ class ForwardedStream:
 
 def whole_events(stream: bytes) -> tuple[bytes, bytes]:
     """The complete events at the beginning of a stream, and the rest."""
-    end = max(stream.rfind(b"\n\n") + 2, stream.rfind(b"\n\r\n") + 3)
-    return (stream[:end], stream[end:]) if end >= 3 else (b"", stream)
+    start = max(map(stream.rfind, (b"\n\n", b"\n\r", b"\r\r")))  # lines end with CR, LF or both
+    if start < 0:
+        return b"", stream
+    end = start + 2 + stream.startswith(b"\r\n", start + 1)
+    return stream[:end], stream[end:]
 
 
 def objects_in(body: bytes) -> list[dict[str, Any]]:
-    """The JSON objects of a reply: those of a stream's events, or the one of a whole body. Unreadable ones are left out."""
+    """The JSON objects of a reply: those of a stream's events, or the one of a whole body, if that can be read."""
     if not is_object(body):
         return list(events_in(body))
     try:
-        return [orjson.loads(body)]
+        return [loads(body)]
     except ValueError:
         return []
 
@@ -81,8 +86,8 @@ def is_object(body: bytes) -> bool:
 
 
 def events_in(stream: bytes) -> Iterator[dict[str, Any]]:
-    """The JSON objects of a stream; unreadable ones are left out."""
-    for event in _EVENT_ENDS.split(stream):
+    """The JSON objects of a stream of server-sent events. An event named `error`, and a damaged object, have the key `error`."""
+    for event in _EVENT_ENDS.split(stream.removeprefix(codecs.BOM_UTF8)):
         data = _data_of(event)
         if isinstance(data, dict):
             yield data
@@ -100,10 +105,12 @@ def billed_in(events: Sequence[Json]) -> Json:
 def assembled(events: Sequence[Json]) -> dict[str, Any] | None:
     """A stream's chunks as the reply without `stream`, its texts without thinking.
 
-    None where there is no choice, where the stream did not end, and for pieces that cannot be joined.
+    None where there is no choice, where the stream did not end or has an error, and for pieces that cannot be joined.
     """
     try:
         choices = _choices(events)
+        if any(each.get("error") for event in events for each in (event, *(event.get("choices") or ()))):
+            return None
     except (TypeError, AttributeError):
         return None
     if not choices or any(choice["finish_reason"] is None for choice in choices):
@@ -146,30 +153,39 @@ def messages_in(reply: Json, name: str = "message") -> Iterator[dict[str, Any]]:
             yield choice[name]
 
 
-def as_openai_writes(reply: Json) -> Json:
+def as_openai_writes(reply: Json, taken_ids: Collection[str] = ()) -> Json:
     """A whole reply with what OpenAI's clients rely on, and other servers leave out or write otherwise.
 
     That is the place of each choice, the role, a text without space around it, an id for each tool call, and the reason for the
     end: many servers end a tool call with ``stop``, and agents then never run the tool. Clients send messages back later, and
-    OpenAI refuses long ids there.
+    providers refuse ids there that are long, have other signs than `_` and `-`, or occur twice.
+
+    taken_ids: those of the conversation's earlier tool calls.
     """
-    choices = []
+    choices, taken = [], set(taken_ids)
     for index, choice in enumerate(reply["choices"]):
         message = {**choice["message"], "role": "assistant"}
         calls, content = message.get("tool_calls"), message.get("content")
         if isinstance(content, str):
             message["content"] = content.strip() or (None if calls else "")
         if calls:
-            message["tool_calls"] = [{"type": "function", **call, "id": _id_of(call)} for call in calls]
+            message["tool_calls"] = [{"type": "function", **call, "id": _id_of(call, taken)} for call in calls]
         reason = "tool_calls" if calls else "stop"
         choices.append({**choice, "index": index, "message": message, "finish_reason": reason})
     return {**reply, "choices": choices}
 
 
-def _id_of(call: Json) -> str:
-    """The id of a tool call, or a new one."""
+def _id_of(call: Json, taken: set[str]) -> str:
+    """The id of a tool call, or a new one; it is added to `taken`."""
     known = call.get("id")
-    return known if isinstance(known, str) and 0 < len(known) <= LONGEST_ID else f"call_{secrets.token_hex(12)}"
+    name = known if isinstance(known, str) and _TOOL_ID.fullmatch(known) and known not in taken else new_id("call")
+    taken.add(name)
+    return name
+
+
+def new_id(prefix: str) -> str:
+    """A random id, such as ``call_3f...``."""
+    return f"{prefix}_{secrets.token_hex(12)}"
 
 
 def as_stream(reply: Json, *, with_usage: bool) -> Iterator[bytes]:
@@ -232,13 +248,14 @@ def add_call(calls: list[dict[str, Any]], piece: Json) -> None:
         if key == "function":
             written = call.setdefault("function", {"name": "", "arguments": ""})
             for name, text in value.items():
-                written[name] = (written.get(name) or "") + (text or "")
+                is_object = name == "arguments" and isinstance(text, dict)  # some servers send no JSON text
+                written[name] = (written.get(name) or "") + (dumps(text).decode() if is_object else text or "")
         elif key != "index" and value not in (None, ""):
             call[key] = value
 
 
 def _event(data: Json) -> bytes:
-    return b"data: " + orjson.dumps(data) + b"\n\n"
+    return b"data: " + dumps(data) + b"\n\n"
 
 
 def _is_usage_alone(event: bytes) -> bool:
@@ -249,8 +266,13 @@ def _is_usage_alone(event: bytes) -> bool:
 
 def _data_of(event: bytes) -> Any:
     """The JSON value of one event; None where it has none."""
-    lines = [line[5:] for line in event.splitlines() if line.startswith(b"data:")]
+    fields = [line.partition(b":") for line in event.splitlines()]
+    data = b"\n".join(value for name, _, value in fields if name == b"data")
+    is_error = any(name == b"event" and value.strip() == b"error" for name, _, value in fields)
     try:
-        return orjson.loads(b"\n".join(lines)) if lines else None
+        found = loads(data)
     except ValueError:
-        return None
+        found = {"error": "an event of the stream is damaged"} if is_object(data) else None
+    if is_error and not (isinstance(found, dict) and found.get("error")):
+        return {"error": found or data.decode(errors="replace").strip() or "error"}
+    return found

@@ -214,8 +214,10 @@ def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) ->
 
 
 def not_served(project: ProjectFolder) -> list[Path]:
-    """Files that no model needs, so that a new price or load does not change the package."""
-    return [*project.data_files, project.folder / FILE]
+    """Files that no model needs, so that a new price or load does not change the package; and files with keys."""
+    keys = (form.get("key") for form in project.file.models.values() if isinstance(form, Mapping))
+    secrets = [project.folder / key for key in keys if isinstance(key, str) and "/" in key]
+    return [*project.data_files, project.folder / FILE, *secrets]
 
 
 def offer_here(node_type: str, vcpus: int, usd_per_hour: float, source: str, date: str) -> Offer:

@@ -185,9 +185,8 @@ class Offer(ExtendedModel):
 class PerToken(FrozenModel):
     """Prices of tokens.
 
-    A price that is not given is that of any other prompt token (cached, cache_written) or completion token (reasoning). Cached
-    tokens cost at most that. Those written to a cache cost more with some providers, so the gateway then takes the price of the
-    call as unknown.
+    A price that is not given is that of any other prompt token (cached, cache_written) or completion token (reasoning). Providers
+    differ on tokens that are read from a cache or written to it, so the gateway then takes the price of such a call as unknown.
     """
 
     usd_per_million_prompt_tokens: NotNegative = 0.0
@@ -205,14 +204,26 @@ class LongPromptPrice(PerToken):
     usd_per_million_completion_tokens: NotNegative
 
 
+class ServiceTierPrice(PerToken):
+    """The prices of all tokens of a call in a service tier, such as ``flex``, whose prompt is above a length."""
+
+    tier: str
+    above_prompt_tokens: Annotated[int, Field(ge=0)] = 0
+    usd_per_million_prompt_tokens: NotNegative
+    usd_per_million_completion_tokens: NotNegative
+
+
 class TokenPrice(PerToken, ExtendedModel):
     """The price of a hosted model's calls: by the token, by the call, or both."""
 
-    added: ClassVar[tuple[str, ...]] = ("usd_for_long_prompts",)
+    added: ClassVar[tuple[str, ...]] = ("usd_for_long_prompts", "usd_for_service_tiers")
     usd_per_call: NotNegative = 0.0
     usd_for_long_prompts: tuple[LongPromptPrice, ...] = ()
     """By rising length, for models that cost more for long prompts:
     [{above_prompt_tokens: 200000, usd_per_million_prompt_tokens: 2.5, usd_per_million_completion_tokens: 15}]."""
+    usd_for_service_tiers: tuple[ServiceTierPrice, ...] = ()
+    """[{tier: flex, usd_per_million_prompt_tokens: 1.25, usd_per_million_completion_tokens: 7.5}]. The gateway's calls in any
+    other tier than these and the standard one have an unknown price."""
 
     @model_validator(mode="after")
     def _lengths_rise(self) -> Self:

@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from coe.cost.tokens import TokenUsage, call_usd, calls_usd, has_list_price, known_usd
+from coe.cost.hosted import listed_price
+from coe.cost.tokens import TokenUsage, call_usd, calls_usd, has_list_price, known_usd, service_tier
 from coe.errors import InvalidInput
 from coe.types import TokenPrice
 from coe.types.hardware import LongPromptPrice
@@ -115,8 +116,10 @@ def test_usage_that_counts_nothing_is_refused(broken: dict[str, object]) -> None
         ({"service_tier": None}, True),
         ({"service_tier": "default"}, True),
         ({"service_tier": "on_demand"}, True),
-        ({"service_tier": "flex"}, False),
-        ({"service_tier": "priority"}, False),
+        ({"usage": {"input_tokens": 9, "speed": "standard", "inference_geo": "not_available"}}, True),
+        ({"usage": {"input_tokens": 9, "speed": "fast"}}, False),
+        ({"usage": {"input_tokens": 9, "inference_geo": "us"}}, False),
+        ({"usage": {"input_tokens": 9, "iterations": [{"type": "advisor_message"}]}}, False),
         ({"output": [{"type": "message"}, {"type": "function_call"}]}, True),
         ({"output": [{"type": "web_search_call"}, {"type": "message"}]}, False),
         ({"output": "text"}, True),
@@ -136,7 +139,7 @@ def test_usage_that_counts_nothing_is_refused(broken: dict[str, object]) -> None
         ({"model": "gpt-4o-search-preview-2025-03-11", "choices": []}, False),
     ],
 )
-def test_the_list_has_no_price_for_other_tiers_tools_sound_pictures_and_caches_of_hours(
+def test_the_list_has_no_price_for_fast_mode_tools_sound_pictures_and_caches_of_hours(
     reply: dict[str, object], is_listed: bool
 ) -> None:
     assert has_list_price(reply) == is_listed
@@ -152,12 +155,12 @@ def test_cached_tokens_have_their_own_price() -> None:
     assert call_usd(no_list_price, usage) == pytest.approx(0.030 + 0.0015)
 
 
-def test_without_a_price_cached_tokens_cost_at_most_the_usual_one_and_written_ones_nobody_knows() -> None:
+def test_tokens_of_a_cache_without_a_price_of_their_own_have_an_unknown_one() -> None:
     price = PRICE.model_copy(
         update={"usd_per_million_cached_tokens": None, "usd_per_million_cache_written_tokens": None}
     )
     read, written = TokenUsage(1_000, cached_tokens=900), TokenUsage(1_000, cache_written_tokens=900)
-    assert known_usd(price, read) == pytest.approx(0.003)
+    assert known_usd(price, read) is None
     assert known_usd(price, written) is None
     assert known_usd(PRICE, written) == pytest.approx(0.0003 + 0.003375)
 
@@ -212,3 +215,30 @@ def test_many_calls_cost_what_each_does() -> None:
     np.testing.assert_allclose(calls_usd(PRICE, [[400, 100], [0, 1_000_000]]), [0.0012 + 0.0015, 15.0])
     with pytest.raises(InvalidInput, match="token counts: must be >= 0"):
         calls_usd(PRICE, [[1, np.nan]])
+
+
+@pytest.mark.parametrize(
+    ("model", "reply", "prompt_tokens", "usd_per_million"),
+    [
+        ("gpt-5.5", {"service_tier": "default"}, 1_000, 5.0),
+        ("gpt-5.5", {"service_tier": "flex"}, 1_000, 2.5),
+        ("gpt-5.5", {"service_tier": "flex"}, 300_000, 5.0),
+        ("gpt-5.5", {"service_tier": "priority"}, 1_000, 12.5),
+        ("gpt-5.5", {"service_tier": "priority"}, 300_000, None),
+        ("gpt-5.5", {"service_tier": "scale"}, 1_000, None),
+        ("claude-opus-5", {"usage": {"service_tier": "batch"}}, 1_000, 2.5),
+        ("claude-opus-5", {"usage": {"service_tier": "priority"}}, 1_000, None),
+        ("grok-4", {}, 160_000, 6.0),
+    ],
+)
+def test_a_service_tier_has_its_listed_price_or_an_unknown_one(
+    model: str, reply: dict[str, object], prompt_tokens: int, usd_per_million: float | None
+) -> None:
+    usd = known_usd(listed_price(model, ()), TokenUsage(prompt_tokens), service_tier(reply))
+    assert usd == (usd_per_million and pytest.approx(usd_per_million * prompt_tokens / 1e6))
+
+
+def test_the_tokens_of_a_compaction_are_added_to_those_of_the_reply() -> None:
+    message = {"input_tokens": 23_000, "output_tokens": 1_000}
+    steps = [{"type": "compaction", "input_tokens": 180_000, "output_tokens": 3_500}, {"type": "message", **message}]
+    assert TokenUsage.from_openai({**message, "iterations": steps}) == TokenUsage(203_000, 4_500)

@@ -19,6 +19,7 @@ from tests.gateway.provider_case import Provider, running
 
 CHEAP = {"usd_per_million_prompt_tokens": 1.0, "usd_per_million_completion_tokens": 2.0}
 DEAR = {"usd_per_million_prompt_tokens": 10.0, "usd_per_million_completion_tokens": 20.0}
+CACHING = DEAR | {"usd_per_million_cached_tokens": 1.0}
 CHEAP_USD, DEAR_USD = 20e-6, 200e-6
 """Of one call, which takes 10 prompt and 5 completion tokens."""
 ANSWERS = {"a": "The answer is 42.", "b": "answer is 42", "gpt-4o": "The answer is 42."}
@@ -74,7 +75,7 @@ def wait_until(is_true: Callable[[], object], within_s: float = 10.0) -> None:
 
 def config(address: str, folder: Path | None = None, **route: Any) -> dict[str, Any]:
     """The gateway's config for a provider at an address."""
-    at, names = f"{address}/v1", {"a": CHEAP, "b": CHEAP, "dear": DEAR, "judge": DEAR}
+    at, names = f"{address}/v1", {"a": CHEAP, "b": CHEAP, "dear": CACHING, "judge": DEAR}
     models = {name: {"openai": name, "at": at, "price": price, "timeout_s": 2.0} for name, price in names.items()}
     models["dear"]["openai"] = "gpt-4o"
     return {

@@ -9,7 +9,8 @@ import anthropic
 import pytest
 from anthropic import Anthropic
 
-from coe.gateway.anthropic import as_chat
+from coe.gateway.protocols.anthropic import MESSAGES
+from coe.gateway.providers import MISSES_OF_A_PATH
 from tests.gateway.gateway_case import Case, served
 
 pytestmark = pytest.mark.slow
@@ -50,7 +51,8 @@ def calling(*cities: str) -> dict[str, Any]:
 def test_a_message_is_answered_by_the_route(case: Case, tier: str) -> None:
     asked = {**ASK, "system": "Be brief.", "stop_sequences": ["END"], "extra_body": {"temperature": 0.5}}
     if tier == "1":
-        client(case).messages.create(**asked)
+        for _ in range(MISSES_OF_A_PATH + 1):
+            client(case).messages.create(**asked)
         case.settle()
         for proof in case.route.state.proofs.values():
             proof.status = "saving"
@@ -111,14 +113,14 @@ def test_errors_have_anthropics_form(case: Case) -> None:
         "the field is ours to leave out"
     )
     case.settle()
-    case.provider.faults = [404]
+    case.provider.faults = [404, 404]  # for Anthropic's path, then for chat completions
     with pytest.raises(anthropic.NotFoundError) as refusal:
         client(case).messages.create(**ASK)
     assert refusal.value.body == {
         "type": "error",
         "error": {"type": "not_found_error", "message": "The server is not in the mood"},
     }
-    with pytest.raises(anthropic.BadRequestError, match="tools: web_search_20250305 is known to Anthropic"):
+    with pytest.raises(anthropic.BadRequestError, match="tools: web_search_20250305 has no counterpart"):
         client(case).messages.create(**ASK, tools=[{"type": "web_search_20250305", "name": "web_search"}])
 
 
@@ -129,7 +131,7 @@ def test_pictures_and_earlier_thinking_are_translated() -> None:
         {"role": "user", "content": [{"type": "text", "text": "What is it?"}, picture]},
         {"role": "assistant", "content": [thought, {"type": "text", "text": "A cat."}]},
     ]
-    first, second = as_chat({"model": "m", "messages": turns})["messages"]
+    first, second = MESSAGES.as_chat({"model": "m", "messages": turns})["messages"]
     assert first["content"][1] == {"type": "image_url", "image_url": {"url": "data:image/png;base64,AAAA"}}
     assert second == {"role": "assistant", "content": "A cat."}
 

@@ -32,6 +32,8 @@ def scraped(response: httpx.Response) -> dict[str, Samples]:
 @pytest.mark.parametrize("path", ["/metrics", "/v1/metrics"])
 def test_a_scrape_has_requests_dollars_savings_and_alarms(path: str) -> None:
     with served() as case:
+        for team in ("checkout", "search"):
+            case.ask(extra_headers={"x-coe-team": team})
         case.save()
         for team in ("checkout", "search"):
             headers = {"x-coe-team": team}
@@ -44,11 +46,11 @@ def test_a_scrape_has_requests_dollars_savings_and_alarms(path: str) -> None:
         found = scraped(response)
     requests = found["coe_gateway_requests_total"]
     assert requests["cheap", "local", "gpt-4o", "checkout"] == requests["cheap", "local", "gpt-4o", "search"] == 1
-    assert sum(requests.values()) == 3
+    assert sum(requests.values()) == 5
     dollars = found["coe_gateway_cost_usd_total"]
     assert dollars["local", "gpt-4o", "checkout"] == pytest.approx(2 * CHEAP_USD)
-    assert sum(dollars.values()) == pytest.approx(DEAR_USD + 6 * CHEAP_USD)
-    assert found["coe_gateway_tasks"] == {("gpt-4o", "saving"): 1}
+    assert sum(dollars.values()) == pytest.approx(3 * DEAR_USD + 10 * CHEAP_USD)
+    assert found["coe_gateway_tasks"] == {("gpt-4o", "saving"): 3}
     assert found["coe_gateway_alarms"] == {(): 0}
 
 

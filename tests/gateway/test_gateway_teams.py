@@ -65,7 +65,7 @@ def test_a_team_sees_and_judges_its_own_requests(case: Tenants) -> None:
     assert sorted(client["name"] for client in olga["clients"]) == ["anna · payroll", "ben"]
     (route,), (whole,) = ben["routes"], olga["routes"]
     assert route.keys() == whole.keys() - {"forwarded"} | {"team"}, "prompts of others name what is not compared"
-    (task,), (known,) = route["tasks"], whole["tasks"]
+    (task,), (known, _) = route["tasks"], whole["tasks"]
     assert (task.keys(), task["status"], task["seen"]) == (known.keys(), "watching", None)
     assert (route["requests"], route["month"]["usd"], route["unjudged"]) == (1, pytest.approx(200e-6), 1)
     (pair,) = anna["routes"][0]["pairs"]

@@ -249,6 +249,8 @@ def test_adding_up_gives_the_bill_and_the_evidence_that_repeating_gives(
     (added, few), (one_by_one, many) = shared(10), shared(10**9)
     assert few < many / 2
     assert sum(month.requests for month in added.bill.months.values()) == 10_000
+    assert added.bill.totals.alone_usd == pytest.approx(one_by_one.bill.totals.alone_usd, rel=1e-3)
+    added.bill.totals.alone_usd = one_by_one.bill.totals.alone_usd  # an estimate, which depends on the order
     assert added.bill == one_by_one.bill
     assert (added.requests, added.conversations) == (one_by_one.requests, one_by_one.conversations)
     (ours,), (theirs,) = added.proofs.values(), one_by_one.proofs.values()

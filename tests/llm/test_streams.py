@@ -9,7 +9,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.llm.streams import ForwardedStream, as_openai_writes, as_stream, assembled, events_in, with_plain_texts
+from coe.llm.streams import (
+    ForwardedStream,
+    as_openai_writes,
+    as_stream,
+    assembled,
+    events_in,
+    whole_events,
+    with_plain_texts,
+)
 
 texts = st.text(st.characters(exclude_categories=["Cs"]), max_size=120)
 calls = st.builds(
@@ -167,3 +175,43 @@ def test_a_reply_of_any_server_is_written_as_openai_writes_it() -> None:
     assert as_openai_writes(reply({"role": "assistant", "content": "Hi"})) == reply(
         {"role": "assistant", "content": "Hi"}
     )
+
+
+@pytest.mark.parametrize("end", [b"\n", b"\r\n", b"\r"])
+def test_events_are_read_as_their_specification_says_wherever_a_stream_is_cut(end: bytes) -> None:
+    lines = [
+        b'\xef\xbb\xbfdata:{"a":',
+        b": a comment",
+        b"data: 1}",
+        b"",
+        b"id: 7",
+        b"event: error",
+        b"data: overloaded",
+        b"",
+        b"",
+    ]
+    stream = end.join(lines)
+    for cut in range(len(stream)):
+        first, held = whole_events(stream[:cut])
+        second, _ = whole_events(held + stream[cut:])
+        assert [*events_in(first), *events_in(second)] == [{"a": 1}, {"error": "overloaded"}]
+
+
+@pytest.mark.parametrize("damage", [b'data: {"choices": [{"del', b'data: {"error": {"message": "x"}}'])
+def test_a_stream_with_a_damaged_event_or_an_error_is_no_reply(damage: bytes) -> None:
+    first, *rest = as_stream(reply({"content": "Hi"}), with_usage=False)
+    assert assembled(list(events_in(b"".join([first, damage, b"\n\n", *rest])))) is None
+
+
+@pytest.mark.parametrize("text", ["Cut it at </think> here.", "Use `</think>`.", "Both <think> and</think> are tags."])
+def test_a_tag_that_a_text_mentions_ends_no_thinking(text: str) -> None:
+    assert with_plain_texts(reply({"content": text})) == reply({"content": text})
+
+
+@pytest.mark.parametrize(("name", "is_kept"), [("call_1", True), ("call_0", False), ("functions.f:0", False)])
+def test_the_id_of_a_tool_call_is_one_that_any_provider_takes_back(name: str, is_kept: bool) -> None:
+    call = {"id": name, "function": {"name": "f", "arguments": "{}"}}
+    written = as_openai_writes(reply({"tool_calls": [call, call]}), taken_ids={"call_0"})
+    first, second = (each["id"] for each in written["choices"][0]["message"]["tool_calls"])
+    assert (first == name) == is_kept
+    assert second not in (first, name)

@@ -297,3 +297,14 @@ def test_a_client_that_no_gateway_knows_cannot_be_forgotten(tmp_path: Path, caps
     found = project(tmp_path, "http://127.0.0.1:9")
     assert run(["forget", "shop", str(found.folder)]) == 2
     assert "has nothing of that client, got shop; run this on the gateway's node" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_the_file_of_a_key_is_never_packed(tmp_path: Path) -> None:
+    from coe.project.rollout import travelling
+
+    model = "{openai: gpt-5.5, key: ./azure.txt}"
+    (tmp_path / "coe.yaml").write_text(f"models: {{a: {model}, b: {model}}}\nroutes: {{r: {{ask: [a], else: b}}}}\n")
+    for name in ("azure.txt", "labels.txt"):
+        (tmp_path / name).write_text("0123abcd")
+    assert travelling(coe.open(tmp_path), ["azure.txt"]).travelling == (Path("labels.txt"),)

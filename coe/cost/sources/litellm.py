@@ -2,7 +2,8 @@
 
 A mapping of model to ``litellm_provider``, ``mode`` and prices in dollars per token: ``input_cost_per_token``,
 ``output_cost_per_token``, those of `SPECIAL` for cached and reasoning tokens, and per call ``input_cost_per_request`` or
-``input_cost_per_query``. Prices for long prompts end in ``_above_200k_tokens``, or another length. ``deprecation_date`` is the
+``input_cost_per_query``. Prices for long prompts end in ``_above_200k_tokens``, or another length, and those of service tiers in
+``_flex``, ``_priority`` or ``_batches``. ``deprecation_date`` is the
 day on which the provider switches the model off. The entry ``sample_spec`` explains the format and is no model. The file does not
 say the day of its prices.
 """
@@ -40,6 +41,8 @@ SPECIAL = {
 """Prices that many models lack: these tokens then cost the same as others."""
 LONGER = re.compile(r"(?<=^input_cost_per_token)_above_(\d+)k_tokens$")
 """The ending of the keys with prices for prompts above so many thousand tokens."""
+TIERS = {"_flex": "flex", "_priority": "priority", "_batches": "batch"}
+"""The ending of a service tier's keys -> its name in replies."""
 
 
 def read(path: Path, asked: PriceOptions) -> PriceReading:
@@ -84,7 +87,8 @@ def _price(reading: PriceReading, where: str, model: str, entry: dict[str, Any],
     """The price of one model; None where there is none, or a wrong one, which is reported."""
     lengths = {int(ending[1]) * 1000: ending[0] for ending in map(LONGER.search, entry) if ending}
     found: dict[str, float] = {}
-    for key in (name + ending for ending in ("", *lengths.values()) for name in (*USUAL, *SPECIAL)):
+    endings = [length + tier for length in ("", *lengths.values()) for tier in ("", *TIERS)]
+    for key in (name + ending for ending in endings for name in (*USUAL, *SPECIAL)):
         value = entry.get(key)
         if value is None:
             continue
@@ -95,6 +99,12 @@ def _price(reading: PriceReading, where: str, model: str, entry: dict[str, Any],
     if not any(found.get(key) for key in USUAL):
         return None
     longer = [{"above_prompt_tokens": n, **_per_token(found, ending)} for n, ending in sorted(lengths.items())]
+    tiers = [
+        {"tier": tier, "above_prompt_tokens": n, **_per_token(found, length + ending)}
+        for ending, tier in TIERS.items()
+        for n, length in [(0, ""), *sorted(lengths.items())]
+        if all(key + length + ending in found for key in TOKENS)
+    ]
     build = partial(
         ApiPrice,
         model=model,
@@ -102,6 +112,7 @@ def _price(reading: PriceReading, where: str, model: str, entry: dict[str, Any],
         **_per_token(found),
         usd_per_call=found.get("input_cost_per_request", 0.0) + found.get("input_cost_per_query", 0.0),
         usd_for_long_prompts=longer,
+        usd_for_service_tiers=tiers,
         ends=entry.get("deprecation_date") or None,
         source=reading.source,
         date=day,

@@ -20,7 +20,7 @@ from coe.gateway.accounting.billing import Billing
 from coe.gateway.calls import CHAT, JSON, ProviderRequest, Unreachable
 from coe.gateway.config import GatewayConfig
 from coe.gateway.exchange import Exchange
-from coe.gateway.forwarding import billed_as, content_of, forward, provider_request
+from coe.gateway.forwarding import billed_as, check_destination, content_of, forward, provider_request
 from coe.gateway.providers import Pools, Provider
 from coe.gateway.service import GatewayService
 from coe.llm.base_url import OpenAIAddress
@@ -78,13 +78,14 @@ class OwnKeys:
     async def _answer(self, exchange: Exchange, client: Client, most_bytes: int) -> None:
         assert client.key is not None
         body, request = await content_of(exchange, most_bytes)
-        model, is_named = self._model(str(request.get("model")))
+        check_destination(request, self._service.config.models)
+        model, is_named = self._model(str(request.get("model") or exchange.deployment))
         await self._check_key_counts(model)
         is_chat = exchange.method == "POST" and exchange.target.startswith(CHAT)
         if is_named and isinstance(body, bytes):
             body = model.written(body, request, is_chat=is_chat)
         price_of = None if is_named else billed_as(request, self._service.config.models)
-        outgoing = provider_request(exchange, body, model=price_of, with_account=True)
+        outgoing = provider_request(exchange, body, model=price_of, with_account=True, named=request.get("model"))
         is_whole = is_chat and bool(request) and request.get("stream") is not True
         own = TIER if is_chat else ()
         reply = await forward(exchange, self._apart(model), outgoing, client.key, whole=is_whole, own=own)
@@ -112,7 +113,7 @@ class OwnKeys:
         if name in self._service.routes:
             return self._service.routes[name].expensive, True
         if (named := self._service.model(name)) is None:
-            return expensive[0], False
+            return self._service.default_for(name).expensive, False
         if any(named.origins <= model.origins for model in expensive):
             return named, True
         remedy = (

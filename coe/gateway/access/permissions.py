@@ -37,6 +37,7 @@ MODELS: dict[str, Least] = {
     "POST /completions": "team",
     "POST /responses": "team",
     "POST /responses/input_tokens": "team",
+    "POST /responses/compact": "team",
     "POST /messages": "team",
     "POST /messages/count_tokens": "team",
     "POST /embeddings": "team",
@@ -57,8 +58,8 @@ MODELS: dict[str, Least] = {
 """Requests to models, below `/v1` or without it. They answer, and give nobody access to what is stored at the provider."""
 REMEMBERED = 20_000
 """Stored replies whose teams are known."""
-READ_BYTES = 2_000
 _ID = re.compile(rb'"id"\s*:\s*"(resp_[A-Za-z0-9_-]{1,200})"')
+_STORED = re.compile(r"/responses/(resp_[A-Za-z0-9_-]+)(?:/cancel|/input_items)?")
 _MODEL = re.compile(r"/models/[\w.:@+/-]+", re.ASCII)
 """The path of a model. A percent sign would be decoded once more by whoever is next, and could lead to other endpoints."""
 
@@ -85,23 +86,35 @@ def check(client: Client, method: str, path: str, opened: Collection[str]) -> No
 
 
 class StoredReplies:
-    """The latest replies that the provider stores (`/responses`), by id, with their teams: only these may continue them.
-
-    Older ones are known to whoever has their ids, which cannot be guessed.
+    """The latest replies that the provider stores (`/responses`), by id, with their teams: only these may continue, read,
+    cancel or delete them. Older ones may be continued by whoever has their ids, which cannot be guessed.
     """
 
     def __init__(self) -> None:
-        self._teams: OrderedDict[str, str] = OrderedDict()
+        self._replies: OrderedDict[str, tuple[str, str]] = OrderedDict()
+        """Id -> the team, and the model that its request named."""
 
     def check(self, client: Client, request: Mapping[str, Any]) -> None:
         """Raise `Refused` for a request that continues another team's reply."""
-        team = self._teams.get(str(request.get("previous_response_id")))
-        if team is not None and team != team_of(client.name):
+        known = self._replies.get(str(request.get("previous_response_id")))
+        if known is not None and known[0] != team_of(client.name):
             raise Refused("previous_response_id is a reply to another team of this gateway.", 403)
 
-    def add(self, client: Client, beginning: bytes) -> None:
+    def is_own(self, client: Client, path: str) -> bool:
+        """True for the path of a reply to this client's team."""
+        return self._at(path)[0] == team_of(client.name)
+
+    def model_at(self, path: str) -> str | None:
+        """The model whose provider has the reply at a path; None for any other path."""
+        return self._at(path)[1]
+
+    def add(self, client: Client, model: str, beginning: bytes) -> None:
         """Remember whose reply it is. beginning: of the provider's response, whole or a stream."""
-        if (found := _ID.search(beginning[:READ_BYTES])) is not None:
-            self._teams[found[1].decode()] = team_of(client.name)
-            if len(self._teams) > REMEMBERED:
-                self._teams.popitem(last=False)
+        if (found := _ID.search(beginning)) is not None:
+            self._replies[found[1].decode()] = team_of(client.name), model
+            if len(self._replies) > REMEMBERED:
+                self._replies.popitem(last=False)
+
+    def _at(self, path: str) -> tuple[str | None, str | None]:
+        found = _STORED.fullmatch(path)
+        return self._replies.get(found[1] if found else "", (None, None))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 import uuid
 from collections import Counter
@@ -9,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 from coe.cost.hosted import listed_price
-from coe.cost.tokens import TokenUsage, known_usd
+from coe.cost.tokens import TokenUsage, known_usd, missing_price
 from coe.gateway.accounting.in_flight_calls import BegunCalls
 from coe.gateway.calls import CHEAP, OTHER, Call
 from coe.gateway.config import LanguageModel
@@ -17,6 +18,8 @@ from coe.ledger import Ledger, LedgerLimits
 from coe.types import TokenPrice
 from coe.types.records import BatchRun, NodeSpan, Record
 from coe.web.clock import now_s
+
+log = logging.getLogger("coe.gateway")
 
 SPAN_S = 10.0
 """Seconds of each span in which the rent of one's own servers is recorded."""
@@ -61,6 +64,7 @@ class Billing:
         self._under_way: Counter[str] = Counter()
         self._busy_s: dict[str, tuple[float, float]] = {}
         """Model -> (seconds that a call in flight since the start would have been charged, time of that sum)."""
+        self._warned: set[tuple[str, str]] = set()
         self._ledger: Ledger | None = None
         self._begun: BegunCalls | None = None
         if ledger_dir is not None:
@@ -92,7 +96,9 @@ class Billing:
             busy_s = shared_s
             call.usd = model.usd_per_hour * busy_s / SECONDS_PER_HOUR
         elif call.has_list_price:
-            call.usd = known_usd(price, usage)
+            call.usd = known_usd(price, usage, call.service_tier)
+            if call.usd is None and price is not None and usage is not None:
+                self._warn_once(call.model, missing_price(price, usage, call.service_tier))
         fee_usd = 0.0 if busy_s or call.replica is not None or call.usd is None else call.usd
         request = call.request
         self.record(
@@ -112,6 +118,11 @@ class Billing:
                 unpriced=int(call.usd is None),
             )
         )
+
+    def _warn_once(self, model: str, key: str) -> None:
+        if (model, key) not in self._warned:
+            self._warned.add((model, key))
+            log.warning("calls of %s have an unknown price: add %s to its price in coe.yaml", model, key)
 
     def _listed(self, call: Call) -> TokenPrice | None:
         """The price of a model that the config does not name. The list has none for what a server of one's own answers."""

@@ -208,6 +208,8 @@ def is_whole(reply: Json) -> bool:
     """True for a reply that its model has ended itself; also where its server gives no reason for the end."""
     try:
         reason = reply["choices"][0].get("finish_reason")
+        if reply.get("error") or reply["choices"][0].get("error"):
+            return False
     except (LookupError, TypeError, AttributeError):
         return False
     return reason is None or str(reason).lower().replace("-", "_") in WHOLE

@@ -19,12 +19,12 @@ from types import MappingProxyType
 import numpy as np
 
 from coe.cost.model import HOURS_PER_MONTH
-from coe.cost.tokens import TokenUsage, has_list_price, known_usd
+from coe.cost.tokens import TokenUsage, has_list_price, known_usd, service_tier
 from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.answers import Json, is_whole
 from coe.gateway.routes.judging import Question
 from coe.gateway.routes.logs import LoggedCall
-from coe.gateway.routes.money import is_few
+from coe.gateway.routes.money import Bill, is_few
 from coe.gateway.routes.proof import CHECKED, SAVES_AT_LEAST, Judgement, Proof
 from coe.gateway.routes.route import Route
 from coe.gateway.routes.routing import Observation, Routing
@@ -137,7 +137,10 @@ class Survey:
         route = (
             self.route if judge is None or self.route.judge else self.route.model_copy(update={"judge": "check:judge"})
         )
-        state, members = RouteState(route, tasks=self._tasks), self.route.members
+        state, members = (
+            RouteState(route, tasks=self._tasks, bill=Bill(self._prices.get(route.expensive))),
+            self.route.members,
+        )
         rng, is_judged = np.random.default_rng(0), judge is not None
         for place, number in enumerate(self._chosen):
             call, cheap = self.calls[number], replies[place * len(members) : (place + 1) * len(members)]
@@ -146,7 +149,10 @@ class Survey:
             groups = tuple(routing.comparison.groups([*cheap, call.reply]).tolist())
             charged = (*map(self._charge, members, cheap), self._logged_usd(call))
             alike = routing.comparison.alike([*cheap, call.reply])
-            observation = Observation(str(number), groups, charged, alike=alike, chance=float(rng.random()))
+            usages = (*(None for _ in cheap), call.usage)
+            observation = Observation(
+                str(number), groups, charged, usages=usages, alike=alike, chance=float(rng.random())
+            )
             judge_here = judges.get(route.of(routing.entry).judge, judge)
             for event in state.observe(routing, observation, 0.0):
                 if isinstance(event, Question) and judge_here is not None:
@@ -164,16 +170,20 @@ class Survey:
         """The charge of a model for a reply."""
         if reply is None:
             return 0.0
-        return self._usd(member, TokenUsage.if_known(reply.get("usage")) if has_list_price(reply) else None)
+        return self._usd(
+            member, TokenUsage.if_known(reply.get("usage")) if has_list_price(reply) else None, service_tier(reply)
+        )
 
     def _logged_usd(self, call: LoggedCall) -> float | None:
         """The charge of the expensive model: by today's price, or as logged."""
-        usd = self._usd(self.route.expensive, call.usage if has_list_price(call.reply) else None)
+        usd = self._usd(
+            self.route.expensive, call.usage if has_list_price(call.reply) else None, service_tier(call.reply)
+        )
         return call.usd if usd is None else usd
 
-    def _usd(self, model: str, usage: TokenUsage | None) -> float | None:
+    def _usd(self, model: str, usage: TokenUsage | None, tier: str | None = None) -> float | None:
         """The cost of a call by the token; nothing on a server that is paid by the hour."""
-        return 0.0 if model in self.usd_per_hour else known_usd(self._prices[model], usage)
+        return 0.0 if model in self.usd_per_hour else known_usd(self._prices[model], usage, tier)
 
 
 @dataclass(frozen=True)

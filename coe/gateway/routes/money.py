@@ -7,8 +7,8 @@
 
 Where the expensive model was asked, its own charge is used. For the other requests the tokens of the cheap reply are priced as if
 the expensive model had written them, and corrected by the ratio between the two in requests with both replies. Every cheap model
-has a ratio of its own, since models count the tokens of one text differently. An expensive model that is asked less often finds
-its prompt cache cold more often: such a charge is corrected to the earlier rate of cache hits.
+has a ratio of its own for each task, since models count the tokens of one text differently. An expensive model that is asked less
+often finds its prompt cache colder: all such prices are those of the cache that it would have had (`prompt_cache`).
 
 A client is a token's name, with a team or feature where the request named one. The cost of learning belongs to no client. Unknown
 prices stay unknown: a call without one is counted in `unknown_calls` and adds nothing.
@@ -17,8 +17,8 @@ prices stay unknown: a call without one is counted in `unknown_calls` and adds n
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
 from functools import lru_cache, reduce
 from typing import Annotated, NamedTuple
@@ -47,6 +47,11 @@ class Estimate(NamedTuple):
     high: float
 
 
+SHADOW_BUDGET, BUDGET_REQUESTS = 0.025, 10_000
+"""A route may cost so much more than its expensive model alone; the budget for so many requests is there from the start. The
+documented limit is 3%: the rest is for comparisons that are in flight when the budget ends."""
+SLOWS_WITHIN = 20
+"""Shadow mode compares fewer and fewer requests once the budget that is left is the price of so many."""
 MAX_SLOTS = 100
 """The most points of a month's course."""
 MAX_CLIENTS, OTHERS, NOBODY = 1_000, "others", ""
@@ -89,14 +94,16 @@ class Month:
     learning_usd: float = 0.0
     """The part of `usd` that served only to learn: watching, checks and judges."""
     unknown_calls: int = 0
+    unknown_forwarded: int = 0
+    """Those of them that would have been made without the gateway, too, and so change no saving."""
     expensive_usd: Annotated[float, Field(alias="dear_usd")] = 0.0
     """The expensive model's charges for the requests that it was asked, as if its cache had been warm."""
     cold_cache_usd: float = 0.0
     """The extra charge for these because its prompt cache was cold."""
     unasked: dict[str, int] = field(default_factory=dict)
-    """Model -> number of requests that it answered without the expensive model being asked."""
+    """Key in `Bill.pairs` -> number of requests that its model answered without the expensive model being asked."""
     unasked_usd: dict[str, float] = field(default_factory=dict)
-    """Model -> the cost of its replies to these at the expensive model's price."""
+    """The same key -> the cost of its replies to these at the expensive model's price."""
     failed: int = 0
     """Requests that ended in an error of the provider, or without a response."""
     rent_usd: float = 0.0
@@ -193,6 +200,19 @@ class Pairs:
         return Estimate(ratio * x, max(0.0, ratio * x - _CONFIDENT * error), ratio * x + _CONFIDENT * error)
 
 
+@dataclass(slots=True)
+class Totals:
+    """Sums over all months, without idle servers. `alone_usd` is the estimate at the time of each request."""
+
+    requests: int = 0
+    usd: float = 0.0
+    alone_usd: float = 0.0
+
+
+Warm = Callable[[TokenUsage], TokenUsage]
+"""Gives a call's tokens with the prompt cache of a model that answers every request."""
+
+
 @dataclass
 class Bill:
     """The bill of one route."""
@@ -204,23 +224,31 @@ class Bill:
     over_time: dict[str, Timeline] = field(default_factory=dict)
     """Month -> its sums over time, all clients together."""
     pairs: dict[str, Pairs] = field(default_factory=dict)
-    """Cheap model -> its pairs."""
-    cached_tokens: int = 0
-    """Prompt tokens that the provider's cache served while the expensive model answered every request."""
-    prompt_tokens: int = 0
-    """All prompt tokens of that time."""
+    """Cheap model, alone or followed by a task -> its pairs."""
+    totals: Totals = field(default_factory=Totals)
 
     @property
     def months(self) -> dict[str, Month]:
         """The sums over all clients."""
         return {name: reduce(Month.__add__, clients.values()) for name, clients in self.by_client.items()}
 
-    def add_forwarded(
-        self, usd: float | None, at_s: float, usage: TokenUsage | None = None, client: str = NOBODY, model: str = ""
-    ) -> None:
+    @property
+    def shadow_share(self) -> float:
+        """The share of its usual requests that shadow mode may compare now, so that the route stays within `SHADOW_BUDGET`."""
+        totals = self.totals
+        if not totals.requests or totals.alone_usd <= 0:
+            return 1.0
+        extra = (totals.usd - totals.alone_usd) * totals.requests / totals.alone_usd  # in requests of the mean price
+        return min(1.0, max(0.0, (SHADOW_BUDGET * max(BUDGET_REQUESTS, totals.requests) - extra) / SLOWS_WITHIN))
+
+    def add_forwarded(self, usd: float | None, at_s: float, client: str = NOBODY, model: str = "") -> None:
         """Add a request that only the expensive model was asked."""
-        usual = self._as_usual(usd, usage, is_first=False)
-        self._enter(at_s, client, (usd,), Month(requests=1, expensive_usd=usual), (model,))
+        part = Month(requests=1, expensive_usd=usd or 0.0, unknown_forwarded=int(usd is None))
+        self._enter(at_s, client, (usd,), part, (model,))
+
+    def add_cold(self, usd: float, at_s: float, client: str) -> None:
+        """Record that a part of a forwarded request's price was due to a cache that an earlier cheap reply had left cold."""
+        self._enter(at_s, client, (), Month(expensive_usd=-usd, cold_cache_usd=usd))
 
     def add(
         self,
@@ -236,6 +264,8 @@ class Bill:
         is_paid: bool = False,
         client: str = NOBODY,
         models: Sequence[str] = (),
+        task: str = "",
+        warm: Warm | None = None,
     ) -> float:
         """Add a request that cheap models were asked, too; returns the dollars that served only to learn.
 
@@ -247,26 +277,31 @@ class Bill:
         is_late: True where that one answered, since it was faster.
         is_paid: True where `add_forwarded` has added the request itself, when its reply was sent.
         models: the names of the cheap ones, then of the expensive one.
+        warm: for a task that uses a prompt cache.
         """
         is_early = is_first and bool(replies) and not is_late
         to_learn = (expensive,) if is_early else () if is_first else tuple(cheap)
         to_answer = (expensive,) if not is_first else tuple(cheap) if is_early else (*cheap, expensive)
         part = Month(requests=1, early=int(is_early))
         learning_usd = sum(self.add_learning(usd, at_s) for usd in to_learn)
-        like = {name: self._like(name, usages[place] if usages else None) for name, place in replies.items()}
         if is_early and not is_expensive_known:
-            name = next(iter(replies))
-            part.unasked, part.unasked_usd = {name: 1}, {name: like[name]}
+            name, place = next(iter(replies.items()))
+            key = self._key(name, task, warm)
+            part.unasked, part.unasked_usd = {key: 1}, {key: self._like(key, usages[place] if usages else None, warm)}
             self._enter(at_s, client, to_answer, part, models)
             return learning_usd
         usual = expensive or 0.0
         if not is_paid:
-            usual = self._as_usual(expensive, usages[len(cheap)] if len(usages) > len(cheap) else None, is_first)
+            usage = usages[len(cheap)] if len(usages) > len(cheap) else None
+            usual = self.as_usual(usual, usage, warm if is_first else None)
             part.expensive_usd, part.cold_cache_usd = usual, (expensive or 0.0) - usual
             self._enter(at_s, client, to_answer, part, models if is_first else models[-1:])
         if is_expensive_known and expensive is not None:
-            for name, usd in like.items():
-                self.pairs.setdefault(name, Pairs()).add(usd, usual)
+            for name, place in replies.items():
+                own = f"{name} {task}".strip()
+                for key in {own} if warm else {own, name}:
+                    like = self._like(key, usages[place] if usages else None, warm)
+                    self.pairs.setdefault(key, Pairs()).add(like, usual)
         return learning_usd
 
     def add_cancelled(self, usd: float | None, at_s: float, client: str, model: str = "") -> None:
@@ -276,7 +311,7 @@ class Bill:
     def add_rent(self, rent: RentPart, at_s: float, client: str, model: str, *, is_expensive: bool) -> None:
         """Add a client's part of the rent of one model's servers."""
         part = Month(rent_usd=sum(rent), idle_usd=rent.idle_usd, expensive_idle_usd=is_expensive * rent.idle_usd)
-        self._enter(at_s, client, (rent.idle_usd,), part, (model,))
+        self._enter(at_s, client, (rent.idle_usd,), part, (model,), is_rent=True)
 
     def add_failed(self, at_s: float, client: str) -> None:
         """Record that a request ended in an error. Its calls are added like those of any other."""
@@ -327,10 +362,10 @@ class Bill:
         idle_usd = of.expensive_idle_usd
         return Estimate(*(max(usd + min(0.0, idle_usd), known + idle_usd) for usd in total))
 
-    def expected(self, name: str, usage: TokenUsage | None) -> float | None:
+    def expected(self, name: str, usage: TokenUsage | None, task: str = "", warm: Warm | None = None) -> float | None:
         """The expensive model's charge for a request, from the tokens of a cheap model's reply to it; None without any pairs."""
-        pairs = self.pairs.get(name)
-        return None if pairs is None or pairs.x <= 0 else self._like(name, usage) * pairs.y / pairs.x
+        pairs = self.pairs.get(key := self._key(name, task, warm))
+        return None if pairs is None or pairs.x <= 0 else self._like(key, usage, warm) * pairs.y / pairs.x
 
     def forget(self, client: str) -> None:
         """Move a client's sums, and those of its teams, to `OTHERS`."""
@@ -345,11 +380,20 @@ class Bill:
                 clients[OTHERS] = clients.pop(name) + clients.get(OTHERS, Month())
 
     def _enter(
-        self, at_s: float, client: str, charged: Sequence[float | None], part: Month, models: Sequence[str] = ()
+        self,
+        at_s: float,
+        client: str,
+        charged: Sequence[float | None],
+        part: Month,
+        models: Sequence[str] = (),
+        *,
+        is_rent: bool = False,
     ) -> None:
         """Add these charges, and a part with all else, to the sums of a client and to those over time."""
         part.usd = sum(usd or 0.0 for usd in charged)
         part.unknown_calls = sum(usd is None for usd in charged)
+        if not is_rent:
+            self._add_to_totals(part)
         self.over_time.setdefault(month_of(at_s), Timeline()).add(at_s, part)
         part.by_model = {model: usd for model, usd in zip(models, charged, strict=False) if model and usd}
         self.sums_of(month_of(at_s), client).include(part)
@@ -362,26 +406,31 @@ class Bill:
             client = client if client in clients or len(clients) < 2 * MAX_CLIENTS else OTHERS
         return clients.get(client) or clients.setdefault(client, Month())
 
-    def _like(self, name: str, usage: TokenUsage | None) -> float:
+    def _add_to_totals(self, part: Month) -> None:
+        self.totals.requests += part.requests
+        self.totals.usd += part.usd
+        self.totals.alone_usd += part.expensive_usd
+        for key, usd in part.unasked_usd.items():
+            pairs = self.pairs.get(key)
+            self.totals.alone_usd += part.usd if pairs is None or pairs.x <= 0 else usd * pairs.y / pairs.x
+
+    def _key(self, name: str, task: str, warm: Warm | None) -> str:
+        """The key of the pairs for a cheap model's reply: its task's, or, without these and a cache, all of the model's."""
+        own = f"{name} {task}".strip()
+        return own if warm or self.pairs.get(own, Pairs()).count >= 2 else name
+
+    def _like(self, key: str, usage: TokenUsage | None, warm: Warm | None) -> float:
         """The cost of a cheap reply at the expensive model's price; the mean of others where its tokens are unknown."""
         if self.price is None or not self.price.is_by_token:
             return 1.0
         if usage is None:
-            pairs = self.pairs.get(name, Pairs())
+            pairs = self.pairs.get(key, Pairs())
             return pairs.x / pairs.count if pairs.count else 0.0
-        return call_usd(self.price, TokenUsage(usage.prompt_tokens, usage.completion_tokens))
+        usage = TokenUsage(usage.prompt_tokens, usage.completion_tokens)
+        return call_usd(self.price, warm(usage) if warm else usage)
 
-    def _as_usual(self, usd: float | None, usage: TokenUsage | None, is_first: bool) -> float:
-        """A charge of the expensive model, corrected to the cache hits of a model that answers every request."""
-        if usd is None or usage is None or self.price is None:
-            return usd or 0.0
-        if not is_first:
-            self.cached_tokens += usage.cached_tokens
-            self.prompt_tokens += usage.prompt_tokens
+    def as_usual(self, usd: float, usage: TokenUsage | None, warm: Warm | None) -> float:
+        """A charge of the expensive model, corrected to the prompt cache of a model that answers every request."""
+        if usage is None or warm is None or self.price is None or not (listed_usd := call_usd(self.price, usage)):
             return usd
-        cached = usage.prompt_tokens * self.cached_tokens // self.prompt_tokens if self.prompt_tokens else 0
-        if cached <= usage.cached_tokens:
-            return usd
-        written = min(usage.cache_written_tokens, usage.prompt_tokens - cached)
-        warm = replace(usage, cached_tokens=cached, cache_written_tokens=written)
-        return usd - call_usd(self.price, usage) + call_usd(self.price, warm)
+        return usd * call_usd(self.price, warm(usage)) / listed_usd

@@ -1,6 +1,6 @@
 """The prompts of a route, sorted into tasks, and the form of the expensive model's replies to each: a few words, or prose.
 
-    prompt = prompts.of(request, team, comparisons, texts)      # Prompt(key="19d3db73", words="Classify the ticket ...")
+    prompt = prompts.of(system, team, comparisons, texts)       # Prompt(key="19d3db73", words="Classify the ticket ...")
     prompts.count(prompt.marks)
     prompts.record(prompt.histories, read(comparisons, reply))  # the expensive model's
     prompts.replies[prompt.history].fitting(comparisons)        # how to compare the next one; None for prose
@@ -14,8 +14,6 @@ Cheap models are asked only where the replies so far show what to compare. So pr
 
 from __future__ import annotations
 
-import hashlib
-import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,6 +21,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from coe.gateway.routes.answers import SHORT, Comparison, text_of
+from coe.gateway.routes.identity import salted
 
 LATEST = 0.1
 """The weight of the latest reply in the shares of a `ReplyHistory`."""
@@ -63,6 +62,8 @@ class Prompt(NamedTuple):
     """The key of its system prompt."""
     marks: tuple[str, ...] = ()
     """What `Prompts.count` counts of it."""
+    owner: str = ""
+    """`owner_of` its client. Replies have the same form for all owners, but each has a task of its own."""
 
     @property
     def history(self) -> str:
@@ -158,7 +159,7 @@ class Prompts:
 
     def of(
         self,
-        request: Mapping[str, Any],
+        system: str,
         team: str,
         comparisons: Sequence[Comparison],
         texts: tuple[str, str, str],
@@ -166,11 +167,11 @@ class Prompts:
     ) -> Prompt:
         """The prompt of a text request.
 
-        texts: `prompt_texts`.   named: what `entry_for` returned.
+        system: the key of its system prompt, if it has one.   texts: `prompt_texts`.   named: what `entry_for` returned.
         """
         told, first, last = texts
         asked = next((each for each in comparisons if each.clause), None)
-        asks, system = "" if asked is None else asked.kind, system_key(request) if told else ""
+        asks = "" if asked is None else asked.kind
         if named:
             return Prompt(salted(system, named), named, asks, system)
         if asked is not None:
@@ -225,19 +226,6 @@ class Prompts:
             others = self.replies.setdefault(REST, ReplyHistory())
             others.forwarded, others.usd = others.forwarded + gone.forwarded, others.usd + gone.usd
         return self.replies.setdefault(key, ReplyHistory())
-
-
-def system_key(request: Mapping[str, Any], schema: Any = None) -> str:
-    """Fingerprint of a request's system prompt, digits aside, and of the schema that its reply must follow."""
-    system = [m.get("content") for m in request["messages"] if m.get("role") in ("system", "developer")]
-    text = json.dumps([system, schema], sort_keys=True).encode().translate(None, b"0123456789")
-    return hashlib.sha256(text).hexdigest()[:8]
-
-
-@lru_cache(maxsize=4096)
-def salted(*parts: str) -> str:
-    """A fingerprint of several texts."""
-    return hashlib.sha256("\0".join(parts).encode(errors="replace")).hexdigest()[:8]
 
 
 @lru_cache(maxsize=4096)

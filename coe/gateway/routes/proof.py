@@ -61,6 +61,8 @@ DRIFTS = (1.5, 3.0, 10.0)
 """The rates that the alarm looks for, as multiples of the promised one."""
 RECENT = 500
 """The approximate number of recent requests that decide whether asking the cheap models first still pays."""
+UNFINISHED = 2.0
+"""The margin on how often conversations go on, and reach the expensive model: those in progress look as if they did neither."""
 MAX_VERSIONS = 10
 """The most names for one model's versions; with more, the names do not identify versions."""
 NEVER_COUNTED = 2**53
@@ -88,6 +90,8 @@ class Tally:
     judged_worse: int = 0
     early_usd: float = 0.0
     """The expensive model's charges for the early answers."""
+    postponed_usd: float = 0.0
+    """The part of these that is paid all the same if their conversations reach that model later, whose cache lacks them."""
     unknown: int = 0
     """Requests for which its answer is unknown, because a model that it needed did not reply."""
     by_weight: dict[int, int] = field(default_factory=dict)
@@ -153,6 +157,12 @@ class Proof:
     """The number of strictnesses with which each ensemble is tested, the strictest first; 0 where answers are equal or not."""
     questions: int = 0
     """Requests whose replies a judge was asked to compare, for such a proof."""
+    follow_ups: int = 0
+    """Requests among `seen` that continue a conversation."""
+    recent_usd: float = 0.0
+    """The expensive model's cost of a recent request with a prompt cache: a moving mean."""
+    is_scoped: bool = False
+    """False in the files of release 0.3.0 and earlier, whose tasks were not told apart by owner and tools."""
 
     def promise(self, worse: float) -> None:
         """Change the promise and keep the evidence.
@@ -183,6 +193,8 @@ class Proof:
         *,
         will_be_judged: bool,
         weight: int = 1,
+        postponed_usd: float = 0.0,
+        is_follow_up: bool = False,
     ) -> None:
         """Count a watched request.
 
@@ -191,6 +203,7 @@ class Proof:
         expensive model's last. weight: of the judge's answer; 0 where he is not asked.
         """
         self.seen += 1
+        self.follow_ups += is_follow_up
         for name, charged in usd.items():
             self.usd[name] = self.usd.get(name, 0.0) + (charged or 0.0)
             if charged is None:
@@ -200,6 +213,7 @@ class Proof:
             if answer is not None and is_known:
                 tally.early += 1
                 tally.early_usd += list(usd.values())[-1] or 0.0
+                tally.postponed_usd += postponed_usd
                 differs = not answer == expensive >= 0
                 tally.worse += differs * weight
                 tally.judged_worse += differs and not will_be_judged
@@ -351,8 +365,17 @@ class Proof:
         if self.usd.get(expensive, 0.0) <= 0 or not known or self.lacks_price({*members, expensive}):
             return None
         cheap_usd = sum(self.usd.get(member, 0.0) * self._all_per_priced(member) for member in members)
-        saved_usd = (1 - checked) * self.tallies[ensemble].early_usd * self._all_per_priced(expensive) - cheap_usd
+        spared_usd = self.tallies[ensemble].early_usd - self._paid_later_usd(ensemble, checked)
+        saved_usd = (1 - checked) * spared_usd * self._all_per_priced(expensive) - cheap_usd
         return 1 - saved_usd * self.seen / known / (self.usd[expensive] * self._all_per_priced(expensive))
+
+    def _paid_later_usd(self, ensemble: int, checked: float) -> float:
+        """The postponed charges that would fall due: where a conversation goes on, and the expensive model is asked in it."""
+        tally, known = self.tallies[ensemble], self.known(ensemble)
+        follow_ups = self.follow_ups * known / self.seen
+        goes_on = min(1.0, UNFINISHED * follow_ups / max(1, tally.early))
+        is_asked = min(1.0, UNFINISHED * (known - (1 - checked) * tally.early) / max(1.0, known - follow_ups))
+        return goes_on * is_asked * tally.postponed_usd
 
     def lacks_price(self, models: Iterable[str]) -> list[str]:
         """Those of these models whose charges are unknown too often to tell what they add up to."""
@@ -376,6 +399,17 @@ class Proof:
         thousandfold in length, so each request counts by the share that it saves.
         """
         self.saves += (is_early - cheap_usd / expensive_usd - self.saves) / RECENT
+        return self.saves > 0
+
+    def paid(self, usd: float, alone_usd: float, usual_usd: float) -> bool:
+        """The same for a task with a prompt cache, in dollars: one request of a conversation pays for what others postponed.
+
+        usd, alone_usd: what a request has cost, and would have cost without the gateway.   usual_usd: the latter's mean.
+        """
+        before_usd = (self.recent_usd or usual_usd or alone_usd) * (1 - 1 / RECENT)
+        self.recent_usd = before_usd + alone_usd / RECENT
+        if self.recent_usd:
+            self.saves = (self.saves * before_usd + (alone_usd - usd) / RECENT) / self.recent_usd
         return self.saves > 0
 
     def check(self, is_worse: bool) -> bool:

@@ -26,8 +26,8 @@ from coe.utils.plugins import import_path
 _SHARE = re.compile(r"(?:at most\s+)?(\d+(?:\.\d+)?)\s*%")
 _NOT_ITS_IDENTITY = ("usd", "price", "key", "timeout")
 """Prefixes of the keys in a model's entry that may change without making it another model."""
-KEYS = ("ask", "else", "worse", "delta", "judge", "usd_per_day", "answers", "ignore", "watch_only", "tasks")
-TASK_KEYS = ("answers", "judge", "worse", "watch_only")
+KEYS = ("ask", "else", "worse", "delta", "judge", "usd_per_day", "answers", "ignore", "watch_only", "tools", "tasks")
+TASK_KEYS = ("answers", "judge", "worse", "watch_only", "tools")
 """Keys that a task may have for itself."""
 
 
@@ -46,7 +46,7 @@ class Route(ExtendedModel):
     """One entry of `routes` in ``coe.yaml``. Its name is the model's name that applications send."""
 
     model_config = ConfigDict(populate_by_name=True)
-    added: ClassVar[tuple[str, ...]] = ("tasks",)
+    added: ClassVar[tuple[str, ...]] = ("tasks", "any_tools")
 
     name: Annotated[str, Field(min_length=1)]
     ask: Annotated[tuple[Tier, ...], Field(min_length=1)]
@@ -68,6 +68,8 @@ class Route(ExtendedModel):
     """Fields of free text that may differ; `coe.gateway.routes.answers.Comparison.ignore`."""
     confirm: bool = False
     """True: the route only watches, until a person agrees on the live page that a proved task saves."""
+    any_tools: bool = False
+    """``tools: any``: requests share a proof whatever tools they offer, as where these are chosen for each request."""
     models: dict[Name, str] = Field(default_factory=dict)
     """Name of each model -> fingerprint of its entry; also of those that judge for `tasks`."""
     tasks: dict[str, Route] = {}  # noqa: RUF012  # pydantic copies it, and `added` needs a default
@@ -154,6 +156,7 @@ def _route(where: str, name: str, form: Any, models: Mapping[str, Any]) -> Route
         answers=tuple(answers) if isinstance(answers, list) else answers,
         ignore=tuple(form.get("ignore", ())),
         confirm=form.get("watch_only", False),
+        any_tools="tools" in form,
         models={
             model: _identity(models[model])
             for model in sorted(used | {m for m in models if m == judge or any(m in t.models for t in tasks.values())})
@@ -253,6 +256,9 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
         yield Problem(f"{where}.ignore", "must list names of fields", _found(form["ignore"]), "write ignore: [summary]")
     if not isinstance(form.get("watch_only", False), bool):
         yield Problem(f"{where}.watch_only", "must be true or false", _found(form["watch_only"]))
+    if form.get("tools", "any") != "any":
+        remedy = "leave it out for one proof per set of tools"
+        yield Problem(f"{where}.tools", "must be: any", _found(form["tools"]), remedy)
     yield from _problems_of_tasks(f"{where}.tasks", form.get("tasks", {}))
 
 

@@ -14,10 +14,13 @@ import numpy as np
 from coe.cascade.decide import decide
 from coe.cost.tokens import TokenUsage
 from coe.gateway.routes.answers import TEXT_ONLY, Comparison
+from coe.gateway.routes.prompt_cache import PromptParts
 from coe.gateway.routes.prompts import Prompt
 from coe.gateway.routes.route import Ensemble
 from coe.types import ABSTAINED, IntArray
 from coe.types.tables import Outputs
+
+NO_PARTS = PromptParts()
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +44,7 @@ class Asked:
     check: bool
     attempt: int
     entry: str
+    parts: PromptParts = NO_PARTS
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +74,21 @@ class Routing:
     """The entry of `Route.tasks` for the request."""
     reason: str = ""
     """The reason why nothing in its replies can be compared, where the request shows that."""
+    parts: PromptParts = NO_PARTS
+    """The parts of its prompt that a cache may hold."""
+
+    @property
+    def may_be_prose(self) -> bool:
+        """True where a model may write a text that cannot be compared, in place of a tool call."""
+        comparison = self.comparison
+        if comparison is None or comparison.kind != "tool_calls" or (self.ensemble and self.ensemble.takes_text):
+            return False
+        return comparison.schema is None and "content" not in comparison.ignore
 
     @property
     def asked(self) -> Asked:
         """The part of it that its evidence needs."""
-        return Asked(self.action, self.task, self.ask, self.ensemble, self.check, self.attempt, self.entry)
+        return Asked(self.action, self.task, self.ask, self.ensemble, self.check, self.attempt, self.entry, self.parts)
 
     def vote(self, groups: IntArray) -> Vote:
         """Count the votes of `ask`; `MISSING_VOTE` for a model that has not replied yet, or failed."""

@@ -16,6 +16,9 @@ from coe.report.headline import Headline
 from coe.report.money import SAME, dollars
 from coe.types import FrozenModel
 
+MAX_LEFT_OUT = 0.2
+"""The largest share of forwarded requests without a price for which the saving on the others is shown."""
+
 
 class Cost(FrozenModel):
     """Dollars paid, and an estimate for the expensive model alone.
@@ -31,16 +34,24 @@ class Cost(FrozenModel):
     alone: Estimate | None
     unknown_calls: int
     """Calls of unknown price; `usd` leaves them out."""
+    unknown_forwarded: int = 0
+    """Those of them that `alone` leaves out as well, since they would have been made without the gateway."""
     failed: int = 0
     """Requests that ended in an error of the provider, or without a response."""
     idle_usd: float = 0.0
     """The part of `usd` for the idle time of servers that `coe` runs."""
 
     @property
+    def has_known_prices(self) -> bool:
+        """True where the calls of unknown price hardly change the dollars saved, and are a small part of all."""
+        matter = self.unknown_calls - self.unknown_forwarded
+        return is_few(matter, self.requests) and self.unknown_forwarded <= MAX_LEFT_OUT * self.requests
+
+    @property
     def saved(self) -> float | None:
         """Savings as a share of the expensive model's bill; negative where the route cost more. None where too many calls have an
         unknown price."""
-        if self.alone is None or not self.alone.usd or not is_few(self.unknown_calls, self.requests):
+        if self.alone is None or not self.alone.usd or not self.has_known_prices:
             return None
         return 1 - self.usd / self.alone.usd
 
@@ -54,6 +65,7 @@ def cost_of(name: str, month: Month, alone: Estimate | None) -> Cost:
         usd=month.usd,
         alone=alone,
         unknown_calls=month.unknown_calls,
+        unknown_forwarded=month.unknown_forwarded,
         failed=month.failed,
         idle_usd=month.idle_usd,
     )
@@ -69,6 +81,7 @@ def added_up(costs: Sequence[Cost], name: str = "") -> Cost:
         usd=sum(cost.usd for cost in costs),
         alone=Estimate(*map(sum, zip(*alone, strict=True))) if alone and len(alone) == len(costs) else None,
         unknown_calls=sum(cost.unknown_calls for cost in costs),
+        unknown_forwarded=sum(cost.unknown_forwarded for cost in costs),
         failed=sum(cost.failed for cost in costs),
         idle_usd=sum(cost.idle_usd for cost in costs),
     )
@@ -84,7 +97,7 @@ def headline(costs: Sequence[Cost], month: str, of: str = "") -> Headline:
     if not known:
         whole = added_up(costs)
         paid = "Unknown cost" if whole.unknown_calls and not whole.usd else f"{_usd(whole.usd)} paid"
-        if not is_few(whole.unknown_calls, whole.requests):
+        if not whole.has_known_prices:
             why = f"Nobody knows the price of {whole.unknown_calls:,} calls, so the savings are unknown."
         else:
             why = "What it would have cost without cheap models is not known yet."
@@ -94,6 +107,8 @@ def headline(costs: Sequence[Cost], month: str, of: str = "") -> Headline:
     assert whole.saved is not None
     others = [cost.name for cost in costs if cost.saved is None]
     without = f" The savings of {' and '.join(others)} are unknown." if others else ""
+    if not is_few(whole.unknown_calls, whole.requests):
+        without += f" {whole.unknown_calls:,} calls of unknown price are left out."
     paid, alone = _usd(whole.usd), _usd(whole.alone.usd)
     is_exact = alone == _usd(whole.alone.low) == _usd(whole.alone.high)
     instead = f"{paid} instead of {'' if is_exact else 'about '}{alone}"

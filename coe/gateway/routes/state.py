@@ -5,8 +5,9 @@
     vote = routing.vote(routing.comparison.groups(replies))     # which cheap reply the client gets, if any
     events = state.observe(routing, Observation(...), now_s)    # record the replies; the result may be a question to a judge
 
-A **task** is a kind of answer together with a system prompt, or with prompts that are alike (`prompts`); each has a proof of its
-own. At first it is watching: the expensive model answers everything, and the cheap ones are asked afterwards. Once `proof` shows
+A **task** is a kind of answer together with an owner, tools and a system prompt (`identity`), or with prompts that are alike
+(`prompts`); each has a proof of its own.
+At first it is watching: the expensive model answers everything, and the cheap ones are asked afterwards. Once `proof` shows
 that their agreed replies are safe and cost less, it is saving: the cheap ones are asked first. Some early answers, chosen at
 random, are then checked with the expensive model. When these show that the promise is broken, the task goes back to watching with
 an alarm, and a new proof begins. Where that is hopeless, the task is stopped, and a small sample of its requests goes on.
@@ -19,17 +20,21 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Annotated, Any
 
+from orjson import JSONEncodeError
 from pydantic import Field, TypeAdapter
 
 from coe.cost.tokens import TokenUsage
-from coe.gateway.routes.answers import is_whole
+from coe.gateway.routes.answers import is_whole, prompt_texts
 from coe.gateway.routes.events import Shared, event, known_version
 from coe.gateway.routes.facts import FACTS, STRICTNESSES
+from coe.gateway.routes.identity import owner_of, salted, tools_key
 from coe.gateway.routes.judging import PendingComparison, Question, pending_comparisons
-from coe.gateway.routes.money import NOBODY, Bill, is_of, team_of
+from coe.gateway.routes.money import NOBODY, OTHERS, PART, Bill, Warm, is_of, team_of
 from coe.gateway.routes.outages import Failure, Outage
+from coe.gateway.routes.prompt_cache import CacheUse, Conversations, cold_share
 from coe.gateway.routes.prompts import ReadReply, read
 from coe.gateway.routes.proof import (
     NEVER_COUNTED,
@@ -44,7 +49,7 @@ from coe.gateway.routes.rent import RentPart
 from coe.gateway.routes.route import Ensemble, Route
 from coe.gateway.routes.routing import Asked, Observation, Routing, agreed_answer
 from coe.gateway.routes.sampling import MAX_WAITING, votes, weight_of_judgement
-from coe.gateway.routes.tasks import KEPT, NAMED_AFTER, Tasks
+from coe.gateway.routes.tasks import KEPT, NAMED_AFTER, Inheritance, Tasks
 from coe.gateway.routes.verdict import (
     checked_share,
     lateness,
@@ -61,8 +66,16 @@ LOOK_EVERY = 10
 """Requests between two evaluations of a proof."""
 MAX_PENDING = 1_000
 """The most requests that wait for a judge. Beyond that the oldest counts as worse permanently."""
-MAX_TASKS = 32
-"""The most tasks with a proof of their own. More system prompts are no templates, but texts that change with every request."""
+MAX_TASKS = 64
+"""The most tasks, beside those that coe.yaml names. The requests of any others go to the expensive model."""
+ADMITTED_AFTER = 10
+"""Requests after which a new task gets a proof where half of that room is taken, so that one-off prompts do not fill it."""
+NO_ROOM = "belong to rare tasks, or came when the route had its most tasks (name theirs under `tasks`)"
+PAUSED = " after a pause"
+MIN_CACHED = 1_024
+"""The shortest prompt, in tokens, that OpenAI caches."""
+SELDOM = "the cheap models agree so seldom or so late now that asking them first costs more than it saves"
+COLD_CACHE = "asking the cheap models first costs more than it saves, with the prompt cache that it leaves cold"
 SECONDS_PER_DAY = 86_400
 _NEEDS_NEW_PROOF = {
     "ask": "ask",
@@ -114,28 +127,44 @@ class RouteState(Shared):
     """Model -> its failures since its last good reply."""
     configured_s: float = 0.0
     """When a gateway first had `route` in its coe.yaml."""
+    caches: dict[str, CacheUse] = field(default_factory=dict)
+    """Task, alone or followed by `PAUSED` -> its use of the expensive model's prompt cache."""
     counted: dict[str, int] = field(default_factory=dict)
     version: Annotated[int, known_version("routes/*.json")] = 1
+
+    def __post_init__(self) -> None:
+        self._conversations = Conversations()
 
     # --- Before the request is answered -----------------------------------------------------------------------------------
 
     def routing_for(
-        self, request: Mapping[str, Any], now_s: float, chance: float, *, only_expensive: bool = False, team: str = ""
+        self,
+        request: Mapping[str, Any],
+        now_s: float,
+        chance: float,
+        *,
+        only_expensive: bool = False,
+        client: str = NOBODY,
     ) -> Routing:
         """Decide how a request is answered. chance: a fresh random number between 0 and 1.
-        only_expensive: no other model may get it.   team: the one that the request names."""
+        only_expensive: no other model may get it.   client: its name, with the team that the request names."""
         routing = Routing("forward", reason=KEPT if only_expensive else "")
-        with suppress(RecursionError):  # a request that is nested a thousand levels deep is for its provider alone
+        with suppress(RecursionError, JSONEncodeError):  # a request that is nested too deeply is for its provider alone
             if not only_expensive:
-                routing = self._with_room(self.tasks.of(request, team, self.route, self.proofs))
+                routing = self._with_parts(self.tasks.of(request, client, self.route, self.proofs), request, now_s)
         task, comparison = routing.task, routing.comparison
         marks = () if routing.prompt is None else routing.prompt.marks
         if comparison is None:
             self.count(task, marks)
             return routing
+        if not self._has_room(routing, now_s):
+            self.count("", (*marks, task))
+            return Routing("forward", reason=NO_ROOM)
+        if comparison.tools and task in self.tasks.inherited and not self.tasks.inherited[task].tools:
+            self.inherit(task, tools_key(request))
         is_named = task in self.tasks.names or self.requests.get(task, 0) + 1 < NAMED_AFTER
-        words = None if is_named else self.tasks.words(routing, request, team)
-        self.count(task, marks, sum(message.get("role") == "assistant" for message in request["messages"]), words)
+        words = None if is_named else self.tasks.words(routing, request, client.partition(PART)[2])
+        self.count(task, marks, _replies_in(request), words)
         proof, rule = self._proof(routing, now_s), self.route.of(routing.entry)
         if proof.status == "saving":
             chosen = rule.ensembles(comparison.kind)[proof.chosen]
@@ -149,12 +178,15 @@ class RouteState(Shared):
                 check=is_checked,
                 attempt=proof.attempt,
             )
-        share = 1.0 if proof.seen < WATCHED_AT_FIRST else WATCHED_LATER
+        repeat_chance, share = chance, 1.0 if proof.seen < WATCHED_AT_FIRST else WATCHED_LATER
         share = {"proved": 0.0, "stopped": sampled_share(proof)}.get(proof.status, share)
+        share *= self.bill.shadow_share if self.route.usd_per_day is None else 1.0
+        if 0 < share < 1 and self.has_cached_conversations(task):
+            repeat_chance, chance = chance * share, _chance_of_conversation(request, now_s, chance)
         is_held_up = proof.strictnesses and len(self.unjudged) >= MAX_WAITING
         if chance >= share or is_held_up or not self._has_money(now_s):
             return routing
-        repeat = chance < ASKED_AGAIN * share and not proof.strictnesses
+        repeat = repeat_chance < ASKED_AGAIN * share and not proof.strictnesses
         return replace(routing, action="watch", ask=self.route.members, repeat=repeat, attempt=proof.attempt)
 
     @event
@@ -170,15 +202,55 @@ class RouteState(Shared):
         if words is not None:
             self.tasks.names.setdefault(task, words)
 
-    def _with_room(self, routing: Routing) -> Routing:
-        """The routing with the common task of all prompts of its kind, where there are too many tasks."""
-        if routing.comparison is None or routing.task in self.proofs or len(self.proofs) < MAX_TASKS:
+    def _with_parts(self, routing: Routing, request: Mapping[str, Any], now_s: float) -> Routing:
+        """The routing with the parts of its prompt."""
+        if routing.comparison is None:
             return routing
-        unused = next((task for task in self.proofs if task not in self.requests), None)
-        if unused is None:
-            return replace(routing, task=routing.comparison.kind)
-        del self.proofs[unused]
-        return routing
+        said = _replies_in(request)
+        examples = min(said, self.tasks.examples.get(routing.task, said))
+        return replace(routing, parts=self._conversations.parts_of(request, examples, now_s))
+
+    def has_cached_conversations(self, task: str) -> bool:
+        """True where the requests of a task read earlier turns from the expensive model's cache."""
+        cache = self.caches.get(task)
+        return cache is not None and cache.history > 0 and cache.hit_rates[1] > 0
+
+    def _has_room(self, routing: Routing, now_s: float) -> bool:
+        """True where a task has a proof, or may begin one. It may replace one that has hardly had requests in a day."""
+        is_named = routing.entry and routing.entry not in self.tasks.entries.values()
+        if routing.task in self.proofs or is_named or len(self.proofs) < MAX_TASKS // 2:
+            return True
+        if self.tasks.prompts.counts.get(routing.task, 0) + 1 < ADMITTED_AFTER:
+            return False
+        if len(self.proofs) >= MAX_TASKS:
+            unused = [task for task, proof in self.proofs.items() if _is_unused(proof, now_s)]
+            if not unused:
+                return False
+            self.drop(min(unused, key=lambda task: self.proofs[task].seen))
+        return True
+
+    @event
+    def drop(self, task: str) -> None:
+        """Forget a task. Its requests count as not compared."""
+        self.requests[""] = self.requests.get("", 0) + self.requests.pop(task, 0)
+        for known in (
+            self.proofs,
+            self.caches,
+            self.conversations,
+            self.tasks.names,
+            self.tasks.entries,
+            self.tasks.examples,
+            self.tasks.inherited,
+        ):
+            known.pop(task, None)
+        self.caches.pop(task + PAUSED, None)
+        self._drop_questions(task)
+
+    @event
+    def inherit(self, task: str, tools: str) -> None:
+        """Bind the proof of an earlier release to one set of tools."""
+        if (inheritance := self.tasks.inherited.get(task)) is not None:
+            inheritance.tools = inheritance.tools or tools
 
     def _proof(self, routing: Routing | Asked, now_s: float) -> Proof:
         """The proof of a request's task, which follows the task's entry in `Route.tasks`."""
@@ -216,8 +288,8 @@ class RouteState(Shared):
         self.record_reply(() if prompt is None else prompt.histories, found, forwarded)
         if forwarded is not None and prompt is not None and found is not None and found.kind:
             now = self.tasks.compared(prompt, routing.comparisons, routing.entry, self.proofs)
-            if now.comparison is not None:
-                self._proof(self._with_room(now), now_s)
+            if now.comparison is not None and self._has_room(now, now_s):
+                self._proof(now, now_s)
 
     @event
     def record_reply(
@@ -264,7 +336,8 @@ class RouteState(Shared):
         answers = [answer for answer, _ in found]
         agreed = next((answer for answer in answers if answer is not None), None)
         agreeing = {} if agreed is None else {name: n for n, name in enumerate(routing.ask) if groups[name] == agreed}
-        self._pay(routing, observation, agreeing, now_s)
+        warm = self._learn_cache(routing, observation)
+        self._pay(routing, observation, agreeing, warm, now_s)
         if routing.attempt != proof.attempt:  # the request was sent before this proof began
             return []
         if new := proof.new_versions(names, observation.versions):
@@ -275,12 +348,16 @@ class RouteState(Shared):
             usual = (proof.usd.get(name, 0.0) / max(1, proof.seen) for name in routing.ask)
             cheap_usd = sum(mean if usd is None else usd for usd, mean in zip(observation.usd, usual, strict=False))
             is_early = agreed is not None and not observation.is_late
-            if not proof.asked_first(is_early, cheap_usd, self._expensive_usd(routing, observation, agreeing)):
-                late = lateness(proof, rule, [proof.chosen])
-                why = (
-                    late
-                    or "the cheap models agree so seldom or so late now that asking them first costs more than it saves"
+            alone_usd = self._expensive_usd(routing, observation, agreeing, warm)
+            if warm is None:
+                pays = proof.asked_first(is_early, cheap_usd, alone_usd)
+            else:
+                charged_usd = observation.usd[len(routing.ask)]
+                pays = proof.paid(
+                    cheap_usd + (alone_usd if charged_usd is None else charged_usd), alone_usd, self._usual_usd(proof)
                 )
+            if not pays:
+                why = lateness(proof, rule, [proof.chosen]) or (SELDOM if warm is None else COLD_CACHE)
                 return [self._begin_anew(routing.task, "watching", why, now_s)]
         if expensive == MISSING_VOTE or not any(is_settled for _, is_settled in found):
             return []
@@ -295,7 +372,15 @@ class RouteState(Shared):
                 weight = weight_of_judgement(proof, observation) if differs else 0
                 proof.questions += weight > 0
             for each in (proof, *([sample] if sample else [])):
-                each.count(found, expensive, charged, will_be_judged=rule.judge is not None, weight=weight)
+                each.count(
+                    found,
+                    expensive,
+                    charged,
+                    will_be_judged=rule.judge is not None,
+                    weight=weight,
+                    postponed_usd=self._postponed_usd(routing, observation),
+                    is_follow_up=routing.parts.history > 0,
+                )
                 each.timed(dict(zip(names, observation.seconds, strict=False)))
             if len(observation.groups) > len(names) and observation.groups[-1] != MISSING_VOTE:
                 proof.asked_again += 1
@@ -350,10 +435,25 @@ class RouteState(Shared):
 
     @event
     def pay_forwarded(
-        self, usd: float | None, at_s: float, usage: TokenUsage | None = None, client: str = NOBODY
+        self,
+        usd: float | None,
+        at_s: float,
+        usage: TokenUsage | None = None,  # noqa: ARG002
+        client: str = NOBODY,
     ) -> None:
-        """Add a request to the bill that only the expensive model was asked."""
-        self.bill.add_forwarded(usd, at_s, usage, client, self.route.expensive)
+        """Add a request to the bill that only the expensive model was asked. usage: unused, but part of stored events."""
+        self.bill.add_forwarded(usd, at_s, client, self.route.expensive)
+
+    @event
+    def pay_cold(self, task: str, usd: float, usage: TokenUsage, warm_tokens: int, at_s: float, client: str) -> None:
+        """Charge a task for a forwarded request whose first `warm_tokens` a cheap reply has kept out of the prompt cache."""
+        if self.bill.price is None or self.bill.price.usd_per_million_cached_tokens is None or warm_tokens < MIN_CACHED:
+            return
+        cold_usd = usd * cold_share(self.bill.price, usage, warm_tokens)
+        self.bill.add_cold(cold_usd, at_s, client)
+        proof = self.proofs.get(task)
+        if proof is not None and proof.status == "saving" and not proof.paid(cold_usd, 0.0, self._usual_usd(proof)):
+            self._begin_anew(task, "watching", COLD_CACHE, at_s)
 
     @event
     def pay_cancelled(self, usd: float | None, at_s: float, client: str) -> None:
@@ -379,7 +479,31 @@ class RouteState(Shared):
             cheap, usd, (), at_s, is_first=True, replies={}, is_expensive_known=False, client=client, models=models
         )
 
-    def _pay(self, routing: Asked, observation: Observation, agreeing: Mapping[str, int], now_s: float) -> None:
+    def _learn_cache(self, routing: Asked, observation: Observation) -> Warm | None:
+        """Learn from the expensive model's tokens. Returns what its cache would hold of this request; None without a cache."""
+        cache, parts = self.caches.setdefault(routing.task, CacheUse()), routing.parts
+        if (usage := _expensive_usage(routing, observation)) is not None:
+            if routing.action != "watch":
+                cache.notice(parts, usage)
+            else:
+                self.caches.setdefault(routing.task + PAUSED * parts.is_paused, CacheUse()).learn(parts, usage)
+        own = self.caches.get(routing.task + PAUSED * parts.is_paused, cache)
+        return partial(own.warm, parts) if cache.is_used else None
+
+    def _postponed_usd(self, routing: Asked, observation: Observation) -> float:
+        """See `Tally.postponed_usd`."""
+        usd, usage = observation.usd[len(routing.ask)], _expensive_usage(routing, observation)
+        if usd is None or usage is None or self.bill.price is None:
+            return 0.0
+        return usd * self.caches[routing.task].postponed_share(self.bill.price, usage)
+
+    def _usual_usd(self, proof: Proof) -> float:
+        """The expensive model's mean charge in shadow mode."""
+        return proof.usd.get(self.route.expensive, 0.0) / max(1, proof.seen)
+
+    def _pay(
+        self, routing: Asked, observation: Observation, agreeing: Mapping[str, int], warm: Warm | None, now_s: float
+    ) -> None:
         """Add the charges for one request to the bill, and to what was spent to learn."""
         cheap, usd = len(routing.ask), observation.usd
         learning_usd = self.bill.add(
@@ -394,21 +518,26 @@ class RouteState(Shared):
             is_paid=observation.is_paid,
             client=observation.client,
             models=(*routing.ask, self.route.expensive),
+            task=routing.task,
+            warm=warm,
         )
         for repeated_usd in usd[cheap + 1 :]:
             learning_usd += self.bill.add_learning(repeated_usd, now_s)
         self._spend(learning_usd, now_s)
 
-    def _expensive_usd(self, routing: Asked, observation: Observation, agreeing: Mapping[str, int]) -> float:
+    def _expensive_usd(
+        self, routing: Asked, observation: Observation, agreeing: Mapping[str, int], warm: Warm | None
+    ) -> float:
         """The expensive model's charge for a request that cheap ones were asked first: its own, or what to expect of it.
 
         agreeing: the models that agreed, with their positions.
         """
         proof, usages = self.proofs[routing.task], observation.usages or (None,) * len(routing.ask)
-        expected = (self.bill.expected(name, usages[place]) for name, place in agreeing.items())
-        charged = observation.usd[len(routing.ask)]
-        usual = proof.usd.get(self.route.expensive, 0.0) / max(1, proof.seen)
-        return charged or next(filter(None, expected), None) or usual
+        expected = (self.bill.expected(name, usages[place], routing.task, warm) for name, place in agreeing.items())
+        charged = self.bill.as_usual(
+            observation.usd[len(routing.ask)] or 0.0, _expensive_usage(routing, observation), warm
+        )
+        return charged or next(filter(None, expected), None) or self._usual_usd(proof)
 
     def _ask_judge(
         self,
@@ -531,7 +660,14 @@ class RouteState(Shared):
     @staticmethod
     def read(text: str) -> RouteState:
         """The dumped state, with its route at that time. ValueError for any other text."""
-        return _JSON.validate_json(text)
+        state = _JSON.validate_json(text)
+        if earlier := [task for task, proof in state.proofs.items() if not proof.is_scoped]:
+            clients = {client for month in state.bill.by_client.values() for client in month} - {NOBODY, OTHERS}
+            owners = sorted(set(map(owner_of, clients or {NOBODY})))
+            for task in earlier:
+                state.proofs[task].is_scoped = True
+                state.tasks.inherited[task] = Inheritance(owners)
+        return state
 
     @classmethod
     def load(cls, text: str, route: Route, now_s: float) -> RouteState:
@@ -564,10 +700,7 @@ class RouteState(Shared):
         relevant = [key for key in _NEEDS_NEW_PROOF if key != "answers" or kind not in ("tool_calls", "json")]
         changed = [key for key in relevant if getattr(before, key) != getattr(now, key)]
         if changed:
-            for request_id, waiting in list(self.unjudged.items()):
-                self.unjudged[request_id] = left = {m: reply for m, reply in waiting.items() if reply.task != task}
-                if not left:
-                    del self.unjudged[request_id]
+            self._drop_questions(task)
             why = f"the comparison began anew, since `{_NEEDS_NEW_PROOF[changed[0]]}` has changed in coe.yaml"
             # nobody has looked yet where so few were seen, so no part of delta is spent
             self._begin_anew(task, "watching", why, now_s, proof.attempt + (proof.seen >= LOOK_EVERY))
@@ -576,6 +709,13 @@ class RouteState(Shared):
             self._promise(task, now.worse, now_s)
         if self.proofs[task].status == "proved" and not now.confirm:
             self._change(task, "saving", "coe.yaml no longer says `watch_only`", now_s)
+
+    def _drop_questions(self, task: str) -> None:
+        """Forget a task's replies that wait for a judge."""
+        for request_id, waiting in list(self.unjudged.items()):
+            self.unjudged[request_id] = left = {m: reply for m, reply in waiting.items() if reply.task != task}
+            if not left:
+                del self.unjudged[request_id]
 
     def _promise(self, task: str, worse: float, now_s: float) -> None:
         """Go over to another promise: a task saves on only where its evidence is enough for that, too."""
@@ -592,6 +732,7 @@ class RouteState(Shared):
         rule = self.route.of(self.tasks.entries.get(task, ""))
         kind = task.partition(" ")[0]
         proof = Proof([Tally() for _ in rule.ensembles(kind)], rule.worse, rule.delta, since_s=now_s, attempt=attempt)
+        proof.is_scoped = True
         proof.strictnesses = len(STRICTNESSES) if kind == FACTS else 0
         return proof
 
@@ -633,6 +774,30 @@ def as_shared(text: str, route: Route, configured_s: float, now_s: float) -> Rou
         state.configured_s = configured_s
     state.route = route
     return state
+
+
+def _replies_in(request: Mapping[str, Any]) -> int:
+    """The assistant's messages in a request."""
+    return sum(message.get("role") == "assistant" for message in request["messages"])
+
+
+def _expensive_usage(routing: Asked, observation: Observation) -> TokenUsage | None:
+    return observation.usages[len(routing.ask)] if len(observation.usages) > len(routing.ask) else None
+
+
+def _is_unused(proof: Proof, now_s: float) -> bool:
+    """True for a first attempt that is a day old, and too short to have proved anything: it has spent no part of delta."""
+    is_short = proof.attempt == 1 and proof.status == "watching" and proof.seen * proof.worse < 1
+    return is_short and now_s - proof.since_s >= SECONDS_PER_DAY
+
+
+def _chance_of_conversation(request: Mapping[str, Any], now_s: float, chance: float) -> float:
+    """A pseudorandom number that the requests of a conversation share for ten minutes; 1 where `chance` is.
+
+    Conversations are sampled whole: the cheap models' caches would be cold for single requests, which would then cost more than
+    they do once these models answer.
+    """
+    return 1.0 if chance >= 1 else int(salted.__wrapped__(prompt_texts(request)[1], f"{now_s // 600}"), 16) / 16**8
 
 
 def _reported_by(team: str | None, request_id: str) -> str:

@@ -13,15 +13,17 @@ from copy import deepcopy
 from dataclasses import fields
 from typing import Any, TypeVar
 
-from coe.gateway.routes.money import OTHERS, Bill, Month, Pairs, Timeline
+from coe.gateway.routes.money import OTHERS, Bill, Month, Pairs, Timeline, Totals
 from coe.gateway.routes.prompts import REST, ReplyHistory
 from coe.gateway.routes.state import RouteState
 
-_ROUTINE = frozenset({"count", "record_reply", "pay_forwarded", "pay_cancelled", "pay_failed", "pay_unanswered"})
+_ROUTINE = frozenset(
+    {"count", "record_reply", "pay_forwarded", "pay_cancelled", "pay_failed", "pay_unanswered", "pay_cold"}
+)
 
 K = TypeVar("K")
 N = TypeVar("N", int, float)
-Sums = TypeVar("Sums", Month, Pairs)
+Sums = TypeVar("Sums", Month, Pairs, Totals)
 
 
 def is_routine(name: str, arguments: tuple[Any, ...]) -> bool:
@@ -86,8 +88,7 @@ def _carry_bill(stored: Bill, before: Bill, now: Bill) -> None:
                 stored.over_time.setdefault(month, Timeline()).add(number * line.step_s, growth)
     for name, pairs in now.pairs.items():
         _carry(stored.pairs.setdefault(name, Pairs()), before.pairs.get(name, Pairs()), pairs)
-    stored.cached_tokens += now.cached_tokens - before.cached_tokens
-    stored.prompt_tokens += now.prompt_tokens - before.prompt_tokens
+    _carry(stored.totals, before.totals, now.totals)
 
 
 def _carry(stored: Sums, before: Sums, now: Sums) -> Sums:

@@ -1,6 +1,6 @@
 """The task of a request, and the comparison of its replies.
 
-    routing = tasks.of(request, team, route, proofs)      # Routing.task and Routing.comparison; neither: nothing to compare
+    routing = tasks.of(request, client, route, proofs)    # Routing.task and Routing.comparison; neither: nothing to compare
 
 A request for tool calls or JSON says itself how its replies are compared. For texts, the replies to earlier ones show it
 (`coe.gateway.routes.prompts`). A task has a key for its evidence, such as ``number 19d3db73``, and a name for people.
@@ -14,7 +14,9 @@ from typing import Any
 
 from coe.gateway.routes.answers import SHORT, Comparison, comparisons_of, prompt_texts, reason_against
 from coe.gateway.routes.facts import FACTS
-from coe.gateway.routes.prompts import Prompt, Prompts, in_line, plain, salted, system_key
+from coe.gateway.routes.identity import earlier_system_key, owner_of, salted, system_key, tools_key
+from coe.gateway.routes.money import PART
+from coe.gateway.routes.prompts import Prompt, Prompts, in_line, plain
 from coe.gateway.routes.route import Route
 from coe.gateway.routes.routing import Routing
 
@@ -29,6 +31,16 @@ OUTDATED = "came to a gateway with an older coe.yaml"
 NO_SYSTEM_PROMPT = system_key({"messages": []})
 
 
+@dataclass(slots=True)
+class Inheritance:
+    """Who may use a proof of release 0.3.0 or earlier, whose key names neither owner nor tools."""
+
+    owners: list[str]
+    """`owner_of` each client that the route had by then: no other has earned it."""
+    tools: str = ""
+    """`tools_key` of the first request that has used it since."""
+
+
 @dataclass
 class Tasks:
     """The tasks of a route: their prompts, names and entries, without their evidence."""
@@ -40,12 +52,15 @@ class Tasks:
     """Task -> its entry in `Route.tasks`."""
     examples: dict[str, int] = field(default_factory=dict)
     """Task -> messages of an assistant that stand in each of its requests: examples, and no conversation."""
+    inherited: dict[str, Inheritance] = field(default_factory=dict)
+    """Task of an earlier release -> who may use its proof."""
 
-    def of(self, request: Mapping[str, Any], team: str, route: Route, proofs: Container[str]) -> Routing:
+    def of(self, request: Mapping[str, Any], client: str, route: Route, proofs: Container[str]) -> Routing:
         """The task of a request and the comparison of its replies; without these where there is nothing to compare.
 
         proofs: the tasks with evidence.
         """
+        team, owner = client.partition(PART)[2], owner_of(client)
         if reason := reason_against(request):
             return Routing("forward", reason=reason)
         texts = prompt_texts(request)
@@ -53,17 +68,39 @@ class Tasks:
         if not comparisons:
             return Routing("forward", reason="are not valid")
         entry, apart = entry_for(texts, team, route.tasks)
-        if (comparison := comparisons[0]).kind in ("tool_calls", "json"):
-            key = system_key(request, comparison.schema)
-            task = f"{comparison.kind} {salted(key, apart) if apart else key}"
-            return Routing("forward", comparison, task, entry=entry)
         rule = route.of(entry)
+        if (comparison := comparisons[0]).kind in ("tool_calls", "json"):
+            task = self._structured(request, comparison, texts[0], apart, owner, any_tools=rule.any_tools)
+            return Routing("forward", comparison, task, entry=entry)
         is_own = rule.answers not in (None, route.answers)
         comparisons = comparisons_of(request, rule.answers, texts=texts) if is_own else comparisons
         if rule.answers == FACTS:  # questions have no template, and some of them come again
             apart = apart or team or QUESTIONS
-        prompt = self.prompts.of(request, team, comparisons, texts, apart)
+        system = system_key(request) if texts[0] else ""
+        if system and self.inherited:
+            earlier = earlier_system_key(request)
+            system = earlier if any(task.endswith(earlier) for task in self.inherited) else system
+        prompt = self.prompts.of(system, team, comparisons, texts, apart)._replace(owner=owner)
         return self.compared(prompt, comparisons, entry, proofs, is_own=is_own and rule.answers != FACTS)
+
+    def _structured(
+        self, request: Mapping[str, Any], comparison: Comparison, told: str, apart: str, owner: str, *, any_tools: bool
+    ) -> str:
+        """The task of a request for tool calls or JSON. told: its system prompt.   apart: see `entry_for`."""
+        tools = tools_key(request) if comparison.tools and not any_tools else ""
+        if self.inherited:
+            key = earlier_system_key(request, comparison.schema)
+            task = f"{comparison.kind} {salted(key, apart) if apart else key}"
+            # without a system prompt all agents had one proof, which is named by the tools of one of them
+            is_clear = not tools or told or apart or self.names.get(task) == in_line(", ".join(comparison.tools))
+            if is_clear and self._is_heir(task, owner) and (not tools or self.inherited[task].tools in ("", tools)):
+                return task
+        key = system_key(request, comparison.schema)
+        key = salted(key, apart) if apart else key
+        return f"{comparison.kind} {salted(key, owner, tools) if owner or tools else key}"
+
+    def _is_heir(self, task: str, owner: str) -> bool:
+        return task in self.inherited and owner in self.inherited[task].owners
 
     def compared(
         self,
@@ -85,7 +122,13 @@ class Tasks:
             return Routing("forward", entry=entry, prompt=prompt, comparisons=comparisons)
         # release 0.2.0 had one proof for all prompts without a system prompt
         keys = [prompt.key] if prompt.system or entry else [prompt.key, NO_SYSTEM_PROMPT]
-        proved = [(each, task) for each in comparisons for key in keys if (task := f"{each.kind} {key}") in proofs]
+        own = salted(prompt.key, prompt.owner) if prompt.owner else prompt.key
+        proved = [
+            (each, task)
+            for each in comparisons
+            for key in (own, *keys)
+            if (task := f"{each.kind} {key}") in proofs and (key == own or self._is_heir(task, prompt.owner))
+        ]
         if is_own:
             found: Comparison | None = comparisons[0]
         elif has_replies:
@@ -96,7 +139,7 @@ class Tasks:
             found = next((each for each in comparisons[:1] if each.source == "request"), None)
         if found is None:
             return Routing("forward", entry=entry, prompt=prompt, comparisons=comparisons)
-        task = next((task for each, task in proved if each is found), f"{found.kind} {prompt.key}")
+        task = next((task for each, task in proved if each is found), f"{found.kind} {own}")
         if history is not None and history.forms:
             found = replace(found, forms=frozenset(history.forms))
         return Routing("forward", found, task, entry=entry, prompt=prompt, comparisons=comparisons)
@@ -113,7 +156,7 @@ class Tasks:
             words = (
                 prompt_texts(request)[0] or team or ", ".join(routing.comparison.tools) or str(form.get("name") or "")
             )
-        return in_line(words) if " " in routing.task else ""
+        return in_line(words)
 
     def common_words(self, key: str, words: str) -> str:
         """The name of requests that are not compared, once enough have begun like that; else empty. key: in `Prompts.replies`."""

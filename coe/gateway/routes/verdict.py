@@ -24,6 +24,8 @@ HOPE = 0.25
 """The share of the expensive model's bill that they must save, where more requests saved nothing before."""
 FEWEST_SEEN = 500
 """The least number of requests before a task may be stopped for saving nothing."""
+FEWEST_AT_A_LOSS = 100
+"""The same for conversations in which every ensemble would cost more than the expensive model alone."""
 CHECKED_ON_SUSPICION = 0.5
 """The share that is checked after a worse reply, until enough good ones have followed."""
 SAMPLED, FACTS_SAMPLED = 0.05, 0.02
@@ -61,8 +63,11 @@ def verdict(proof: Proof, route: Route) -> tuple[Status, str] | None:
         return ("proved" if route.confirm else "saving"), why
     if proof.seen >= FEWEST_SEEN and not paying and proof.without_price:
         return "stopped", f"{proof.without_price}; once that is mended, `coe down` and `coe up` begin anew"
-    if proof.seen >= FEWEST_SEEN and not paying and math.inf not in shares:
-        return "stopped", "asking the cheap models first would save nothing"
+    is_postponed = any(tally.postponed_usd for tally in proof.tallies)
+    fewest = FEWEST_AT_A_LOSS if is_postponed and min(shares) > 1 else FEWEST_SEEN
+    if proof.seen >= fewest and not paying and math.inf not in shares:
+        because = f", since {route.expensive} reads most of each prompt from its cache" if is_postponed else ""
+        return "stopped", f"asking the cheap models first would save nothing{because}"
     if proof.strictnesses:
         return ("stopped", _why_hopeless(proof, paying)) if paying and _is_hopeless(proof, route, paying) else None
     if paying and all(proof.is_refuted(number) for number in paying):

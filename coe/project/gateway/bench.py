@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 import orjson
 
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.gateway.forwarding import object_in
 from coe.gateway.routes.logs import read_log
+from coe.llm.bodies import object_in
 from coe.project.folder import ProjectFolder
 from coe.project.gateway.log_files import entries
 from coe.project.running import running

@@ -97,8 +97,9 @@ def test_a_prompt_cache_that_has_grown_cold_is_no_cost_of_the_expensive_model_al
     """While it answers everything nine of ten prompt tokens come from the cache, later none."""
     bill, warm, cold = Bill(CACHING), TokenUsage(1_000, 10, cached_tokens=900), TokenUsage(1_000, 10)
     for _ in range(10):
-        bill.add_forwarded(call_usd(CACHING, warm), 0.0, warm)
-    bill.add((0.0,), call_usd(CACHING, cold), (None, cold), 0.0, is_first=True, replies={}, is_expensive_known=True)
+        bill.add_forwarded(call_usd(CACHING, warm), 0.0)
+    asked: dict[str, Any] = {"is_first": True, "replies": {}, "is_expensive_known": True, "warm": lambda _: warm}
+    bill.add((0.0,), call_usd(CACHING, cold), (None, cold), 0.0, **asked)
     month = bill.months["1970-01"]
     assert month.expensive_usd == pytest.approx(11 * call_usd(CACHING, warm))
     assert month.cold_cache_usd == pytest.approx(900 * 2.25e-6)

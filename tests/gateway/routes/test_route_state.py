@@ -56,11 +56,12 @@ def serve(
         routing = state.routing_for(NUMBER, number, rng.random())
         luck = rng.random()
         if routing.action == "forward":
+            state.pay_forwarded(usd[-1], number)
             continue
-        groups, said = (0, 0 if luck < agreed else 1), int(luck < worse)
+        groups, said, charged = (0, 0 if luck < agreed else 1), int(luck < worse), usd
         if routing.action == "ask_first" and routing.vote(np.array(groups)).reply is not None and not routing.check:
-            said = MISSING_VOTE
-        changes += state.observe(routing, Observation(f"{seed}-{number}", (*groups, said), usd), number)
+            said, charged = MISSING_VOTE, (*usd[:-1], 0.0)
+        changes += state.observe(routing, Observation(f"{seed}-{number}", (*groups, said), charged), number)
     assert all(isinstance(change, Change) for change in changes)
     return [change for change in changes if isinstance(change, Change)]
 
@@ -159,6 +160,8 @@ def asked_about(state: RouteState, prompt_tokens: int, *, agree: bool) -> list[A
     """One request of that length to cheap models, which cost a tenth each, and to the expensive one where they disagree."""
     routing, usage = state.routing_for(NUMBER, 0.0, 0.5), TokenUsage(prompt_tokens, 5)
     usd, is_asked = call_usd(PRICE, usage), routing.action == "watch" or not agree
+    if routing.action == "forward":
+        return []
     seen = Observation(
         "", (0, 0 if agree else 1, 0 if is_asked else MISSING_VOTE), (usd / 10, usd / 10, usd * is_asked)
     )
@@ -386,7 +389,7 @@ def test_each_system_prompt_has_its_own_proof_unless_they_never_repeat() -> None
     )
     for number in range(5 * MAX_TASKS):
         state.routing_for(with_system("You help " + "x" * number), 0.0, 0.5)
-    assert len(state.proofs) == MAX_TASKS + 1
+    assert len(state.proofs) == MAX_TASKS // 2
 
 
 @pytest.mark.slow

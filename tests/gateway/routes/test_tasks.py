@@ -37,7 +37,7 @@ def ask(
     state: RouteState, text: str, reply: str, system: str = "", team: str = "", cheap: str | None = None
 ) -> Routing:
     """A request with the expensive model's reply, which the cheap ones repeat, or `cheap`."""
-    routing = state.routing_for(request(text, system), 0.0, 0.5, team=team)
+    routing = state.routing_for(request(text, system), 0.0, 0.5, client=f"local · {team}" if team else "")
     state.replied(routing, said(reply), 0.0, 1.0)
     if routing.action != "forward":
         assert routing.comparison is not None
