@@ -3,6 +3,7 @@
 #   make serve   the same, but leaves the service up
 #   make test    the fast tests     make test-slow   the others     make test-all   both
 #   make test-newest   what depends on Ray's version, with the newest packages
+#   make test-gpu      the runners on this machine's GPU; without one, on a stand-in
 #   make lint    ruff and strict mypy
 #   make bench   every figure that README and docs quote
 #   make docs    the reference written anew, and the guide as a site in build/site
@@ -19,7 +20,7 @@ INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-u
 # Some container images forbid compiled files; then every process compiles all that it imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo serve stop test test-slow test-all test-timm test-newest newest lint format docs bench constraints prices release clean
+.PHONY: setup demo serve stop test test-slow test-all test-gpu test-kubernetes test-timm test-newest newest lint format docs bench constraints prices release clean
 
 setup: .venv/dev
 
@@ -54,8 +55,30 @@ test: setup
 test-slow: setup test-timm
 	$(BIN)/pytest -n 2 -m slow
 
-test-all: setup test-timm
+test-all: setup test-timm test-kubernetes
 	$(BIN)/pytest -n 2
+
+# Where there is a GPU, an environment of its own has the builds for CUDA, as the cluster files install them.
+GPU_VENV = $(if $(shell nvidia-smi -L 2> /dev/null | grep ^GPU),.venv-gpu,.venv)
+
+test-gpu: $(GPU_VENV)/dev
+	$(if $(filter .venv-gpu,$(GPU_VENV)),COE_REAL_GPU=1) $(GPU_VENV)/bin/pytest -m gpu tests/gpu
+
+.venv-gpu/dev: pyproject.toml constraints.txt | setup
+	@test -x .venv-gpu/bin/python || $(PYTHON) -m venv .venv-gpu
+	@echo 'onnxruntime; sys_platform == "none"' > .venv-gpu/overrides.txt
+	@$(BIN)/uv pip install -q --python .venv-gpu/bin/python --system-certs --default-index $(INDEX) -c constraints.txt \
+	--overrides .venv-gpu/overrides.txt -e '.[test,transformers]' \
+	"onnxruntime-gpu[cuda,cudnn]==$$(sed -n 's/^onnxruntime==\([^ ;]*\).*/\1/p' constraints.txt)"
+	@touch $@
+
+# The written files on a real API server and scheduler, which micromamba fetches (650 MB).
+test-kubernetes: .venv/kubernetes
+	KUBERNETES=.venv/kubernetes $(BIN)/pytest tests/deploy/on_kubernetes.py
+
+.venv/kubernetes: | setup
+	@command -v micromamba > /dev/null || { echo "make test-kubernetes needs micromamba on the PATH"; exit 1; }
+	micromamba create -q -y -p $(abspath $@) -c conda-forge kubernetes-server kubernetes-client etcd openssl
 
 # timm needs torchvision, whose build on PyPI does not load beside a CPU build of torch and would break transformers in all of .venv.
 test-timm: .venv/timm
@@ -122,4 +145,4 @@ release: setup
 	$(BIN)/uv build --default-index $(INDEX)
 
 clean:
-	rm -rf .venv .coe build *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf .venv .venv-gpu .coe build *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -144,7 +144,15 @@ class Operator:
         gpus = 1 if node_type.startswith("g") else 0
         own = f"--node-ip-address={address} --num-cpus={4 if gpus else 2} --num-gpus={gpus} --object-store-memory=100000000"
         unit = self.units[HEAD_UNIT if is_head else WORKER_UNIT].replace("HEAD:", f"{HEAD}:")
-        log = serve_unit(host, unit, node_type, RAY_START_OPTIONS=own, REDIS_PASSWORD="", OMP_NUM_THREADS="1")
+        log = serve_unit(
+            host,
+            unit,
+            node_type,
+            RAY_START_OPTIONS=own,
+            REDIS_PASSWORD="",
+            OMP_NUM_THREADS="1",
+            **({"COE_CPU_SHARE": "1"} if gpus else {}),
+        )
         expect(log, "Ray runtime started", START_S)
 
     def up(self) -> None:

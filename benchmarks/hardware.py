@@ -3,22 +3,28 @@
 A member's time per batch on an accelerator is taken from three published figures: its throughput on an RTX 4090 (timm, large
 batches, mixed precision), the accelerator's ResNet-50 throughput relative to the RTX 4090's (MLPerf Inference, offline), and a
 launch time per batch. What is scaled so is an estimate and not a measurement; it serves to compare ways of placing on the same
-figures.
+figures. These speeds are those of optimised engines; `as_served` has those of our own runners, for dollars.
 """
 
 from __future__ import annotations
 
 import csv
 import gzip
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from coe.cost.accelerators import find
+from coe.cost.estimate import CoreTimes
+from coe.cost.gpu_time import BYTES, Work
 from coe.cost.sources import import_prices
 from coe.cost.sources.options import PriceOptions
+from coe.profiling.estimate import COPY_BYTES_PER_S, profiles_on
 from coe.types import BatchTiming, Offer, Prices, Profile, Profiles
+from coe.types.variants import Precision
 
+COUNTED = Path(__file__).with_name("counted_networks.json")
 LAUNCH_S = 0.003
 """Time of a batch beside its items: kernel launches and copies; assumed."""
 BATCH_SIZES = (1, 4, 16, 64, 128)
@@ -120,6 +126,35 @@ def imagenet_throughputs(data: Path) -> tuple[dict[str, float], dict[str, float]
     rate = {r["model"]: float(r["img_per_s_rtx4090_amp"]) for r in rows}
     memory = {r["model"]: 1.0 + 2 * float(r["params_m"]) * 1e6 * 2 / 2**30 for r in rows}
     return rate, memory
+
+
+def counted_networks() -> dict[str, Work]:
+    """``architecture@pixels`` -> its operations, as `python -m benchmarks.gpu_estimates --count` wrote them down."""
+    return {network: Work(**work) for network, work in json.loads(COUNTED.read_text()).items()}
+
+
+def as_served(data: Path, prices: Prices, precision: Precision, decoding_s: float = 0.0) -> Profiles:
+    """The ImageNet pool on the offered GPUs in eager torch, as `coe check` estimates it. decoding_s: of a vCPU for one photo."""
+    with open(data / "vision_imagenet" / "models.csv", newline="") as file:
+        rows = [r for r in csv.DictReader(file) if r["timm_arch"]]
+    works = counted_networks()
+    times = [
+        CoreTimes(
+            member=r["model"],
+            seconds={1: 1.0},  # not used: no CPU is offered to them
+            memory_gib=float(r["params_m"]) * 1e6 * BYTES[precision] / 2**30,
+            load_s=0.0,
+            uses_gpu=True,
+            machine="",
+            code="",
+            precision=precision,
+            work=works[f"{r['timm_arch']}@{r['input_px']}"],
+            host_item_s=decoding_s or 12 * int(r["input_px"]) ** 2 / COPY_BYTES_PER_S,
+            decodes_in_threads=decoding_s > 0,
+        )
+        for r in rows
+    ]
+    return profiles_on(times, Prices(offers=tuple(o for o in prices.offers if o.accelerators_per_node)), DAY)
 
 
 def gunzipped_rows(path: Path) -> list[dict[str, str]]:

@@ -5,7 +5,8 @@
 For every load: dollars per 1,000 correct answers of (1) the best single model on its best hardware, (2) on the biggest GPU,
 (3) the best of a few cascades on one kind of GPU, (4) on mixed hardware. All keep the same promises: 99% within the latency,
 and accuracy at most the allowed loss below the reference. Cascades are searched on one part of the images and all accuracies
-are those of the rest. Machines are rented whole, the router's included. See benchmarks/hardware.py for how speeds are estimated.
+are those of the rest. Machines are rented whole, the router's included. Speeds are those that `coe check` estimates
+for our torch runner, for the cascade and the single model alike. The published predictions are of float32, whatever --precision.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any
 
 from benchmarks.cascades import Data, loaded
 from benchmarks.figures import publish
-from benchmarks.hardware import Hardware, hardware, imagenet_throughputs
+from benchmarks.hardware import Hardware, as_served, hardware, imagenet_throughputs
 from coe.cascade.search import search
 from coe.cascade.space import Space
 from coe.cli.console import quiet_solver
@@ -40,18 +41,26 @@ def main() -> None:
     )
     parser.add_argument("--reference", default="keras/nasnetlarge")
     parser.add_argument("--loss", type=float, default=0.005, help="allowed accuracy loss (0.005)")
-    parser.add_argument("--latency", type=float, default=0.1, help="promise in seconds (0.1)")
+    parser.add_argument("--latency", type=float, default=0.5, help="promise in seconds (0.5)")
+    parser.add_argument("--precision", choices=("float32", "float16"), default="float32")
+    parser.add_argument(
+        "--decoding", type=float, default=0.0, help="seconds of a vCPU per photo; 0: clients send pixels"
+    )
+    parser.add_argument("--load", type=float, nargs="+", default=LOADS_PER_S)
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument("--plot", metavar="SVG")
     args = parser.parse_args()
     data = loaded(args.data / "vision_imagenet", "top5", (), "", 0)
     machines = hardware(args.data)
     candidates = candidates_of(searched(data), args.reference, args.loss)
+    profiles = as_served(args.data, machines.prices, args.precision, args.decoding)
     with quiet_solver():
         rows = [
             row
-            for load in LOADS_PER_S
-            for row in at_load(inputs(data, machines, args, load), candidates, load, args.data)
+            for load in args.load
+            for row in at_load(
+                replace(inputs(data, machines, args, load), profiles=profiles), candidates, load, args.data
+            )
         ]
     publish("heterogeneous", rows, args.json)
     if args.plot:

@@ -31,6 +31,7 @@ BENCHMARKS = (
 WITH_DATA = {
     "placement": "",
     "heterogeneous": "",
+    "gpu_estimates": "",
     "edge_cloud": "",
     "scenarios": "",
     "search_speed": "vision_imagenet",

@@ -1,4 +1,4 @@
-"""A Ray cluster as its users start one: plain `ray start`, Ray's own labels, none of our settings. GPUs are logical."""
+"""A Ray cluster as its users start one: plain `ray start`, Ray's own labels, none of our settings but that GPUs are simulated."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ import httpx
 import psutil
 from packaging.version import Version
 
+from coe.cluster.labels import CPU_SHARE_ENV
 from coe.deploy.local_cluster import OBJECT_STORE_BYTES, free_port
 
 BIN = Path(sys.executable).parent
@@ -74,6 +75,7 @@ def stock_cluster(*gpus: str) -> Iterator[StockCluster]:
     own = {"HOME": str(root / "home"), "RAY_USAGE_STATS_REPORT_URL": "", "RAY_USAGE_STATS_ENABLED": "0"}
     port, dashboard = free_port(), free_port()
     own |= {"RAY_TMPDIR": str(root), "RAY_DASHBOARD_ADDRESS": f"http://127.0.0.1:{dashboard}"}
+    own |= {CPU_SHARE_ENV: "1"}  # the GPUs are only declared, so they are simulated
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
     cluster = StockCluster(inherited | own)
     start = ["ray", "start", f"--object-store-memory={OBJECT_STORE_BYTES}", "--dashboard-agent-listen-port=0"]

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from coe.cost.accelerators import ray_type
 from coe.errors import InvalidInput, Problem
 from coe.types import Offer
 
@@ -25,6 +26,9 @@ CPU_SHARE_ENV = "COE_CPU_SHARE"
 
 CALL_S_ENV = "COE_CALL_S"
 """Fixed seconds of every call on a simulated node."""
+
+SERVERS_FOLDER = "/home/ray/servers"
+"""The Python environment of language-model servers on nodes of the cluster files; its programs come first for them."""
 
 MAX_MESSAGE_BYTES = 512 * 2**20
 
@@ -56,13 +60,18 @@ def node_labels(offer: Offer) -> dict[str, str]:
     """The labels of a node of that offer."""
     labels = {NODE_TYPE_LABEL: label_value(offer.node_type)}
     if offer.accelerators_per_node:
-        labels[ACCELERATOR_LABEL] = label_value(offer.accelerator)
+        labels[ACCELERATOR_LABEL] = label_value(_in_ray(offer.accelerator))
     return labels
 
 
 def accelerator_resource(accelerator: str) -> str:
     """Ray's custom resource for a node with that accelerator."""
-    return f"accelerator_type:{accelerator}"
+    return f"accelerator_type:{_in_ray(accelerator)}"
+
+
+def _in_ray(accelerator: str) -> str:
+    """Ray's name where it has one: its libraries ask for no other."""
+    return ray_type(accelerator) or accelerator
 
 
 def node_cpus(offer: Offer) -> int:

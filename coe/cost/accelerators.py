@@ -6,7 +6,7 @@ the name by which Ray knows it. An unknown name is refused with the nearest know
 
 The figures are the makers' datasheet values per device, dense (without sparsity): an upper bound that no program reaches.
 `None` where the maker publishes no comparable figure. Memory is as sold, except for A10G, L4 and L40S: AWS says that its machines
-have 22,888 and 45,776 MiB (`instance-gpu-memory` in karpenter-provider-aws, `instance-types.md`).
+have 22,888 and 45,776 MiB (`instance-gpu-memory` in karpenter-provider-aws, `instance-types.md`). A T4 has 15,360 MiB.
 """
 
 from __future__ import annotations
@@ -39,6 +39,11 @@ class Accelerator:
     also: tuple[str, ...] = ()
     """Other names in use."""
 
+    @property
+    def capability(self) -> float | None:
+        """CUDA's compute capability; None for devices of other makers."""
+        return next((number for number, names in _CAPABILITIES.items() if self.name in names.split()), None)
+
     def peak_flops_per_s(self, precision: Precision) -> float | None:
         """Operations per second at a precision, or None where the maker publishes none."""
         tera = {"fp32": self.fp32_tflops, "fp16": self.fp16_tflops, "int8": self.int8_tops}[precision]
@@ -65,8 +70,8 @@ ACCELERATORS: tuple[Accelerator, ...] = (
     _nv("GTX-1080-Ti", 11, 484, 11.3, None, None, also=("1080Ti",)),
     _nv("V100-16GB", 16, 900, 15.7, 125, None, ray="V100", also=("V100-SXM2-16GB",), sheet="V100 SXM2"),
     _nv("V100-32GB", 32, 900, 15.7, 125, None, ray="V100", also=("V100-SXM2-32GB", "V100-SXM3-32GB"), sheet="V100 SXM2"),
-    _nv("T4", 16, 320, 8.1, 65, 130, ray="T4", also=("T4-16GB", "T4-PCIe-16GB")),
-    _nv("T4G", 16, 320, 8.1, 65, 130),
+    _nv("T4", 15, 320, 8.1, 65, 130, ray="T4", also=("T4-16GB", "T4-PCIe-16GB")),
+    _nv("T4G", 15, 320, 8.1, 65, 130),
     _nv("RTX-4000", 8, 416, 7.1, 57, None, also=("Quadro RTX 4000", "RTX4000-8GB"), sheet="Quadro RTX 4000"),
     _nv("RTX-5000", 16, 448, 11.2, 89.2, None, also=("Quadro RTX 5000", "RTX5000-16GB"), sheet="Quadro RTX 5000"),
     _nv("RTX-6000", 24, 672, 16.3, 130.5, 261, also=("Quadro RTX 6000", "RTX6000-24GB"), sheet="Quadro RTX 6000"),
@@ -122,6 +127,22 @@ ACCELERATORS: tuple[Accelerator, ...] = (
         "Intel: 14 cores x 3.3 GHz x 64 FLOP/cycle (AVX-512), four channels of DDR4-2933", ("cpu_i9_10940x",),
     ),
 )  # fmt: skip
+
+_CAPABILITIES = {
+    3.7: "K80",
+    5.2: "M60",
+    6.0: "P100",
+    6.1: "P4 GTX-1080-Ti",
+    7.0: "V100-16GB V100-32GB",
+    7.5: "T4 T4G RTX-4000 RTX-5000 RTX-6000",
+    8.0: "A30 A100-40GB A100-80GB",
+    8.6: "A2 A10 A10G A40 A4000 A4500 A5000 A6000 RTX-3080-Ti RTX-3090",
+    8.9: "L4 L40 L40S RTX-4090 RTX-6000-Ada",
+    9.0: "H100-80GB H100-PCIe H100-NVL H200 GH200-96GB GH200-144GB",
+    10.0: "B200",
+    10.3: "B300",
+    12.0: "RTX-5090 RTX-PRO-4500 RTX-PRO-6000",
+}
 
 AMBIGUOUS = {
     "A100": ("A100-40GB", "A100-80GB"),

@@ -1,6 +1,8 @@
 """The duration of batches, their size under load, and the capacity of a replica.
 
-A replica owns a share of an accelerator and runs that many times as fast as the whole of it (hard partitions, as with MIG).
+A replica is planned to use at most its share of a device's time, memory and vCPUs. Ray does not partition a GPU: processes take
+turns on it. Since no neighbour is planned above its share, a replica gets the throughput of its own; `coe.planner.check` bounds
+its latency by the number of processes.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from typing import Literal
 import numpy as np
 
 from coe.errors import InvalidInput, Problem
-from coe.types import SURVIVING_UTILISATION, Offer, Placement, Profile, Workload
+from coe.types import SURVIVING_UTILISATION, BatchTiming, Offer, Placement, Profile, Workload
 
 Quantile = Literal["p50", "p99"]
 IN_FLIGHT_PER_REPLICA = 2
@@ -27,7 +29,10 @@ HALVINGS = 30
 
 CONTEXT_GIB = 0.5
 """Memory of an accelerator that each process takes for CUDA, beside its model."""
-
+GPU_PROCESS_GIB = 1.5
+"""Memory of its machine that a process with CUDA's libraries takes (assumed)."""
+MAX_DECODING_THREADS = 8
+"""Threads of one replica; Python's interpreter lock leaves little to gain by more."""
 
 ROUTER_QUERY_S, ROUTER_CALL_S = 0.10e-3, 0.20e-3
 """Seconds of a router's one core for a query of 1 KB, and for each call of a member: rounded from 0.087 and 0.21 ms, on two
@@ -152,10 +157,46 @@ def _service_s(profile: Profile, quantile: Quantile = "p50") -> Callable[[float]
     return seconds
 
 
-def fits(profile: Profile, offer: Offer, share: float = 1.0) -> bool:
-    """True where the offer is available and `share` of its memory holds the member, with its process's own on an accelerator."""
-    beside = CONTEXT_GIB if offer.accelerators_per_node else 0.0
-    return offer.quota != 0 and profile.memory_gib + beside <= share * offer.device_memory_gib
+SHARES = (1.0, 0.5, 0.25, 0.125)
+"""The shares of a device that a replica may have. Powers of two pack exactly: whatever fits by sum fits on the devices."""
+
+
+def fits(profile: Profile, offer: Offer, share: float = 1.0, batch_size: int = 1) -> bool:
+    """True where the offer is available and `share` of its memory holds the member with such a batch, and its process."""
+    timing = next((t for t in profile.timings if t.batch_size >= batch_size), profile.timings[-1])
+    needed_gib = max(profile.memory_gib, timing.memory_gib or 0.0)
+    if offer.accelerators_per_node:
+        needed_gib += CONTEXT_GIB
+        is_real = offer.market != "simulated"
+        if is_real and share < 1 and share * offer.memory_gib / offer.accelerators_per_node < GPU_PROCESS_GIB:
+            return False
+    return offer.quota != 0 and needed_gib <= share * offer.device_memory_gib
+
+
+def decoding_threads(offer: Offer, share: float) -> int:
+    """The threads in which a replica on a GPU decodes images: one for each vCPU of its share."""
+    return max(1, min(MAX_DECODING_THREADS, int(share * offer.vcpus / offer.devices_per_node)))
+
+
+def on_node(profile: Profile, offer: Offer, share: float = 1.0) -> Profile:
+    """The profile for replicas that have `share` of a GPU and of its vCPUs: a batch of one takes these times / share.
+
+    One replica decodes while another computes, so the slowest of three decides: the replica's own cycle, its part of the vCPUs,
+    and its part of the GPU.
+    """
+    if not any(timing.host_s for timing in profile.timings):
+        return profile
+    threads = decoding_threads(offer, share) if profile.decodes_in_threads else 1
+    vcpus = offer.vcpus / offer.devices_per_node
+
+    def shared(timing: BatchTiming) -> BatchTiming:
+        device_s = max(0.0, timing.latency_p50_s - timing.host_s)
+        cycle_s = timing.host_s / min(threads, timing.batch_size) + device_s
+        p50_s = max(share * cycle_s, timing.host_s / vcpus, device_s)
+        p99_s = p50_s * (timing.latency_p99_s / timing.latency_p50_s)
+        return timing.model_copy(update={"latency_p50_s": p50_s, "latency_p99_s": p99_s, "host_s": 0.0})
+
+    return profile.model_copy(update={"timings": tuple(map(shared, profile.timings))})
 
 
 def replica_throughput_per_s(profile: Profile, batch_size: int, share: float) -> float:

@@ -1,4 +1,7 @@
-"""Estimated timings of a member on other machines, from its CPU time on one core of this one.
+"""Estimated timings of a member on other machines.
+
+On a real GPU they come from the network's counted operations (`coe.cost.gpu_time`). On CPUs and simulated GPUs, and where
+`coe.yaml` states the time on a core, they come from that time:
 
     seconds(batch) = call + core_seconds(batch) / cores + waiting(batch)
 
@@ -16,10 +19,12 @@ import math
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 
-from coe.cost import accelerators
+from coe.cost import accelerators, gpu_time
+from coe.cost.gpu_time import Work
 from coe.cost.machines import laptop
 from coe.types import BatchTiming, Offer, Profile
 from coe.types.base import ExtendedModel
+from coe.types.variants import Engine, Precision, Variant
 
 T4_CORES = 50.0
 """The number of cores that equal a T4 in fp32, from timm's figures for ResNet-50. An RTX 3090 takes 3,219 images per second in
@@ -29,6 +34,9 @@ CALL_S = 0.002
 """The fixed time of a batch on a GPU: some tens of kernel launches, and the copies to and from the device."""
 VCPU_CORES = 2 / 3
 """The speed of a vCPU, one of two threads of a core: with both busy, each does about two thirds of what one does alone."""
+GPU_BATCH_SIZES = (1, 4, 16, 64)
+COUNTED_ERROR = 2.0
+"""The error factor of an estimate from counted operations; `python -m benchmarks.gpu_estimates` measures it."""
 HOP_S = 0.003
 """The overhead of a call to a replica on another machine of the same zone."""
 HEADROOM = 1.5
@@ -73,8 +81,26 @@ class CoreTimes(ExtendedModel):
     """Batch size -> mean seconds of waiting (sleep, network) beside `seconds`; None for a model that does not wait."""
     slowest: dict[int, float] | None = None
     """Batch size -> the slowest batch's time as a multiple of the mean, where that is above `HEADROOM`: rows differ in cost."""
+    precision: Precision = "float32"
+    engine: Engine = "torch"
+    """On a GPU."""
+    work: Work | None = None
+    """The network's operations; None where they were not counted."""
+    host_item_s: float = 0.0
+    """Seconds of a rented vCPU for each item beside a GPU, whatever the speed of this machine."""
+    decodes_in_threads: bool = False
+    left_on_cpu: str = ""
+    """A tensor that would stay on the CPU when the module is moved to a GPU."""
 
-    added: ClassVar[tuple[str, ...]] = ("host_share", "network_share", "wait_s", "slowest")
+    added: ClassVar[tuple[str, ...]] = (
+        *("host_share", "network_share", "wait_s", "slowest"),
+        *("precision", "engine", "work", "host_item_s", "decodes_in_threads", "left_on_cpu"),
+    )
+
+    @property
+    def variant(self) -> Variant:
+        """How it runs on a GPU."""
+        return Variant(self.precision, self.engine)
 
     def total_s(self, batch_size: int) -> float:
         """Mean seconds of a batch of a timed size on one core, with its waiting."""
@@ -112,13 +138,15 @@ def _rate(kind: accelerators.Accelerator | None) -> float | None:
 
 def estimated(times: CoreTimes, offer: Offer, speed: Speed, date: str) -> Profile:
     """The profile of a member on one device of an offer, marked as an estimate. Its p99 is the upper end of the error band."""
-    cores = speed.cores
-    if offer.accelerators_per_node and offer.market != "simulated":
-        cores /= times.network_share + times.host_share * speed.cores / VCPU_CORES
+    cores, gpu = speed.cores, gpu_of(offer)
+    if gpu is not None and times.machine != GIVEN_MACHINE and (profile := _from_work(times, offer, gpu, date)):
+        return profile
+    if gpu is not None:
+        cores /= times.network_share / _gain(times, gpu) + times.host_share * speed.cores / VCPU_CORES
     wait_s, slowest = times.wait_s or {}, times.slowest or {}
     seconds = {n: speed.call_s + core_s / cores + wait_s.get(n, 0.0) for n, core_s in sorted(times.seconds.items())}
     beside = 0.0 if offer.accelerators_per_node else PROCESS_GIB
-    return Profile(
+    profile = Profile(
         member=times.member,
         accelerator=offer.accelerator,
         timings=tuple(
@@ -142,6 +170,65 @@ def estimated(times: CoreTimes, offer: Offer, speed: Speed, date: str) -> Profil
         date=date,
         code=times.code,
     )
+    return profile if gpu is None else with_activations(profile, times)
+
+
+def gpu_of(offer: Offer) -> accelerators.Accelerator | None:
+    """The real GPU of an offer; None for CPUs, and for simulated and unknown GPUs."""
+    if not offer.accelerators_per_node or offer.market == "simulated":
+        return None
+    return accelerators.find(offer.accelerator, offer.accelerator_memory_gib or None)
+
+
+def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, date: str) -> Profile | None:
+    """The profile on a GPU from counted operations; None without these, or without the GPU's rates."""
+    timings = []
+    for size in GPU_BATCH_SIZES:
+        if times.work is None or (device_s := gpu_time.batch_s(times.work, gpu, times.variant, size)) is None:
+            return None
+        host_s = size * times.host_item_s
+        p50_s = device_s + host_s + max((times.wait_s or {0: 0.0}).values())
+        p99_s = p50_s * max(COUNTED_ERROR, (times.slowest or {}).get(size, 1.0))
+        timings.append(
+            BatchTiming(batch_size=size, latency_p50_s=p50_s, latency_p99_s=p99_s, host_s=host_s, origin="estimated")
+        )
+    profile = Profile(
+        member=times.member,
+        accelerator=offer.accelerator,
+        timings=tuple(timings),
+        memory_gib=times.memory_gib,
+        load_s=times.load_s,
+        hop_p99_s=HOP_S,
+        origin="estimated",
+        error_factor=COUNTED_ERROR,
+        source=f"counted operations in {times.variant}, and the {gpu.source}",
+        date=date,
+        code=times.code,
+        decodes_in_threads=times.decodes_in_threads,
+    )
+    return with_activations(profile, times)
+
+
+def _gain(times: CoreTimes, gpu: accelerators.Accelerator) -> float:
+    """The speed of the member's variant on a GPU, as a multiple of that of eager float32; 1 where it is unknown."""
+    if times.work is None or times.variant in (Variant(), Variant(engine="onnxruntime")):
+        return 1.0
+    plain_s, own_s = (
+        gpu_time.batch_s(times.work, gpu, each, GPU_BATCH_SIZES[-1]) for each in (Variant(), times.variant)
+    )
+    return plain_s / own_s if plain_s and own_s else 1.0
+
+
+def with_activations(profile: Profile, times: CoreTimes) -> Profile:
+    """A profile on a GPU with the counted memory of each batch whose memory was not measured."""
+    if (work := times.work) is None:
+        return profile
+
+    def filled(timing: BatchTiming) -> BatchTiming:
+        counted_gib = times.memory_gib + work.activations_gib(timing.batch_size, times.precision)
+        return timing.model_copy(update={"memory_gib": timing.memory_gib or counted_gib})
+
+    return profile.model_copy(update={"timings": tuple(map(filled, profile.timings))})
 
 
 def as_measured(times: CoreTimes, offer: Offer, date: str) -> Profile:

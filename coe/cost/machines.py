@@ -152,7 +152,15 @@ def name_of(offer: Offer) -> str:
 @cache
 def _listed() -> Mapping[str, Offer]:
     """Name -> offer. Serverless machines cannot join a cluster and are left out."""
-    return {name_of(o): o for o in price_list().offers if o.market != "serverless"}
+    return {name_of(o): _with_usable_memory(o) for o in price_list().offers if o.market != "serverless"}
+
+
+def _with_usable_memory(offer: Offer) -> Offer:
+    """The offer with no more GPU memory than the device has; lists that earlier releases imported have 16 GiB for a T4."""
+    kind = accelerators.find(offer.accelerator)
+    if kind is None or offer.accelerator_memory_gib <= kind.memory_gib:
+        return offer
+    return offer.model_copy(update={"accelerator_memory_gib": kind.memory_gib})
 
 
 def _split(entry: Entry, where: str) -> tuple[str, Mapping[str, Any], str]:

@@ -7,9 +7,10 @@ allocation bills whole nodes. Overlapping members shortens latency and never red
 from __future__ import annotations
 
 import difflib
+import math
 from collections.abc import Iterable, Mapping, Sequence
 
-from coe.cost.capacity import fits, service_s
+from coe.cost.capacity import SHARES, fits, on_node, service_s
 from coe.errors import InvalidInput, Problem
 from coe.types import CostLine, Offer, PlannedNodes, Prices, Profile, Profiles, RouterPlacement
 
@@ -41,10 +42,11 @@ def unit_costs(
     for member in members:
         profiled = [(p, o) for o in prices.offers if (p := profiles.find(member, o.accelerator)) is not None]
         options = [
-            usd_per_item(profile, offer, n)
+            usd_per_item(on_node(profile, offer, share), offer, n)
             for profile, offer in profiled
-            if fits(profile, offer)
+            for share in (SHARES if profile.timings[0].host_s else SHARES[:1])
             for n in _batches(profile, batch)
+            if fits(profile, offer, share, math.ceil(n))
         ]
         if options:
             costs[member] = min(options)
@@ -63,7 +65,10 @@ def unit_costs(
 
 def _batches(profile: Profile, batch: float | None) -> list[float]:
     sizes = [float(t.batch_size) for t in profile.timings]
-    return sizes if batch is None else [min(batch, sizes[-1])]
+    if batch is None:
+        return sizes
+    by_memory = [size for size in sizes if size < batch and profile.timings[-1].memory_gib]  # larger ones may not fit
+    return [*by_memory, min(batch, sizes[-1])]
 
 
 def without_profile(members: Iterable[str], prices: Prices, profiles: Profiles) -> list[Problem]:

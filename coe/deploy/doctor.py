@@ -6,6 +6,7 @@ It never changes anything. Without a cluster it reports on this machine alone.
 from __future__ import annotations
 
 import json
+import math
 import os
 import platform
 import shlex
@@ -19,12 +20,14 @@ from typing import Any, Literal
 import ray
 
 from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
+from coe.deploy import gpu_check
 from coe.deploy.applications import applications
 from coe.deploy.connection import connected
+from coe.deploy.gpu_check import GpuReport, tried_gpus
 from coe.deploy.local_cluster import AUTH_ENV
 from coe.deploy.service import Rollout, ask, head, rollout
 from coe.errors import InvalidInput
-from coe.members.local_hardware import cpu_name
+from coe.members.local_hardware import cpu_name, listed_gpus
 from coe.storage import files
 from coe.types import FrozenModel, Plan
 from coe.types.base import significant
@@ -69,6 +72,8 @@ class NodeReport(FrozenModel):
     """Settings for throughput that its environment lacks."""
     connections: int = PROXY_DEFAULT
     """The most connections of its proxy."""
+    tried: tuple[GpuReport, ...] = ()
+    """Its GPUs, each after one operation; none where they are simulated."""
 
 
 class DoctorReport(FrozenModel):
@@ -84,6 +89,8 @@ class DoctorReport(FrozenModel):
     findings: tuple[Finding, ...] = ()
     next_limit: str = ""
     """The first part of the plan to be full, and the load at which it is."""
+    gpus: tuple[GpuReport, ...] = ()
+    """Those of this machine, where no cluster was looked at."""
 
     @property
     def is_healthy(self) -> bool:
@@ -97,6 +104,10 @@ class DoctorReport(FrozenModel):
         lines += [f"cluster   {self.address}, {len(self.nodes)} nodes" if self.address else "cluster   none looked at"]
         kinds = Counter(_node_line(node) for node in self.nodes)
         lines += [f"          {count} × {line}" for line, count in kinds.items()]
+        gpus = Counter(
+            str(gpu) for gpu in (*self.gpus, *(gpu for node in self.nodes for gpu in node.tried)) if gpu.facts
+        )
+        lines += [f"GPU       {count} × {line}" for line, count in gpus.items()]
         lines += [f"service   {self.service}"] if self.service else []
         lines += [f"limit     {self.next_limit}"] if self.next_limit else []
         lines += [f"{finding.level:8}  {finding.text}; {finding.remedy}" for finding in self.findings]
@@ -145,7 +156,10 @@ def examine(
                 state = f"{url}, {now.failure or now}; deployed by coe {release or '0.2.0 or earlier'}"
                 found = [*_other_release(release), *_findings_of_service(url, now, logs, limit)]
         found += _findings_there(nodes, versions, is_serving=url is not None)
+    gpus = tried_gpus(len(listed_gpus())) if address is None else ()
+    found += _gpu_findings("this machine", gpus)
     return DoctorReport(
+        gpus=gpus,
         machine=f"{os.cpu_count()} × {cpu_name()}, {platform.system()} {platform.machine()}",
         versions=versions,
         address=address,
@@ -261,15 +275,22 @@ def _read(body: str) -> dict[str, Any]:
 def _nodes() -> tuple[NodeReport, ...]:
     """Every living node, with the environment that a task finds there."""
     alive = [node for node in ray.nodes() if node["Alive"]]
-    tasks = [_seen_from(node["NodeID"]) for node in alive]
+    tasks = [_task_on(node["NodeID"], look_around) for node in alive]
     ray.wait(tasks, num_returns=len(tasks), timeout=TASK_TIMEOUT_S)
-    return tuple(_node(node, _result(task)) for node, task in zip(alive, tasks, strict=True))
+    found = {node["NodeID"]: _node(node, _result(task)) for node, task in zip(alive, tasks, strict=True)}
+    real = {key: math.ceil(n.gpus) for key, n in found.items() if n.gpus and n.versions and n.cpu_share is None}
+    trials = {key: _task_on(key, tried_gpus, count) for key, count in real.items()}
+    if trials:
+        ray.wait([*trials.values()], num_returns=len(trials), timeout=max(real.values()) * gpu_check.TIMEOUT_S)
+    silent = (GpuReport(problems={"Python": "the trial did not run; see Ray's logs"}),)
+    tried = {key: _result(task) or silent for key, task in trials.items()}
+    return tuple(node.model_copy(update={"tried": tried.get(key, ())}) for key, node in found.items())
 
 
-def _seen_from(node_id: str) -> Any:
-    """A task that runs `look_around` on that node."""
+def _task_on(node_id: str, function: Callable[..., object], *arguments: object) -> Any:
+    """A task on that node, which takes none of its resources."""
     strategy = ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(node_id, soft=False)
-    return ray.remote(look_around).options(num_cpus=0, scheduling_strategy=strategy, max_retries=0).remote()
+    return ray.remote(function).options(num_cpus=0, scheduling_strategy=strategy, max_retries=0).remote(*arguments)
 
 
 def look_around() -> tuple[dict[str, str], dict[str, str]]:
@@ -278,13 +299,12 @@ def look_around() -> tuple[dict[str, str], dict[str, str]]:
     return _versions(), {name: os.environ[name] for name in names if name in os.environ}
 
 
-def _result(task: Any) -> tuple[dict[str, str], dict[str, str]] | None:
+def _result(task: Any) -> Any:
     """The result of a task, or None where it has not come back or could not run."""
     try:
-        found: tuple[dict[str, str], dict[str, str]] = ray.get(task, timeout=0)
+        return ray.get(task, timeout=0)
     except ray.exceptions.RayError:
         return None
-    return found
 
 
 def _node(node: dict[str, Any], seen: tuple[dict[str, str], dict[str, str]] | None) -> NodeReport:
@@ -312,6 +332,7 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
     if unknown := [n for n in nodes if n.gpus and not n.accelerators and not n.node_type]:
         text = f"{_which(unknown)} with GPUs of unknown type: no model is placed there"
         found.append(Finding(level="problem", text=text, remedy=f"ray start --labels {ACCELERATOR_LABEL}=T4"))
+    found += dict.fromkeys(each for n in nodes for each in _gpu_findings(n.node_type or n.address, n.tried))
     silent = [n for n in nodes if not n.versions]
     if silent:
         text = f"{_which(silent)} did not run a task within {TASK_TIMEOUT_S:.0f} s"
@@ -334,6 +355,20 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
             Finding(level="problem", text=text, remedy="add a node, or try it on this machine: coe up --local")
         )
     return found
+
+
+def _gpu_findings(where: str, gpus: tuple[GpuReport, ...]) -> list[Finding]:
+    """A problem for a GPU that no library can use, and a hint for one that only some can."""
+    found = (
+        Finding(
+            level="hint" if gpu.is_usable else "problem",
+            text=f"{library} cannot use a GPU of {where}, so no such model starts on it",
+            remedy=reason,
+        )
+        for gpu in gpus
+        for library, reason in gpu.problems.items()
+    )
+    return list(dict.fromkeys(found))
 
 
 def _which(nodes: list[NodeReport]) -> str:

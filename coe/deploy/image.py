@@ -8,16 +8,21 @@ import json
 import re
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 
 from packaging.requirements import InvalidRequirement, Requirement
+from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 
+from coe.cluster.labels import SERVERS_FOLDER
 from coe.deploy.contents import LOCK, REQUIREMENTS
 from coe.deploy.node_groups import FOLDER
 from coe.deploy.package import IN_IMAGE
 from coe.errors import InvalidInput, Problem
+from coe.utils.release import installed_version
 
 PROGRAM = "coe"
 """The folder of the program beside the cluster files."""
@@ -30,6 +35,14 @@ MAKE_LOCK = (
     f"--python-version {sys.version_info.major}.{sys.version_info.minor} --python-platform linux -o {LOCK}"
 )
 """The command that makes a lock in the project's folder."""
+SERVERS = "servers.txt"
+SERVER_PACKAGES = ("vllm", "sglang", "tensorrt-llm")
+INSTALL_SERVERS = (
+    f"python -m venv {SERVERS_FOLDER} && {SERVERS_FOLDER}/bin/pip install --no-cache-dir -r {FOLDER}/{SERVERS}"
+)
+CUDA_13_FROM = Version("2.11")
+"""The release from which torch's default build is for CUDA 13."""
+TORCH_CUDA_12 = "https://download.pytorch.org/whl/cu126"
 _LOCKED = re.compile(r"^([\w.-]+)(?:\[[^]]*\])?==([^\s;\\]+)", re.MULTILINE)
 
 
@@ -46,19 +59,78 @@ def requirements(extras: Collection[str]) -> tuple[str, ...]:
             found.update(requirements(need.extras))
             continue
         options = f"[{','.join(sorted(need.extras))}]" if need.extras else ""
-        found.add(f"{need.name}{options}=={metadata.version(need.name).partition('+')[0]}")
+        found.add(f"{need.name}{options}=={_version(need.name)}")
     return tuple(sorted(found))
 
 
-def requirements_text(extras: Collection[str], project: Path | None) -> str:
-    """The text of requirements.txt: the program's packages, and those in the project's own file.
+def _version(package: str) -> str:
+    if (version := installed_version(package)) is None:
+        rule = "is needed on the machines, in the version that is installed here, and none is"
+        raise InvalidInput(Problem(package, rule, remedy=f"pip install {package}"))
+    return version.partition("+")[0]
+
+
+@dataclass(frozen=True)
+class Needs:
+    """The properties of a plan that change its packages."""
+
+    onnx_on_gpu: bool = False
+    exports: bool = False
+    """True where a torch module is exported to ONNX when it loads."""
+    least_capability: float | None = None
+    """Of the NVIDIA GPUs."""
+    ray_llm: bool = False
+    has_servers: bool = False
+    """True where commands start language-model servers."""
+
+
+def _for_plan(pins: Iterable[str], needs: Needs) -> Iterator[str]:
+    """The lines for these pins, with the builds that the plan's GPUs need."""
+    for pin in [*pins, *([f"onnx=={_version('onnx')}"] if needs.exports else [])]:
+        name, _, version = pin.partition("==")
+        if (
+            name == "onnxruntime" and needs.onnx_on_gpu
+        ):  # the two builds overwrite each other, and this one runs on CPUs too
+            yield f"onnxruntime-gpu[cuda,cudnn]=={version}"
+        elif name == "torch" and _is_before_turing(needs) and Version(version) >= CUDA_13_FROM:
+            yield from (f"--extra-index-url {TORCH_CUDA_12}", f"torch=={version}+cu126")
+        elif needs.ray_llm and name.startswith("ray["):
+            yield f"ray[llm,serve]=={version}"
+        elif needs.ray_llm:  # vLLM runs in Ray's processes, and pins numba, numpy and others itself
+            yield name + str(_bounds()[name.partition("[")[0]])
+        else:
+            yield pin
+
+
+def _is_before_turing(needs: Needs) -> bool:
+    """True where a GPU is too old for CUDA 13, as a V100 is."""
+    return needs.least_capability is not None and needs.least_capability < 7.5
+
+
+def _bounds() -> dict[str, SpecifierSet]:
+    return {need.name: need.specifier for need in map(Requirement, metadata.requires("coe") or ())}
+
+
+def servers_text(project: Path | None, needs: Needs) -> str:
+    """The text of servers.txt: the project's own packages where they include a server that pins those of ours; else empty."""
+    own = _own(project)
+    is_apart = any(canonicalize_name(need.name) in SERVER_PACKAGES for need in _parsed(own))
+    return own if is_apart and needs.has_servers and not needs.ray_llm else ""
+
+
+def _own(project: Path | None) -> str:
+    own = None if project is None else project / REQUIREMENTS
+    return own.read_text(encoding="utf-8") if own is not None and own.is_file() else ""
+
+
+def requirements_text(extras: Collection[str], project: Path | None, needs: Needs) -> str:
+    """The text of requirements.txt: the program's packages, and those in the project's own file unless servers have them.
 
     A `coe.lock` of the project, which has all of them with their hashes, takes its place. Raises `InvalidInput` for one
     that lacks a package or has another version.
     """
-    own = None if project is None else project / REQUIREMENTS
-    more = own.read_text(encoding="utf-8") if own is not None and own.is_file() else ""
-    wanted = "\n".join(requirements(extras)) + "\n" + more
+    more = "" if servers_text(project, needs) else _own(project)
+    wanted = "\n".join(dict.fromkeys(_for_plan(requirements(extras), needs))) + "\n" + more
     lock = None if project is None else project / LOCK
     if lock is None or not lock.is_file():
         return wanted
@@ -86,18 +158,19 @@ def _parsed(text: str) -> Iterator[Requirement]:
                 yield need
 
 
-def dockerfile(base: str, copied: Collection[str]) -> str:
+def dockerfile(base: str, copied: Collection[str], *, has_servers: bool = False) -> str:
     """The text of a Dockerfile for program, packages and models. copied: the files and folders beside it that go into the image.
 
     The user of Ray's images owns them, whoever may read them here.
     """
     lines = (f"COPY --chown=1000:100 {json.dumps([name, f'{FOLDER}/{name}'])}\n" for name in copied)
+    servers = f"COPY --chown=1000:100 {SERVERS} {FOLDER}/{SERVERS}\nRUN {INSTALL_SERVERS}\n" if has_servers else ""
     return (
         f"ARG BASE={base}\n"
         "FROM ${BASE}\n"
         f"COPY --chown=1000:100 requirements.txt {FOLDER}/requirements.txt\n"
         f"RUN pip install --no-cache-dir -r {FOLDER}/requirements.txt\n"
-        f"{''.join(lines)}"
+        f"{servers}{''.join(lines)}"
     )
 
 

@@ -229,6 +229,7 @@ def extras(plan: AnyPlan) -> list[str]:
     needed = runners & {"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "torch", "transformers"}
     needed |= {"students"} if "encoder" in runners else set()
     needed |= {extra for p in plan.placements for extra in extras_of(plan.pool.member(p.member), plan.pool)}
+    needed |= {"onnx" for p in plan.placements if plan.pool.member(p.member).engine in ("onnxruntime", "tensorrt")}
     return sorted(needed | ({"torch"} if gate_files(plan) else set()))
 
 

@@ -1,7 +1,7 @@
 """Profiling on a cluster: every member on every kind of accelerator that the cluster has.
 
-One actor per node type owns a whole device there, pinned by label like the service's replicas, and times one member after the
-other with the same runners and the same pacing. The head node hosts the router and is not profiled. Of several node types with
+Each member is timed in a process of its own, which owns a whole device and is placed like the service's replicas, with the same
+runners and the same pacing. The head node hosts the router and is not profiled. Of several node types with
 the same accelerator only the first in the price list is measured.
 """
 
@@ -14,7 +14,8 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from contextlib import closing
+from dataclasses import dataclass, replace
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -32,20 +33,26 @@ from coe.cluster.labels import (
     simulated_device,
 )
 from coe.cluster.nodes import NODE_ID_LABEL, Selector, living, possible_offers
+from coe.cost import accelerators
+from coe.cost.gpu_time import supports
 from coe.deploy.connection import connected
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.members.base import as_inputs, blank_batch, make_runner
+from coe.members.base import BatchReply, Checked, as_inputs, blank_batch
 from coe.members.code import fingerprint
-from coe.members.local_hardware import cpu_name
+from coe.members.devices import Device, is_out_of_memory
+from coe.members.local_hardware import cpu_name, listed_gpus
+from coe.members.predict import answered
 from coe.planner.candidates import hosted_model
-from coe.profiling.estimate import is_cpu_only, time_batches, waiting
+from coe.profiling.estimate import ON_GPU, is_cpu_only, time_batches, waiting
 from coe.profiling.measure import MIN_RUNS, forget_caches, measure
 from coe.profiling.quote import refuse_unlisted
 from coe.profiling.timing_sample import representative
 from coe.router.queries import MemberReply
+from coe.serving.member import device_of, loaded_on
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
 from coe.types import BatchTiming, Member, Offer, Pool, Prices, Profile, Profiles
+from coe.types.variants import Variant
 
 BATCH_SIZES = (1, 2, 4, 8, 16, 32)
 MAX_RUNS = 2000
@@ -54,7 +61,13 @@ READY_TIMEOUT_S = 90.0
 AT_ONCE = 2
 """Node types that are profiled at the same time: simulated ones share the cores of one machine."""
 
+SIMULATED = "simulated by"
+"""Words in the `source` of every profile from a simulated accelerator."""
+
 Progress = Callable[[int, int], None]
+Code = Callable[[Member], str | None]
+"""Member -> the URI from which the connected cluster's nodes get its code and weights; None where it has none."""
+Repeated = Callable[[Profile, BatchReply], None]
 
 
 @dataclass(frozen=True)
@@ -64,6 +77,9 @@ class MemberTimings:
     timings: tuple[BatchTiming, ...]
     memory_gib: float
     load_s: float
+    device: str
+    decodes_in_threads: bool = False
+    repeated: BatchReply | None = None
 
 
 def profile_members(
@@ -80,6 +96,9 @@ def profile_members(
     progress: Progress | None = None,
     known: Sequence[Profile] = (),
     keep: Callable[[Profile], None] | None = None,
+    code: Code | None = None,
+    rows: NDArray[Any] | None = None,
+    repeated: Repeated | None = None,
 ) -> Profiles:
     """Time every member of the pool on every accelerator that the cluster at `address` and the price list both have.
 
@@ -89,9 +108,10 @@ def profile_members(
     drawn from `sample` (n, *input_shape) where given, and are uniform in [0, 1) otherwise; replayed tables are asked for their
     first row. `today` dates the profiles. `progress` gets (members measured, members times accelerators) from several threads,
     one at a time. Profiles in `known` of the same code and batch sizes are not measured again; `keep` gets every new profile as
-    soon as it is complete, one at a time.
+    soon as it is complete, one at a time. Without `code`, every node needs `base_dir`. `repeated` gets each member's reply to
+    `rows` on each GPU type.
 
-    Raises `Unavailable` where the cluster cannot be reached or a node type has no free device, and `InvalidInput` for a
+    Raises `Unavailable` where the cluster cannot be reached or a node type has no free or usable device, and `InvalidInput` for a
     cluster without any node of the price list, for members that do not run, and for hosted models without a price.
     """
     base_dir = base_dir.resolve()
@@ -110,7 +130,9 @@ def profile_members(
         if not offers:
             rule = "has only GPU nodes beside its head, and the models run on CPUs only"
             raise InvalidInput(Problem("cluster", rule, address, "add a worker node without a GPU"))
-        counter = _Counter(progress, sum(len(_members_on(offer, pool, base_dir)) for offer, _ in offers), keep)
+        counter = _Counter(
+            progress, sum(len(_members_on(offer, pool, base_dir)) for offer, _ in offers), keep, repeated
+        )
         work = _Measurement(
             pool,
             base_dir=base_dir,
@@ -120,9 +142,10 @@ def profile_members(
             today=today,
             sample=sample,
             known=tuple(known),
+            rows=rows,
         )
         with ThreadPoolExecutor(AT_ONCE) as threads:
-            found = list(threads.map(lambda each: _profiles_on(each[0], each[1], work, counter), offers))
+            found = list(threads.map(lambda each: _profiles_on(each[0], each[1], work, counter, code), offers))
     return Profiles(profiles=tuple(profile for profiles in found for profile in profiles))
 
 
@@ -138,6 +161,7 @@ class _Measurement:
     today: str
     sample: NDArray[Any] | None
     known: tuple[Profile, ...] = ()
+    rows: NDArray[Any] | None = None
 
     def measured_before(self, member: Member, accelerator: str) -> Profile | None:
         """The known profile of the member there, if its code and the batch sizes are still the same."""
@@ -152,15 +176,20 @@ class _Measurement:
 class _Counter:
     """A counter of finished measurements that passes them to `progress` and `keep`."""
 
-    def __init__(self, progress: Progress | None, total: int, keep: Callable[[Profile], None] | None) -> None:
+    def __init__(
+        self, progress: Progress | None, total: int, keep: Callable[[Profile], None] | None, repeated: Repeated | None
+    ) -> None:
         self._progress = progress
         self._keep = keep
         self._total = total
         self._done = 0
-        self._lock = threading.Lock()
+        self._repeated = repeated
+        self.lock = threading.Lock()
 
-    def step(self, new: Profile | None = None) -> None:
-        with self._lock:
+    def step(self, new: Profile | None = None, reply: BatchReply | None = None) -> None:
+        with self.lock:
+            if new is not None and reply is not None and self._repeated is not None:
+                self._repeated(new, reply)
             self._done += 1
             if new is not None and self._keep is not None:
                 self._keep(new)
@@ -187,58 +216,52 @@ def _offers_to_profile(prices: Prices) -> list[tuple[Offer, Selector]]:
 
 def _members_on(offer: Offer, pool: Pool, base_dir: Path) -> list[Member]:
     """The members that may run on a device of the offer."""
-    return [m for m in pool.members if not (offer.accelerators_per_node and is_cpu_only(m, base_dir))]
+    if not offer.accelerators_per_node:
+        return list(pool.members)
+    gpu = accelerators.find(offer.accelerator)
+    able = (m for m in pool.members if not is_cpu_only(m, base_dir))
+    return [m for m in able if gpu is None or supports(gpu, Variant(m.computes_in))]
 
 
-def _profiles_on(offer: Offer, selector: Selector, work: _Measurement, counter: _Counter) -> list[Profile]:
+def _profiles_on(
+    offer: Offer, selector: Selector, work: _Measurement, counter: _Counter, code: Code | None
+) -> list[Profile]:
     """Profiles of all members on one node type."""
-    options = replica_options(offer, 1.0) | {"label_selector": selector}
-    actor = ray.remote(_Prober).options(**options).remote(work.pool, str(work.base_dir))
-    try:
-        device = _answer_of(actor.device.remote(), offer, READY_TIMEOUT_S)
-        hop_p99_s = _hop_p99_s(actor, offer, max(work.batch_sizes), work.pool)
-        profiles = []
-        for member in _members_on(offer, work.pool, work.base_dir):
-            before = work.measured_before(member, offer.accelerator)
-            if before is not None:
-                profiles.append(before)
-                counter.step()
-                continue
-            task = actor.measure.remote(member.name, work)
-            measured = _answer_of(task, offer, None)
-            code = fingerprint(member, work.base_dir)
-            profiles.append(
-                _profile(
-                    member,
-                    offer=offer,
-                    measured=measured,
-                    hop_p99_s=hop_p99_s,
-                    device=device,
-                    today=work.today,
-                    code=code,
-                )
+    profiles, hop_p99_s = [], None
+    for member in _members_on(offer, work.pool, work.base_dir):
+        if (before := work.measured_before(member, offer.accelerator)) is not None:
+            profiles.append(before)
+            counter.step()
+            continue
+        options, folder = replica_options(offer, 1.0) | {"label_selector": selector}, str(work.base_dir)
+        if code is not None:
+            with counter.lock:  # packages are made in one folder
+                uri = code(member)
+            options, folder = options | ({} if uri is None else {"runtime_env": {"working_dir": uri}}), "."
+        actor = ray.remote(_Prober).options(**options).remote(work.pool, folder)
+        try:
+            _answer_of(actor.echo.remote(blank_batch(work.pool, 1)), offer, READY_TIMEOUT_S)
+            hop_p99_s = hop_p99_s or _hop_p99_s(actor, offer, max(work.batch_sizes), work.pool)
+            measured = _answer_of(actor.measure.remote(member.name, work, offer), offer, None)
+        finally:
+            ray.kill(actor)
+        profiles.append(
+            Profile(
+                member=member.name,
+                accelerator=offer.accelerator,
+                timings=measured.timings,
+                memory_gib=measured.memory_gib,
+                load_s=measured.load_s,
+                hop_p99_s=hop_p99_s,
+                origin="measured",
+                source=f"{offer.node_type}: {measured.device}",
+                date=work.today,
+                code=fingerprint(member, work.base_dir),
+                decodes_in_threads=measured.decodes_in_threads,
             )
-            counter.step(profiles[-1])
-        return profiles
-    finally:
-        ray.kill(actor)
-
-
-def _profile(
-    member: Member, offer: Offer, measured: MemberTimings, hop_p99_s: float, device: str, today: str, code: str
-) -> Profile:
-    return Profile(
-        member=member.name,
-        accelerator=offer.accelerator,
-        timings=measured.timings,
-        memory_gib=measured.memory_gib,
-        load_s=measured.load_s,
-        hop_p99_s=hop_p99_s,
-        origin="measured",
-        source=f"{offer.node_type}: {device}",
-        date=today,
-        code=code,
-    )
+        )
+        counter.step(profiles[-1], measured.repeated)
+    return profiles
 
 
 def _answer_of(task: Any, offer: Offer, timeout_s: float | None) -> Any:
@@ -290,15 +313,11 @@ async def _straight_s(address: Address, batch: NDArray[Any]) -> list[float]:
 
 
 class _Prober:
-    """An actor on the node that loads, times and closes one member after the other."""
+    """An actor on the node that loads, times and closes one member."""
 
     def __init__(self, pool: Pool, base_dir: str) -> None:
         self._pool = pool
         self._base_dir = Path(base_dir)
-
-    def device(self) -> str:
-        """A description of the device that was measured."""
-        return describe_device()
 
     def echo(self, batch: NDArray[Any]) -> NDArray[np.float32]:
         """A reply as large as a member's."""
@@ -317,37 +336,78 @@ class _Prober:
         port = ReplicaServer("prober", ray.util.get_node_ip_address(), lambda: self._reply)
         return asyncio.run_coroutine_threadsafe(port.address(router_host), loop).result()
 
-    def measure(self, name: str, work: _Measurement) -> MemberTimings:
-        """Load one member, time it on this device, and close it."""
-        member = self._pool.member(name)
-        runner = make_runner(member, self._pool, self._base_dir)
-        simulated = simulated_device()
-        started = time.perf_counter()
-        runner.load()
-        load_s = time.perf_counter() - started
-        try:
-            make_batch = _batches(member, self._pool, work.sample)
-            between = None if simulated is None else forget_caches()  # simulated nodes compute on a shared CPU
-            wait_s: dict[int, float] = {}
-            if simulated is not None:  # its clock is CPU time, which leaves out waiting
-                rows = make_batch(max(work.batch_sizes))
-                wait_s = waiting(time_batches(runner.predict, rows, work.max_s, sorted(work.batch_sizes))) or {}
-            timings = measure(
-                runner.predict,
-                make_batch,
-                work.batch_sizes,
-                clock=device_clock() if simulated is None else time.thread_time,
-                min_runs=MIN_RUNS if wait_s else work.min_runs,
-                max_runs=MIN_RUNS if wait_s else MAX_RUNS,
-                max_s=work.max_s,
-                between=between,
+    def measure(self, name: str, work: _Measurement, offer: Offer) -> MemberTimings:
+        """Time one member on this node, which is of that offer."""
+        return measured_on(device_of(offer, 1.0), self._pool.member(name), work, self._base_dir)
+
+
+def measured_on(device: Device | None, member: Member, work: _Measurement, base_dir: Path) -> MemberTimings:
+    """Load a member on a device, time it with one thread, and close it. Raises `Unavailable` where it cannot use a GPU."""
+    is_gpu, simulated = device is not None and bool(device.gpu), simulated_device()
+    started = time.perf_counter()
+    runner = loaded_on(device and replace(device, threads=1), member, work.pool, base_dir)
+    load_s = time.perf_counter() - started
+    with closing(runner):
+        make_batch = _batches(member, work.pool, work.sample)
+        memory = _memory_by_size(runner, make_batch, work.batch_sizes) if is_gpu else {}
+        between = None if simulated is None else forget_caches()  # simulated nodes compute on a shared CPU
+        wait_s: dict[int, float] = {}
+        if simulated is not None:  # its clock is CPU time, which leaves out waiting
+            rows = make_batch(max(work.batch_sizes))
+            wait_s = waiting(time_batches(runner.predict, rows, work.max_s, sorted(work.batch_sizes))) or {}
+        timings = measure(
+            runner.predict,
+            make_batch,
+            [*memory] or work.batch_sizes,
+            clock=time.perf_counter if simulated is None else time.thread_time,  # a reply waits for the GPU
+            min_runs=MIN_RUNS if wait_s else work.min_runs,
+            max_runs=MIN_RUNS if wait_s else MAX_RUNS,
+            max_s=work.max_s,
+            between=between,
+        )
+        if simulated is not None:
+            known = [t for t in timings if not wait_s or t.batch_size in wait_s]
+            timings = tuple(_on_device(t, simulated, wait_s.get(t.batch_size, 0.0)) for t in known)
+        if not is_gpu:
+            return MemberTimings(timings, runner.memory_gib(), load_s, describe_device(is_gpu=False))
+        item_s = runner.inner.time_shares()[0] * timings[-1].latency_p50_s / timings[-1].batch_size
+        is_known = member.runner in ON_GPU and runner.inner.variant.engine in ("torch", "compile")
+        timings = tuple(
+            t.model_copy(
+                update={
+                    "host_s": min(t.latency_p50_s, item_s * t.batch_size),
+                    "memory_gib": memory[t.batch_size] if is_known else None,  # only torch tells its peak
+                }
             )
-            if simulated is not None:
-                known = [t for t in timings if not wait_s or t.batch_size in wait_s]
-                timings = tuple(_on_device(t, simulated, wait_s.get(t.batch_size, 0.0)) for t in known)
-            return MemberTimings(timings, runner.memory_gib(), load_s)
-        finally:
-            runner.close()
+            for t in timings
+        )
+        repeated = None if work.rows is None else _repeated(runner, work.rows, timings[-1].batch_size)
+        return MemberTimings(
+            timings, min(memory.values()), load_s, describe_device(), runner.inner.decodes_in_threads, repeated
+        )
+
+
+def _memory_by_size(
+    runner: Checked, make_batch: Callable[[int], NDArray[Any]], sizes: Sequence[int]
+) -> dict[int, float]:
+    """Batch size -> the GPU memory that was needed up to it, without the sizes that do not fit."""
+    memory: dict[int, float] = {}
+    for size in sorted(sizes):
+        try:
+            runner.predict(make_batch(size))
+        except Exception as error:
+            if not memory or not is_out_of_memory(error):
+                raise
+            break
+        memory[size] = runner.memory_gib()
+    return memory
+
+
+def _repeated(runner: Checked, rows: NDArray[Any], size: int) -> BatchReply:
+    """The probabilities and the answers for all rows."""
+    replies = [runner.ask(rows[start : start + size]) for start in range(0, len(rows), size)]
+    answers = [answered(reply.probs, reply.answers) for reply in replies]
+    return BatchReply(np.concatenate([reply.probs for reply in replies]), answers=np.concatenate(answers))
 
 
 def _on_device(timing: BatchTiming, device: SimulatedDevice, wait_s: float) -> BatchTiming:
@@ -366,13 +426,16 @@ def _batches(member: Member, pool: Pool, sample: NDArray[Any] | None) -> Callabl
     return lambda size: rng.random((size, *pool.input_shape), dtype=np.float32)
 
 
-def describe_device() -> str:
+def describe_device(*, is_gpu: bool = True) -> str:
     """The device that a member would run on in this process, and the relevant versions."""
     versions = f"python {platform.python_version()}, ray {ray.__version__}{_torch_version()}"
     share = os.environ.get(CPU_SHARE_ENV)
     if share is not None:
-        return f"simulated by {share} of one core ({cpu_name()}), {versions}"
-    return f"{_gpu_name() or cpu_name()}, {versions}"
+        return f"{SIMULATED} {share} of one core ({cpu_name()}), {versions}"
+    if not is_gpu:
+        return f"{cpu_name()}, {versions}"
+    listed = [f"{gpu.name}, driver {gpu.driver}" for gpu in listed_gpus()[:1]]
+    return f"{next(iter(listed), '') or _gpu_name() or cpu_name()}, {versions}"
 
 
 def device_clock() -> Callable[[], float]:

@@ -8,6 +8,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
+from coe.cost import accelerators
 from coe.deploy.applications import COMPANION, applications, companions, end, send_file
 from coe.deploy.service import POLL_S, rollout
 from coe.errors import InvalidInput, Problem, Unavailable
@@ -27,7 +28,9 @@ def llm_application(owner: str, model: ServedModel, placement: ServerPlacement, 
     if "autoscaling_config" not in deployment:
         config["deployment_config"] = {"num_replicas": placement.replicas, **deployment}
     if placement.gpus:
-        config.setdefault("accelerator_type", offer.accelerator)
+        config.pop("accelerator_type", None)  # the plan has followed it, and Ray takes only its own names
+        if name_in_ray := accelerators.ray_type(offer.accelerator):
+            config["accelerator_type"] = name_in_ray
     else:
         config.pop("accelerator_type", None)
         config.setdefault("accelerator_config", {"kind": "cpu"})

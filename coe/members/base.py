@@ -17,6 +17,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cost.gpu_time import Work
 from coe.data.images import BadPicture, is_intact, made_up
 from coe.data.records import are_records, as_numbers, blank_record, columns_called, only_columns, texts_of
 from coe.data.rounding import WHOLE_BELOW
@@ -25,6 +26,7 @@ from coe.members.code import check_unchanged, make_importable
 from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import Threshold, threshold_of
 from coe.types import IntArray, Member, Pool, Probabilities, Tokens
+from coe.types.variants import Variant
 from coe.utils.plugins import import_path, resolve
 
 Batch = NDArray[Any]
@@ -63,6 +65,10 @@ class Runner(ABC):
     """The classes in the model's own order, where it knows them by that alone; empty for a model that has their names."""
     is_by_name = False
     """True where `in_order` comes from names beside the weights, which a person may have listed in a wrong order."""
+    variant = Variant()
+    """The precision of the loaded network, and its engine on a GPU."""
+    decodes_in_threads = False
+    """True where it prepares the items of a batch in the threads of its device."""
 
     @abstractmethod
     def load(self) -> None:
@@ -128,6 +134,16 @@ class Runner(ABC):
     def time_shares(self) -> tuple[float, float]:
         """`host_share` and `network_share` of `coe.cost.estimate.CoreTimes`, from the batches so far."""
         return 0.0, 1.0
+
+    def work(self, batch: Batch) -> Work | None:
+        """The operations of the loaded network, counted on this batch; None where they are unknown."""
+        del batch
+        return None
+
+    def left_on_cpu(self, batch: Batch) -> str:
+        """A tensor that the network would lack on a GPU, in words; empty where none is known."""
+        del batch
+        return ""
 
 
 class _Plugin(Runner):

@@ -82,7 +82,7 @@ def imported_module(name: str, member: Member, base_dir: Path) -> ModuleType:
 
 
 def fingerprint(member: Member, base_dir: Path) -> str:
-    """SHA-256 of what affects a member's answers: runner, model, options, threshold, and the bytes of weights and source files.
+    """SHA-256 of what affects a member's answers: runner, model, options, threshold, variant, weights and source files.
 
     The source files are the module of `model`, that of a runner given by dotted path, and the modules of the folder that these
     import. The predictions that a table member replays count as its weights. Other files that a function reads are left out,
@@ -90,8 +90,9 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     """
     make_importable(base_dir)
     threshold = [] if member.threshold is None else [member.threshold]
+    variant = [{key: value} for key in ("precision", "engine") if (value := getattr(member, key))]
     columns = [member.columns] if member.columns else []
-    facts = json.dumps([member.runner, member.model, member.options, *threshold, *columns], sort_keys=True, default=str)
+    facts = json.dumps([member.runner, member.model, member.options, *threshold, *columns, *variant], sort_keys=True, default=str)
     paths = _files(member, base_dir)
     try:
         states = [path.stat() for path in paths]

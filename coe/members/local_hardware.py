@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import subprocess
-from contextvars import ContextVar
+from dataclasses import dataclass
 from pathlib import Path
 
 from coe.cost import accelerators
@@ -13,14 +13,20 @@ from coe.cost.machines import Hardware
 
 GIB = 2**30
 
-on_cpu: ContextVar[bool] = ContextVar("on_cpu", default=False)
-"""True while members are created that must run on the CPU although there is a GPU."""
+
+@dataclass(frozen=True)
+class ListedGpu:
+    """A GPU as `nvidia-smi` lists it; what it does not tell is empty."""
+
+    name: str
+    driver: str = ""
+    memory_mib: str = ""
 
 
 def hardware() -> Hardware:
     """vCPUs that this process may use, memory, and the GPUs that `nvidia-smi` lists, where they are of a known kind."""
     vcpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    gpus = [kind.name for name in _gpu_names() if (kind := accelerators.find(name)) is not None]
+    gpus = [kind.name for gpu in listed_gpus() if (kind := accelerators.find(gpu.name)) is not None]
     return Hardware(vcpus, _memory_gib(), gpus[0] if gpus else "", sum(name == gpus[0] for name in gpus))
 
 
@@ -38,10 +44,11 @@ def _memory_gib() -> float:
     return float(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")) / GIB
 
 
-def _gpu_names() -> list[str]:
+def listed_gpus() -> list[ListedGpu]:
+    """The GPUs that NVIDIA's driver knows; none without a driver."""
     try:
         done = subprocess.run(
-            ["nvidia-smi", "--query-gpu=name", "--format=csv,noheader"],
+            ["nvidia-smi", "--query-gpu=name,driver_version,memory.total", "--format=csv,noheader,nounits"],
             capture_output=True,
             text=True,
             timeout=10,
@@ -49,4 +56,4 @@ def _gpu_names() -> list[str]:
         )
     except (OSError, subprocess.SubprocessError):
         return []
-    return [line.strip() for line in done.stdout.splitlines() if line.strip()]
+    return [ListedGpu(*map(str.strip, line.split(",")[:3])) for line in done.stdout.splitlines() if line.strip()]

@@ -234,6 +234,8 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
         is_torch = kind.lower() not in ("joblib", "pickle") or value.lower().endswith(TORCH_FILES[:3])
         runner, rest["pickle"] = "torch" if is_torch else "sklearn", True
     fields["runner"], known = runner, OPTIONS[runner]
+    variant = ("precision",) if runner == "transformers" else ("precision", "engine")  # there `engine` is an option
+    fields |= {key: rest.pop(key) for key in variant if key in rest}
     if runner == "sklearn" or (runner == "torch" and rest.get("pickle")):
         fields["weights"], known = value, known or pickles.OPTIONS
         rest |= _saved_objects(at, value, rest | options, folder)

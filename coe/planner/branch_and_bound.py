@@ -16,9 +16,11 @@ import math
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 
+from coe.cost.capacity import SHARES
 from coe.errors import Unavailable
-from coe.planner.check import batches, check, column_latency_s, fees_usd_per_hour, rent_usd_per_hour
+from coe.planner.check import batches, check, column_latency_s, crowding, latency_faults, price
 from coe.planner.milp import MilpSolution, Program, Region, nodes_of
 from coe.planner.problem import PlacementProblem, Solution
 
@@ -86,14 +88,51 @@ def solve(
     tidy = _tidied(problem, found, search.remaining)
     devices = {o.node_type: o.devices_per_node for o in problem.offers}
     solution = Solution(tidy.replicas, tidy.flows_per_s, nodes_of(problem.columns, tidy.replicas, devices), 0.0, proved)
-    cost = rent_usd_per_hour(problem, solution) + fees_usd_per_hour(problem, solution)
+    cost = price(problem, solution)
     bound = cost if proved else min(cost, bound + problem.router_usd_per_hour)
-    return with_larger_replicas(problem, replace(solution, bound_usd_per_hour=bound))
+    solution = replace(solution, bound_usd_per_hour=bound)
+    if (node_type := _crowded(problem, solution)) is None:
+        return with_larger_replicas(problem, solution)
+    again = partial(solve, time_limit_s=time_limit_s, below_usd_per_hour=below_usd_per_hour, remaining=remaining)
+    return _uncrowded(problem, solution, node_type, again)
+
+
+def _crowded(problem: PlacementProblem, solution: Solution) -> str | None:
+    """A node type whose unequal shares break the latency promise, which the program does not know; else None."""
+    crowded = (problem.columns[c].offer.node_type for c in solution.replicas if crowding(problem, solution, c) > 1)
+    return next(crowded, None) if latency_faults(problem, solution) else None
+
+
+def _uncrowded(
+    problem: PlacementProblem, crowded: Solution, node_type: str, solved: Callable[[PlacementProblem], Solution | None]
+) -> Solution | None:
+    """The cheapest solution in which the shared GPUs of a node type may be as crowded as possible, or are divided equally.
+
+    It is proved the cheapest only where it costs no more than `crowded`, which has the bound.
+    """
+    columns = dict(enumerate(problem.columns))
+    shared = {i for i, c in columns.items() if c.offer.node_type == node_type and 0 < c.share < 1}
+    ways = [columns | {i: columns[i].crowded() for i in shared}]
+    ways += [{i: c for i, c in columns.items() if i not in shared or c.share == share} for share in SHARES[1:]]
+    options = []
+    for way in ways:
+        if (found := solved(replace(problem, columns=tuple(way.values())))) is None:
+            continue
+        numbers = list(way)
+        replicas = {numbers[i]: count for i, count in found.replicas.items()}
+        flows = {numbers[i]: flow for i, flow in found.flows_per_s.items()}
+        options.append(replace(crowded, replicas=replicas, flows_per_s=flows, nodes=found.nodes))
+        if price(problem, options[-1]) <= price(problem, crowded) + SAME_USD:
+            return options[-1]
+    return min((replace(each, proved=False) for each in options), key=partial(price, problem), default=None)
 
 
 def feasible(problem: PlacementProblem) -> bool:
     """True where some plan exists, at any cost."""
-    return _Search(problem, lambda: TIME_LIMIT_S, float("inf"), any_will_do=True).run() is not None
+    found = _Search(problem, lambda: TIME_LIMIT_S, float("inf"), any_will_do=True).run()
+    if found is None or _crowded(problem, Solution(found.replicas, found.flows_per_s, {}, 0.0, False)) is None:
+        return found is not None
+    return solve(problem) is not None
 
 
 def lower_bound_usd_per_hour(problem: PlacementProblem) -> float | None:

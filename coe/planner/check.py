@@ -91,12 +91,34 @@ def column_latency_s(column: Column, flows_per_s: tuple[float, ...]) -> float:
     )
 
 
+def crowding(problem: PlacementProblem, solution: Solution, column: int) -> float:
+    """The factor by which a replica on a shared GPU may be slower than its share says; 1 where all shares there are equal.
+
+    Busy processes take equal turns, whatever their shares: a half beside four eighths has a fifth.
+    """
+    own = problem.columns[column]
+    if not 0 < own.share < 1 or not own.takes_turns:
+        return 1.0
+    beside = [
+        (c.share, count)
+        for number, count in solution.replicas.items()
+        if count and 0 < (c := problem.columns[number]).share < 1 and c.offer.node_type == own.offer.node_type
+    ]
+    room, processes = 1 - own.share, 1
+    for share, count in sorted(beside):  # the smallest neighbours first; Ray may put any of them there
+        taken = min(count, int(room / share)) if share < own.share else int(room / share)
+        room, processes = room - taken * share, processes + taken
+    return max(1.0, processes * own.share)
+
+
 def tier_latencies_s(problem: PlacementProblem, solution: Solution) -> tuple[float, ...]:
     """Latency bound of every tier: its slowest replica."""
     slowest = [0.0] * problem.tiers
     for c, flows in solution.flows_per_s.items():
         column = problem.columns[c]
-        slowest[column.tier] = max(slowest[column.tier], column_latency_s(column, flows))
+        slowest[column.tier] = max(
+            slowest[column.tier], column_latency_s(column, flows) * crowding(problem, solution, c)
+        )
     return tuple(slowest)
 
 
@@ -124,7 +146,7 @@ def check(problem: PlacementProblem, solution: Solution) -> list[str]:
         *_tier_faults(problem, replicas),
         *_node_faults(problem, solution, replicas),
         *_link_faults(problem, solution),
-        *_latency_faults(problem, solution),
+        *latency_faults(problem, solution),
     ]
 
 
@@ -208,7 +230,8 @@ def _link_faults(problem: PlacementProblem, solution: Solution) -> list[str]:
     return broken
 
 
-def _latency_faults(problem: PlacementProblem, solution: Solution) -> list[str]:
+def latency_faults(problem: PlacementProblem, solution: Solution) -> list[str]:
+    """The latency promise, where a solution breaks it."""
     total = sum(tier_latencies_s(problem, solution)[t] for t in problem.path)
     if total <= problem.latency_s + TOLERANCE:
         return []

@@ -7,15 +7,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from coe.cost.capacity import expected_batch, fits, replica_throughput_per_s, tier_latency_s
+from coe.cost.capacity import SHARES, expected_batch, fits, on_node, replica_throughput_per_s, tier_latency_s
 from coe.cost.model import usd_per_busy_s, usd_per_item
 from coe.errors import InvalidInput, Problem
 from coe.types import Link, Offer, Placement, Plan, Profile, Sites, TokenLengths, TokenRate, Workload
 
-SHARES = (1.0, 0.5, 0.25, 0.125)
-"""Powers of two pack exactly: whatever fits by sum fits on the devices."""
 HOSTED = "API"
 """The accelerator of profiles of hosted models."""
 _GIB = 2**30
@@ -44,11 +42,18 @@ class Column:
     fee_usd_per_item: float = 0.0
     site: str = ""
     api: str | None = None
+    takes_turns: bool = False
+    """True for batches on a real GPU, whose time is divided by process; `latency_s` is then that among equal shares."""
 
     @property
     def is_spot(self) -> bool:
         """True where the provider may reclaim the node."""
         return self.api is None and self.offer.market == "spot"
+
+    def crowded(self) -> Column:
+        """The column with its latency where the rest of its GPU holds the smallest replicas, all busy."""
+        factor = self.share * (1 + (1 - self.share) / SHARES[-1])
+        return replace(self, latency_s=tuple(factor * s for s in self.latency_s), takes_turns=False)
 
     @property
     def replicas_per_node(self) -> int:
@@ -91,10 +96,11 @@ def node_columns(
     fee = 0.0 if workload.sites is None or link is None else egress_usd(workload.sites, link)
     site = "" if link is None else link.to_site
     lengths = classes_of(profile, workload)
-    columns = []
+    columns, by_share = [], {share: on_node(profile, offer, share) for share in SHARES}
     for batch_size in [profile.timings[-1].batch_size] if lengths else [t.batch_size for t in profile.timings]:
         round_trip_s = crossing_s(workload.sites, link, batch_size)
-        for share in (s for s in SHARES if fits(profile, offer, s)):
+        for share in (s for s in SHARES if fits(profile, offer, s, batch_size)):
+            profile = by_share[share]
             if lengths:
                 rates = [covering_rate(profile, part) for part in lengths]
                 full = tuple(r.requests_per_s * share for r in rates)
@@ -123,6 +129,7 @@ def node_columns(
                     profile=profile,
                     fee_usd_per_item=fee,
                     site=site,
+                    takes_turns=offer.accelerators_per_node > 0 and offer.market != "simulated" and not lengths,
                 )
             )
     return columns

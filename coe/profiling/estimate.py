@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import date
 from functools import cache, partial
-from importlib import metadata
 from pathlib import Path
 from statistics import fmean, median_low
 from typing import Any
@@ -21,19 +20,21 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.cost import rentals
-from coe.cost.estimate import HEADROOM, CoreTimes, as_measured, estimated, simulated_speed, speed_of
+from coe.cost import accelerators, gpu_time, rentals
+from coe.cost.estimate import HEADROOM, VCPU_CORES, CoreTimes, as_measured, estimated, simulated_speed, speed_of
 from coe.cost.machines import HERE
 from coe.errors import InvalidInput, Problem
-from coe.members.base import Batch, as_inputs, make_runner
+from coe.members.base import Batch, Checked, as_inputs, make_runner
 from coe.members.code import fingerprint
-from coe.members.local_hardware import cpu_name, on_cpu
+from coe.members.devices import CPU, placed_on
+from coe.members.local_hardware import cpu_name
 from coe.members.remote import resolved
 from coe.planner.candidates import hosted_model
 from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
-from coe.profiling.stopwatch import CallTime, time_call
+from coe.profiling.stopwatch import CallTime, core_speed, time_call
 from coe.profiling.timing_sample import lengths, representative
-from coe.types import Member, Pool, Prices, Profile, Profiles
+from coe.types import Member, Offer, Pool, Prices, Profile, Profiles
+from coe.utils.release import installed_version
 from coe.types.pool import STUDENTS
 
 BATCH_SIZES = (1, 4, 16, 64)
@@ -43,6 +44,9 @@ MIXED_ROWS = 64
 """Rows that are enough for one batch size where lengths differ."""
 TRIFLE = 0.1
 """The share of a batch's time below which waiting is ignored."""
+COUNTED_ROWS = 8
+COPY_BYTES_PER_S = 4e9
+"""The rate at which a vCPU makes a tensor of a batch and copies it to a GPU (assumed)."""
 ON_GPU = ("torch", "onnx", "transformers")
 """Runners that use a GPU where there is one."""
 CPU_ONLY = ("sklearn", "lightgbm", "xgboost", "catboost", "endpoint", "openai")
@@ -101,7 +105,10 @@ def profiles_on(times: Sequence[CoreTimes], prices: Prices, today: str | None = 
     has_simulated_gpus = any(o.market == "simulated" and o.accelerators_per_node for o in prices.offers)
     for one in times:
         profiles: dict[str, Profile] = {}
-        for offer in prices.offers:
+        able = [offer for offer in prices.offers if runs_on(one, offer)]
+        if one.precision != "float32":  # a CPU's speed in 16 bits depends on its instruction set, and is mostly poor
+            able = [offer for offer in able if offer.accelerators_per_node] or able
+        for offer in able:
             if one.uses_gpu and has_simulated_gpus and offer.market == "simulated" and not offer.accelerators_per_node:
                 continue
             speed = simulated_speed(offer) if offer.market == "simulated" else speed_of(offer)
@@ -111,6 +118,8 @@ def profiles_on(times: Sequence[CoreTimes], prices: Prices, today: str | None = 
                 profiles.setdefault(offer.accelerator, estimated(one, offer, speed, today))
         if not profiles:
             rule = "runs on CPUs only, and no machine without accelerators is offered"
+            if len(able) < len(prices.offers) and one.uses_gpu:
+                rule = f"runs in {one.variant}, which no offered GPU supports, and no machine without one is offered"
             problems.append(Problem(f"member '{one.member}'", rule, remedy="add one, for example aws/c7i.xlarge"))
         found += profiles.values()
     if not times:
@@ -120,21 +129,31 @@ def profiles_on(times: Sequence[CoreTimes], prices: Prices, today: str | None = 
     return Profiles(profiles=tuple(found))
 
 
-def core_times(member: Member, pool: Pool, folder: Path, sample: NDArray[Any], max_seconds: float) -> CoreTimes:
-    """CPU seconds and waiting of one member per batch size, within about `max_seconds` of both together; see `time_batches`."""
-    token = on_cpu.set(True)
-    started = time.perf_counter()
-    try:
+def runs_on(times: CoreTimes, offer: Offer) -> bool:
+    """False where the offer's GPU lacks the member's precision or engine."""
+    gpu = accelerators.find(offer.accelerator) if offer.accelerators_per_node else None
+    return gpu is None or gpu_time.supports(gpu, times.variant)
+
+
+def core_times(
+    member: Member, pool: Pool, folder: Path, sample: NDArray[Any], max_seconds: float, *, for_gpus: bool = True
+) -> CoreTimes:
+    """CPU seconds and waiting of one member per batch size, within about `max_seconds` of both together; see `time_batches`.
+
+    for_gpus: also count the operations of a network.
+    """
+    started, uses_gpu = time.perf_counter(), member.runner in ON_GPU and not is_cpu_only(member, folder)
+    with placed_on(CPU):
         runner = make_runner(member, pool, folder)
         runner.load()
-    finally:
-        on_cpu.reset(token)
     load_s = time.perf_counter() - started
     try:
         with _one_thread():
             runs = time_batches(runner.predict, as_inputs(sample, pool), max_seconds)
         memory_gib = runner.memory_gib()
         host_share, network_share = runner.inner.time_shares()
+        host_s = host_share * fmean(run.cpu_s for run in runs[max(runs)]) / max(runs)
+        on_gpus = _for_gpus(runner, as_inputs(sample, pool), host_s) if uses_gpu and for_gpus else {}
     finally:
         runner.close()
     if (wait_s := waiting(runs)) is None:
@@ -147,12 +166,29 @@ def core_times(member: Member, pool: Pool, folder: Path, sample: NDArray[Any], m
         slowest={size: factor for size, factor in slowest.items() if factor > HEADROOM} or None,
         memory_gib=memory_gib,
         load_s=load_s,
-        uses_gpu=member.runner in ON_GPU and not is_cpu_only(member, folder),
+        uses_gpu=uses_gpu,
         machine=cpu_name(),
         code=fingerprint(member, folder),
         host_share=host_share,
         network_share=network_share,
+        precision=runner.inner.variant.precision,
+        engine=runner.inner.variant.engine if uses_gpu else "torch",
+        **on_gpus,
     )
+
+
+def _for_gpus(runner: Checked, sample: Batch, host_s: float) -> dict[str, Any]:
+    """The fields of `CoreTimes` that estimates for GPUs need. host_s: of this machine for one item, beside the network."""
+    rows = runner.inputs(representative(sample, COUNTED_ROWS))
+    copy_s = rows[0].nbytes / COPY_BYTES_PER_S if rows.dtype.kind == "f" else 0.0
+    found: dict[str, Any] = {
+        "host_item_s": copy_s + (host_s * core_speed() / VCPU_CORES if host_s else 0.0),
+        "decodes_in_threads": runner.inner.decodes_in_threads,
+    }
+    with placed_on(CPU), contextlib.suppress(Exception):  # then the time on a core is the basis, and profiles say so
+        found["left_on_cpu"] = runner.inner.left_on_cpu(rows)
+        found["work"] = runner.inner.work(rows)
+    return found
 
 
 def time_batches(
@@ -229,10 +265,7 @@ def library_versions(member: Member) -> str:
 
 @cache
 def _version(distribution: str) -> str:
-    try:
-        return metadata.version(distribution)
-    except metadata.PackageNotFoundError:
-        return "none"
+    return installed_version(distribution) or "none"
 
 
 @contextlib.contextmanager

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import resource
 import time
+import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +20,8 @@ MIN_WAIT_S = 0.001
 """Less is taken for the noise of locks and page faults."""
 PROBE_S = 0.03
 """CPU seconds of the busy loop: several time slices of the scheduler."""
+REFERENCE_S = 0.0100
+"""CPU seconds of the work in `core_speed` on a core of an AMD EPYC in a cloud."""
 
 
 @dataclass(frozen=True)
@@ -51,6 +54,17 @@ def time_call(call: Callable[[], object]) -> CallTime:
     if queued_s is None or queued_after_s is None:
         return CallTime(cpu_s, _waiting_s(elapsed_s - cpu_s, cpu_s))
     return CallTime(cpu_s, _waiting_s(elapsed_s - cpu_s - (queued_after_s - queued_s), max(0.0, cpu_s - thread_s)))
+
+
+def core_speed() -> float:
+    """The speed of this core as a multiple of a rented one's, in fixed work like that before a network: decoding, and Python."""
+    packed = zlib.compress(bytes(number * number % 251 ^ number % 241 for number in range(2**16)), 1)
+
+    def work() -> None:
+        for _ in range(16):
+            sum(zlib.decompress(packed))
+
+    return REFERENCE_S / max(1e-6, min(time_call(work).cpu_s for _ in range(5)))
 
 
 def _waiting_s(unexplained_s: float, unobserved_cpu_s: float) -> float:

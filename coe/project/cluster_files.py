@@ -47,7 +47,9 @@ def write_files(
     staged = stage(project.folder, project.cache.path("package"), contents, most_bytes=None)
     code = PROJECT_URI if settings.code is None else publish(staged, settings.code)
     content = config(code, TOKENS_THERE if beside else None)
-    setup = setup_here(is_traced=settings.tracing is not None, redis=settings.redis)
+    setup = setup_here(
+        machine_image=settings.machine_image, is_traced=settings.tracing is not None, redis=settings.redis
+    )
     setup = dataclasses.replace(setup, tags=settings.billing.tags)
     clients = None if beside is None else files.read(beside, BearerTokens)
     return (*contents.notes(), *write_folder(plan, content, folder, setup, staged, clients))

@@ -39,6 +39,7 @@ from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
 from coe.types.pool import STUDENT
 from coe.types.redis_address import RedisAddress
+from coe.types.variants import with_variants
 from coe.types.workloads import LATENCIES
 
 FILE = "coe.yaml"
@@ -208,6 +209,9 @@ class ServiceSettings(FrozenModel):
     """The place for code and weights, so that `.coe/serve.yaml` runs on every Ray cluster that can read it. Without one `coe up`
     gives them only to the cluster that it deploys on."""
 
+    machine_image: str | None = None
+    """The AMI, or Google Cloud's source image, that `ray up` boots; by default the cloud's current one with NVIDIA's driver."""
+
     host: str = "127.0.0.1"
     """The address to listen on; `0.0.0.0` for all of the machine's, which then need tokens.
 
@@ -266,7 +270,11 @@ class ProjectFile(FrozenModel):
 
     name: Name | None = None
     """By default the folder's name."""
-    models: Annotated[dict[Name, Annotated[str | dict[str, Any], BeforeValidator(_model)]], Field(min_length=1)]
+    models: Annotated[
+        dict[Name, Annotated[str | dict[str, Any], BeforeValidator(_model)]],
+        Field(min_length=1),
+        AfterValidator(with_variants),
+    ]
     """Name -> the model: see below."""
     data: Annotated[Data, BeforeValidator(_data)] | None = None
     """The labelled rows: a file's name, or the keys below. A project with routes needs none."""

@@ -14,7 +14,7 @@ from coe.errors import Unavailable
 from coe.router.capacity import TierCapacity
 from coe.router.context import RouterContext
 from coe.router.pending_batch import PendingBatch
-from coe.router.queries import Batch, InvalidReply, LateReply, MemberReply, Query, Votes
+from coe.router.queries import Batch, DeviceLost, InvalidReply, LateReply, MemberReply, Query, Votes
 from coe.types import IntArray, Placement
 from coe.types.records import BatchRun
 from coe.utils.backoff import Backoff
@@ -282,6 +282,8 @@ class TierCaller:
         except Exception as error:  # any error of a replica is a missing vote, and is counted
             if isinstance(error, Unavailable):  # the provider refused the requests, and billed none
                 unpriced = None
+            if isinstance(error, DeviceLost):
+                request.may_repeat = False
             breaker.on_failure(context.clock(), is_late=call.is_late)
             context.note_failure(placement.deployment, error)
         # a replica that died cannot report its busy time, so all the time counts; a hosted model uses no machine of ours

@@ -91,6 +91,10 @@ class LateReply(Exception):
     """A member did not reply in time."""
 
 
+class DeviceLost(Exception):
+    """A batch has left its replica's GPU unusable. It is not repeated, since it would do the same to the next one."""
+
+
 class Overloaded(Exception):
     """The queues are as long as can be answered within the promise; try again after `retry_after_s`."""
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import psutil
 
+from coe.cluster.labels import SERVERS_FOLDER
 from coe.errors import Unavailable
 from coe.servers.command import Command
 from coe.servers.gpus import VISIBLE_ENV, given_cards
@@ -201,7 +202,7 @@ def _environment(placement: ServerPlacement, host: str) -> dict[str, str]:
     """The environment of a server, before the model's own `env`."""
     return {
         **os.environ,
-        "PATH": os.pathsep.join([*os.get_exec_path(), str(Path(sys.executable).parent)]),
+        "PATH": os.pathsep.join([*_own_programs(), *os.get_exec_path(), str(Path(sys.executable).parent)]),
         VISIBLE_ENV: given_cards(placement.gpus),
         **({} if placement.gpus else {"OMP_NUM_THREADS": str(placement.cpus)}),
         "PYTHONUNBUFFERED": "1",
@@ -209,6 +210,11 @@ def _environment(placement: ServerPlacement, host: str) -> dict[str, str]:
         "LLAMA_ARG_HOST": host,
         "LLAMA_ARG_ENDPOINT_METRICS": "1",
     }
+
+
+def _own_programs() -> list[str]:
+    programs = Path(SERVERS_FOLDER, "bin")
+    return [str(programs)] if os.path.isdir(programs) else []
 
 
 def _free_port(host: str) -> int:

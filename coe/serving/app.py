@@ -28,6 +28,8 @@ MEMBER_QUEUE = 8
 ROUTER_QUEUE = 2000
 RETRY_S = 2.0
 """Seconds after which clients may ask again where Serve's proxy refuses them, since no router runs."""
+GPU_HEALTH_S = 2.0
+"""Seconds between health checks of a replica on a GPU; Serve replaces it after three that fail."""
 SHUTDOWN_POLL_S = 0.2
 SHUTDOWN_S = 10.0
 """Seconds that a stopping replica has to finish its work; batches take far less."""
@@ -107,6 +109,7 @@ def _member(args: CascadeArgs, placement: Placement, places: Places, common: dic
         max_ongoing_requests=max(MEMBER_QUEUE, in_flight(placement, 1, plan.round_trip_s.get(name, 0.0))),
         graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
         graceful_shutdown_timeout_s=SHUTDOWN_S,
+        **({"health_check_period_s": GPU_HEALTH_S} if model is None and offer.accelerators_per_node else {}),
         ray_actor_options=options | {"label_selector": places.selector(placement.node_type)} | _environment(args, name),
         **common,
     )
@@ -115,7 +118,7 @@ def _member(args: CascadeArgs, placement: Placement, places: Places, common: dic
     calls = None if price is None else [price.model_dump(mode="json"), placement.calls_at_once, placement.batch_size]
     found = versioned(deployment, args.code.get(name), _questions(plan), plan.python_path, member, calls)
     if price is None:
-        return found.bind(plan.pool, placement, plan.python_path)
+        return found.bind(plan.pool, placement, plan.python_path, offer)
     return found.bind(plan.pool, placement, price, plan.python_path)
 
 

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import re
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -18,14 +21,19 @@ import ray
 from ray import serve
 
 from coe.cluster.labels import is_encrypted, simulated_device
+from coe.cost import rentals
+from coe.cost.capacity import decoding_threads
+from coe.cost.machines import HERE
 from coe.members.base import BatchReply, Checked, blank_batch, make_runner
+from coe.members.devices import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
 from coe.members.fees import item_fees_usd
 from coe.members.paced import Paced
-from coe.router.queries import MemberReply
+from coe.router.queries import DeviceLost, MemberReply
+from coe.serving.gpu_turns import GpuTurns
 from coe.serving.logs import write_to_serves_log
 from coe.serving.replica_server import Answer, ReplicaServer
 from coe.serving.transport import Address
-from coe.types import ApiPrice, Placement, Pool
+from coe.types import ApiPrice, Member, Offer, Placement, Pool
 
 log = logging.getLogger("coe.member")
 
@@ -33,21 +41,34 @@ MAX_FAILURES = 3
 """Items that may fail alone, one after the other, before the model counts as broken."""
 COLD = frozenset({"table", "openai", "endpoint"})
 """Runners whose first call is no slower than the others; for some of them a trial call would also be billed."""
+WARM_SIZES = 64
+"""The size up to which every batch size is warmed up on a GPU; above it, only the largest."""
+_OF_A_GPU = re.compile(r"cuda|cudnn|cublas|same device|hip error", re.IGNORECASE)
+
+Ask = Callable[[np.ndarray], BatchReply]
 
 
 class MemberReplica:
     """A replica that loads a placement's member and answers batches. On a simulated accelerator it is as slow as planned."""
 
-    def __init__(self, pool: Pool, placement: Placement, base_dir: str) -> None:
+    def __init__(self, pool: Pool, placement: Placement, base_dir: str, offer: Offer) -> None:
+        """Raises `Unavailable` where the offer has a GPU that the member cannot use, so that the replica does not start."""
         write_to_serves_log()
         replica = serve.get_replica_context().replica_id.unique_id
         node = ray.get_runtime_context().get_node_id()
-        load = partial(answering, partial(loaded, pool, placement, base_dir), node)
+        device = device_of(offer, placement.share)
+        load = partial(
+            answering, partial(loaded, pool, placement, base_dir, device), node, device, blank_batch(pool, 1)
+        )
         self._server = ReplicaServer(replica, ray.util.get_node_ip_address(), load)
 
     async def address(self, router_host: str) -> Address | None:
         """The address for routers on that node, without Serve; None where connections between processes are encrypted."""
         return None if is_encrypted() else await self._server.address(router_host)
+
+    async def check_health(self) -> None:
+        """Called by Serve, which replaces a replica that raises here."""
+        self._server.check_health()
 
     async def __del__(self) -> None:
         """Called by Serve on shutdown, when it sends no more batches."""
@@ -58,25 +79,74 @@ class MemberReplica:
         return await self._server.ask(batch)
 
 
-def answering(load: Callable[[], Checked | Paced], node: str) -> Answer:
-    """Load a runner; the function that answers batches with it, and times them."""
-    runner = load()
+def answering(
+    load: Callable[[], Checked | Paced], node: str, device: Device | None = None, probe: np.ndarray | None = None
+) -> Answer:
+    """Load a runner; the function that answers batches with it, and times them.
+
+    On a shared GPU the busy time is that of the replica's share: beside idle neighbours it has more than that, and pays for it.
+    probe: a batch that shows after a failure whether a GPU is still usable.
+    """
+    runner, device = load(), device or CPU
+    turns = GpuTurns(os.environ.get("CUDA_VISIBLE_DEVICES", "")) if device.gpu and device.share < 1 else None
+    ask = partial(_on_gpu, runner, probe) if device.gpu and probe is not None else runner.ask
 
     def answer(batch: np.ndarray) -> MemberReply:
         started = time.perf_counter()
+        if turns is not None:
+            turns.begin()
         try:
-            reply = runner.ask(batch)
-        except Exception as error:
-            if len(batch) == 1:
-                raise
-            log.warning("a batch failed, so its items are asked alone", exc_info=error)
-            reply = _one_by_one(runner, batch)
-        return MemberReply(reply.probs, time.perf_counter() - started, node, answers=reply.answers)
+            reply = _answered(ask, batch)
+        finally:
+            shares = 1.0 if turns is None else turns.end() / device.share
+        return MemberReply(reply.probs, shares * (time.perf_counter() - started), node, answers=reply.answers)
 
     return answer
 
 
-def _one_by_one(runner: Checked | Paced, batch: np.ndarray) -> BatchReply:
+def _on_gpu(runner: Checked | Paced, probe: np.ndarray, batch: np.ndarray) -> BatchReply:
+    """The runner's reply. Raises `DeviceLost` where the GPU fails on the probe, too, as it does after a device-side assert."""
+    try:
+        return runner.ask(batch)
+    except Exception as error:
+        if not is_out_of_memory(error) and _is_lost(runner, probe):
+            raise DeviceLost(" ".join(str(error).split())[:300]) from error
+        raise
+
+
+def _is_lost(runner: Checked | Paced, probe: np.ndarray) -> bool:
+    try:
+        if (torch := sys.modules.get("torch")) is not None and torch.cuda.is_available():
+            torch.cuda.synchronize()
+        runner.ask(probe)
+    except Exception as error:  # one that the GPU has no part in shows only that the probe is made up
+        return bool(_OF_A_GPU.search(str(error))) and not is_out_of_memory(error)
+    return False
+
+
+def _answered(ask: Ask, batch: np.ndarray) -> BatchReply:
+    """The reply to a batch: in halves where memory runs out, and item by item after another error."""
+    try:
+        return ask(batch)
+    except Exception as error:
+        if len(batch) == 1 or isinstance(error, DeviceLost):
+            raise
+        if not is_out_of_memory(error):
+            log.warning("a batch failed, so its items are asked alone", exc_info=error)
+            return _one_by_one(ask, batch)
+    # here the error is gone, and with it the tensors of the failed call
+    log.warning("a batch of %d ran out of memory, so it is halved", len(batch))
+    if len(batch) == 2:
+        return _one_by_one(ask, batch)
+    return _joined([_answered(ask, half) for half in np.array_split(batch, 2)])
+
+
+def _joined(replies: Sequence[BatchReply]) -> BatchReply:
+    answers = [reply.probs.argmax(axis=1) if reply.answers is None else reply.answers for reply in replies]
+    return BatchReply(np.concatenate([reply.probs for reply in replies]), answers=np.concatenate(answers))
+
+
+def _one_by_one(ask: Ask, batch: np.ndarray) -> BatchReply:
     """The answers to a batch on which a model failed, perhaps for one item with a value that it does not know: that one has NaN.
 
     Raises the model's error where the first items fail alone, too.
@@ -84,15 +154,15 @@ def _one_by_one(runner: Checked | Paced, batch: np.ndarray) -> BatchReply:
     replies: list[BatchReply | None] = []
     for item in range(len(batch)):
         try:
-            replies.append(runner.ask(batch[item : item + 1]))
+            replies.append(ask(batch[item : item + 1]))
+        except DeviceLost:
+            raise
         except Exception:
             replies.append(None)
             if len(replies) == min(MAX_FAILURES, len(batch)) and not any(replies):
                 raise
     failed = BatchReply(np.full_like(next(filter(None, replies)).probs, np.nan))
-    whole = [reply or failed for reply in replies]
-    answers = [reply.probs.argmax(axis=1) if reply.answers is None else reply.answers for reply in whole]
-    return BatchReply(np.concatenate([reply.probs for reply in whole]), answers=np.concatenate(answers))
+    return _joined([reply or failed for reply in replies])
 
 
 class HostedReplica:
@@ -122,19 +192,54 @@ class HostedReplica:
         )
 
 
-def loaded(pool: Pool, placement: Placement, base_dir: str) -> Checked | Paced:
-    """The member's runner, loaded, slowed down where the accelerator is simulated, and after its slow first call."""
+def device_of(offer: Offer, share: float) -> Device | None:
+    """The device of a replica on this node, which is of that offer. A simulated GPU is a CPU.
+
+    None for `coe up --local`, which runs a plan for other machines on whatever this one has.
+    """
+    if offer.accelerator == rentals.cpu_name(HERE):
+        return None
+    if not offer.accelerators_per_node or offer.market == "simulated" or simulated_device() is not None:
+        return CPU
+    return Device(offer.accelerator, share, offer.accelerator_memory_gib, decoding_threads(offer, share))
+
+
+def loaded_on(device: Device | None, member: Member, pool: Pool, base_dir: Path) -> Checked:
+    """The member's runner, loaded on that device. Raises `Unavailable` with the reason where it cannot use a GPU."""
+    with placed_on(device):
+        runner = make_runner(member, pool, base_dir)
+        runner.load()
+    is_own_code = member.runner == "callable" or ":" in member.runner
+    if device is not None and device.gpu and is_own_code and (reason := own_code_problem(device)):
+        raise unusable(member.name, device, reason)
+    return runner
+
+
+def loaded(pool: Pool, placement: Placement, base_dir: str, device: Device | None = None) -> Checked | Paced:
+    """The member's runner, loaded, slowed down where the accelerator is simulated, and after its slow first calls."""
     entry = pool.member(placement.member)
-    model = make_runner(entry, pool, Path(base_dir or "."))
-    runner: Checked | Paced = model
-    if simulated_device() is not None:
-        runner = Paced(model, placement.batch_s)
-    runner.load()
+    model = loaded_on(device, entry, pool, Path(base_dir or "."))
     if result := model.compare():  # this machine may have another device, engine or library
         log.info("%s %s", placement.member, result)
     if entry.runner not in COLD:
+        _warm_up(model, pool, placement, device or CPU)
+    return model if simulated_device() is None else Paced(model, placement.batch_s)
+
+
+def _warm_up(runner: Checked, pool: Pool, placement: Placement, device: Device) -> None:
+    """Run each batch size that has a slow first call. On a GPU every size has, and the largest one shows that memory suffices."""
+    most = placement.batch_size
+    if not device.gpu and runner.inner.variant.engine != "compile":
+        most = 1
+    for size in dict.fromkeys([most, *range(min(most, WARM_SIZES if device.gpu else 2), 0, -1)]):
         try:
-            runner.predict(blank_batch(pool, 1))
+            runner.predict(blank_batch(pool, size))
         except Exception as error:  # a function may read JSON, say, which the made-up item is not
+            if device.gpu and is_out_of_memory(error):
+                remedy = "measure its memory with coe plan --measure, or give it a larger share under `placement`"
+                reason = f"a batch of {size} does not fit in {device.share:g} of its memory; {remedy}"
+                raise unusable(placement.member, device, reason) from error
+            if device.gpu and _OF_A_GPU.search(str(error)):
+                raise unusable(placement.member, device, " ".join(str(error).split())[:300]) from error
             log.warning("%s is not warmed up, since it fails on a made-up item: %s", placement.member, error)
-    return runner
+            return

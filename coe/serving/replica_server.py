@@ -22,7 +22,7 @@ from typing import Any
 
 import numpy as np
 
-from coe.router.queries import InvalidReply, MemberReply
+from coe.router.queries import DeviceLost, InvalidReply, MemberReply
 from coe.serving.transport import Address
 from coe.serving.wire import (
     KEY_BYTES,
@@ -71,6 +71,11 @@ class ReplicaServer:
     async def ask(self, batch: np.ndarray) -> MemberReply:
         """The reply to a batch that came through Serve; raises the model's error."""
         return await asyncio.wrap_future(self._model.ask(batch))
+
+    def check_health(self) -> None:
+        """Raise `RuntimeError` where a batch has left the model's device unusable."""
+        if self._model.lost is not None:
+            raise RuntimeError(self._model.lost)
 
     async def address(self, router_host: str) -> Address:
         """The address for a router on the node with the address `router_host`."""
@@ -163,6 +168,8 @@ class ModelThread:
         """Raises what `load` raises."""
         self.is_closing = False
         """True where routers' batches that arrive now are refused."""
+        self.lost: str | None = None
+        """The reason why the model's device is unusable, once it is."""
         self._waiting: deque[tuple[np.ndarray, Reply]] = deque()
         self._is_answering = self._has_ended = False
         self._selector = selectors.DefaultSelector()
@@ -230,7 +237,9 @@ class ModelThread:
             self._is_answering = True
             while self._waiting:
                 batch, reply = self._waiting.popleft()
-                outcome = _outcome(answer, batch)
+                outcome = _outcome(answer, batch) if self.lost is None else RuntimeError(self.lost)
+                if isinstance(outcome, DeviceLost):
+                    self.lost, self.is_closing = f"the replica is being replaced: {outcome}", True
                 self._receive(0)  # the reply includes how many wait
                 reply(outcome, len(self._waiting))
             self._is_answering = False
@@ -321,7 +330,8 @@ class RouterSocket:
             self.tell({"busy_s": outcome.busy_s, "node": outcome.node, "ahead": waiting, **own}, outcome.probs)
             return
         log.warning("a batch failed", exc_info=outcome)
-        self.tell({"failed": f"{type(outcome).__name__}: {outcome}"[:MAX_ERROR_CHARS]})
+        lost = {"lost": True} if isinstance(outcome, DeviceLost) else {}
+        self.tell({"failed": f"{type(outcome).__name__}: {outcome}"[:MAX_ERROR_CHARS], **lost})
 
     def tell(self, head: dict[str, Any], array: np.ndarray | None = None) -> None:
         """Send a message, if the router is still there."""

@@ -16,7 +16,7 @@ import numpy as np
 
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
 from coe.router.balancing import ROUTER, Balancer, Subset, subset
-from coe.router.queries import Call, MemberReply
+from coe.router.queries import Call, DeviceLost, MemberReply
 from coe.serving.wire import REPLY_KEYS, Malformed, Message, ReplicaClosing, RouterEnd
 from coe.types import Placement
 from coe.utils.backoff import Backoff
@@ -299,7 +299,7 @@ class ReplicaConnection:
             self._on_idle(self)
         head, probs = found
         if "failed" in head:
-            fail(reply, MemberError(head["failed"]))
+            fail(reply, (DeviceLost if head.get("lost") else MemberError)(head["failed"]))
         elif probs is None:
             fail(reply, ReplicaClosing())
         elif not head.keys() >= REPLY_KEYS:

@@ -20,6 +20,7 @@ from coe.types.base import (
     PositiveCount,
     refuse_repeats,
 )
+from coe.types.variants import Engine, Precision
 
 TimingOrigin = Literal["measured", "interpolated", "estimated", "given"]
 
@@ -27,7 +28,7 @@ TimingOrigin = Literal["measured", "interpolated", "estimated", "given"]
 class BatchTiming(ExtendedModel):
     """The time of one batch on one whole accelerator, without queueing and without the network."""
 
-    added: ClassVar[tuple[str, ...]] = ("origin",)
+    added: ClassVar[tuple[str, ...]] = ("origin", "host_s", "memory_gib")
     batch_size: PositiveCount
     latency_p50_s: Positive
     latency_p99_s: Positive
@@ -35,6 +36,10 @@ class BatchTiming(ExtendedModel):
     """The number of timed runs behind it; 0 where the source does not say."""
     origin: TimingOrigin | None = None
     """How this time was obtained; None where only its profile says so (see `Profile.origin_at`)."""
+    host_s: NotNegative = 0.0
+    """The part of the median that one vCPU spends beside a GPU: decoding, tokenizing, copying."""
+    memory_gib: NotNegative | None = None
+    """GPU memory with the activations of this batch; None where only the profile's is known."""
 
     @model_validator(mode="after")
     def _p99_not_below_p50(self) -> Self:
@@ -58,7 +63,7 @@ class Profile(ExtendedModel):
     """One member on one accelerator. `accelerator` is ``API`` for a hosted model: the timings are then those of requests in
     flight at once."""
 
-    added: ClassVar[tuple[str, ...]] = ("row_length", "row_core_s")
+    added: ClassVar[tuple[str, ...]] = ("row_length", "row_core_s", "precision", "engine", "decodes_in_threads")
     member: Name
     accelerator: Name
     timings: Annotated[tuple[BatchTiming, ...], Field(min_length=1)]
@@ -80,6 +85,11 @@ class Profile(ExtendedModel):
     row_core_s: NotNegative | None = None
     """Of the rows that it was measured on: their mean length, and the member's seconds for one of them on the planning machine.
     A project keeps the measurement for other rows while these stay alike."""
+    precision: Precision | Literal["int8"] | None = None
+    engine: Engine | None = None
+    """Of an imported profile, which counts only for a model that runs so; None where its source does not say."""
+    decodes_in_threads: bool = False
+    """True where a replica divides `host_s` among its vCPUs."""
 
     @model_validator(mode="after")
     def _timings_make_sense(self) -> Self:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, Literal, Self
+from typing import Annotated, Any, ClassVar, Literal, Self, get_args
 
 from pydantic import Field, field_validator, model_validator
 
 from coe.errors import InvalidInput, Problem
 from coe.types.base import ExtendedModel, Name, OpenFraction, PositiveCount, refuse_repeats
 from coe.types.secrets import secret_in
+from coe.types.variants import Engine, Precision
 
 STUDENT = "student-"
 """The beginning of the name of a model that `coe` has trained."""
@@ -65,8 +66,32 @@ class Member(ExtendedModel):
     """A class, and the probability from which it is the answer; a number alone is for the class 1, true or yes of two."""
     columns: tuple[str, ...] = ()
     """The columns of a table that the model reads, in its order; by default those that its file names, or all."""
+    precision: Precision | None = None
+    """The type that a torch or transformers model computes in, on every device and for its certificate; by default float32."""
+    engine: Engine | None = None
+    """The engine of a torch module or an ONNX graph; by default eager torch, or ONNX Runtime."""
 
-    added: ClassVar[tuple[str, ...]] = ("threshold", "columns")
+    added: ClassVar[tuple[str, ...]] = ("threshold", "columns", "precision", "engine")
+
+    @property
+    def computes_in(self) -> Precision:
+        """Its `precision`, or what its options imply."""
+        return self.precision or (
+            "float16" if self.runner == "transformers" and self.options.get("half") else "float32"
+        )
+
+    @model_validator(mode="after")
+    def _runs_as_asked(self) -> Self:
+        if self.precision is not None and self.runner not in ("torch", "transformers"):
+            raise ValueError(
+                f"precision: is for torch and transformers, not {self.runner}; save the model in that type"
+            )
+        engines = {"torch": get_args(Engine), "onnx": ("onnxruntime", "tensorrt")}.get(self.runner, ())
+        if self.engine is not None and self.engine not in engines:
+            raise ValueError(f"engine: must be {' or '.join(engines) or 'left out'} for runner {self.runner}")
+        if self.precision == "bfloat16" and (self.engine or self.options.get("engine")) in ("onnxruntime", "tensorrt"):
+            raise ValueError("precision: ONNX Runtime takes no inputs in bfloat16; write float16")
+        return self
 
     @field_validator("options")
     @classmethod

@@ -7,7 +7,9 @@ process and a stored result, have the same code.
 from __future__ import annotations
 
 import hashlib
+from contextlib import suppress
 from functools import cache
+from importlib import metadata
 from pathlib import Path
 
 from coe import __version__
@@ -31,3 +33,11 @@ def code_digest(package: Path) -> str:
             content = paths[name].read_bytes().replace(b"\r\n", b"\n")
             digest.update(f"{name}\0{len(content)}\0".encode() + content)
     return digest.hexdigest()[:12]
+
+
+def installed_version(package: str) -> str | None:
+    """The version of a package here, also where a build of it with another name is installed; None where none is."""
+    for name in (package, f"{package}-gpu", f"{package}-cpu"):
+        with suppress(metadata.PackageNotFoundError):
+            return metadata.version(name)
+    return None

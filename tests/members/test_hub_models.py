@@ -226,13 +226,14 @@ def test_a_fast_engine_with_other_outputs_is_not_taken(tmp_path: Path, monkeypat
         loaded(tmp_path, {"transformers": "m", "engine": "onnxruntime"})
 
 
-def test_half_precision_is_left_to_gpus_that_have_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_model_computes_in_float32_whatever_it_was_saved_in_unless_it_asks(tmp_path: Path) -> None:
     model, tokenizer = saved(tmp_path / "m")
     model.bfloat16().save_pretrained(tmp_path / "m")
-    assert answers(tmp_path, {"transformers": "m", "half": True}) == close(alone(model.float(), tokenizer))
-    for generation, kept in ((6, []), (7, [torch.float16]), (8, [torch.float16, torch.bfloat16])):
-        monkeypatch.setattr(torch.cuda, "get_device_capability", lambda found=(generation, 0): found)
-        assert [t for t in (torch.float16, torch.bfloat16) if engines.precision("cuda", t, half=False) == t] == kept
+    plain = answers(tmp_path, "m")
+    assert plain == close(alone(model.float(), tokenizer))
+    half = answers(tmp_path, {"transformers": "m", "half": True})
+    assert 0 < abs(half - plain).max() < 0.05, "also on a CPU, so that its certificate is about what is served"
+    assert (answers(tmp_path, {"transformers": "m", "precision": "float16"}) == half).all()
 
 
 # --- Pictures -----------------------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from coe.cascade.evaluate import route
-from coe.router.queries import MemberReply, Unanswered
+from coe.router.queries import DeviceLost, MemberReply, Unanswered
 from coe.types import Placement
 from coe.types.records import Answer
 from tests import factories
@@ -69,6 +69,17 @@ def test_a_call_that_fails_is_made_once_more_and_both_are_billed() -> None:
     routing = route(CASCADE, table)
     assert [a.answer for a in answers if isinstance(a, Answer)] == routing.answer.tolist()
     assert sorted(r.status for r in service.runs if r.member == "other") == ["failed", "ok"]
+
+
+def test_a_batch_that_has_ended_a_gpu_is_not_passed_on_to_the_next_replica() -> None:
+    async def loses_its_gpu(_where: Placement, _batch: np.ndarray) -> MemberReply:
+        raise DeviceLost("device-side assert triggered")
+
+    for fault, calls in ((fails, 2), (loses_its_gpu, 1)):
+        service = Service(CASCADE)
+        service.faults["small"] = fault
+        service.ask([0])
+        assert service.batches.count(("small", 1)) == calls
 
 
 def test_a_quorum_that_holds_anyway_is_accepted_with_a_vote_missing() -> None:

@@ -47,6 +47,7 @@ IMPORTS = {
     "cli": "errors types releases storage data web ledger cost cascade planner router report gateway.routes simulator "
     "servers.planning methods members profiling serving gateway deploy project",
     "serve": "errors serving deploy project cli",
+    "__main__": "cli",
 }
 """Package -> the packages that it may import. Each names only packages above it, so there are no circles."""
 
@@ -81,6 +82,8 @@ HEAVY = {
         "coe/members/runners/torch_files.py",
         "coe/members/runners/transformers_runner.py",
         "coe/members/hub/",
+        "coe/members/torch_device.py",
+        "coe/members/torch_work.py",
         "coe/deploy/profile.py",
         "coe/methods/",
         "coe/students/",

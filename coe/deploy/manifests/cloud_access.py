@@ -13,6 +13,8 @@ from coe.types.servers import AnyPlan
 
 AWS_ACCESS = "aws-access.yaml"
 GCP_ACCESS = "gcp-access.sh"
+AWS_IMAGE = "/aws/service/deeplearning/ami/x86_64/base-oss-nvidia-driver-gpu-ubuntu-22.04/latest/ami-id"
+"""The parameter in which AWS names its current image with Docker and NVIDIA's driver. Ray's own default is of 2022."""
 RAY_TAG = "ray-cluster-name"
 """The tag that Ray gives to every machine of a cluster."""
 PROJECT = "PROJECT"
@@ -51,6 +53,7 @@ def aws_access(plan: AnyPlan) -> dict[str, Any]:
             "EC2::LaunchTemplate",
             LaunchTemplateName=launch_template(plan, is_head=True),
             LaunchTemplateData={
+                "ImageId": {"Ref": "Image"},
                 "SecurityGroupIds": [inside, ssh],
                 "IamInstanceProfile": {"Arn": {"Fn::GetAtt": ["Profile", "Arn"]}},
             },
@@ -58,11 +61,12 @@ def aws_access(plan: AnyPlan) -> dict[str, Any]:
         "Worker": _resource(
             "EC2::LaunchTemplate",
             LaunchTemplateName=launch_template(plan, is_head=False),
-            LaunchTemplateData={"SecurityGroupIds": [inside]},
+            LaunchTemplateData={"ImageId": {"Ref": "Image"}, "SecurityGroupIds": [inside]},
         ),
     }
     described = {"Type": "String", "AllowedPattern": "[0-9.]+/[0-9]+", "Description": "Who may use SSH: 203.0.113.7/32"}
-    return {"Parameters": {"From": described}, "Resources": resources}
+    image = {"Type": "AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>", "Default": AWS_IMAGE}
+    return {"Parameters": {"From": described, "Image": image}, "Resources": resources}
 
 
 def _resource(kind: str, **properties: Any) -> dict[str, Any]:

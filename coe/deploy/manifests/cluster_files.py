@@ -11,7 +11,19 @@ import yaml
 
 import coe
 from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI, content_tag, dockerfile, requirements_text
+from coe.cost import accelerators
+from coe.deploy.image import (
+    INSTALL_SERVERS,
+    PROGRAM,
+    PROJECT,
+    PROJECT_URI,
+    SERVERS,
+    Needs,
+    content_tag,
+    dockerfile,
+    requirements_text,
+    servers_text,
+)
 from coe.deploy.manifests import Fields
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS, aws_access, google_access
 from coe.deploy.manifests.kuberay import (
@@ -41,6 +53,8 @@ from coe.deploy.node_groups import (
 )
 from coe.deploy.package import IN_IMAGE
 from coe.errors import InvalidInput, Problem
+from coe.members.devices import LEAST_DRIVER
+from coe.members.hub.source import in_onnxruntime
 from coe.types import Plan
 from coe.types.hardware import provenance
 from coe.types.servers import AnyPlan
@@ -57,6 +71,7 @@ NAMES = (
     WORKER_UNIT,
     "Dockerfile",
     "requirements.txt",
+    SERVERS,
     TOKENS,
     AWS_ACCESS,
     GCP_ACCESS,
@@ -64,6 +79,8 @@ NAMES = (
 """Every file that may be written, except gate files."""
 
 _BUCKETS = ("s3://", "gs://")
+DRIVER = max(LEAST_DRIVER.values())
+"""The driver for the CUDA that torch, ONNX Runtime and vLLM are built for."""
 
 
 @dataclass(frozen=True)
@@ -97,11 +114,13 @@ def cluster_files(
             f"service.scaling.max_routers: up to {routers.more} more {routers.offer.node_type} are rented, ${usd:.3f} per hour"
         )
     if setup.image is None:
-        packages, recipe = _image(plan, serve, setup, project)
+        packages, servers, recipe = _image(plan, serve, setup, project)
+        if servers:
+            texts[SERVERS] = first_line(plan, "the servers' packages, for an environment of their own") + servers
         texts["requirements.txt"] = first_line(plan, "what nodes need beside Ray") + packages
         if not setup.content:
             folders = [Path(coe.__file__).parent, *([project] if project and code_uri(serve) == PROJECT_URI else [])]
-            setup = replace(setup, content=content_tag([packages, recipe, str(gate_digests(plan))], folders))
+            setup = replace(setup, content=content_tag([packages + servers, recipe, str(gate_digests(plan))], folders))
         head = first_line(plan, "the image of rayservice.yaml") + comment(*_image_use(plan, setup))
         texts["Dockerfile"] = head + recipe
     launched = deployed = None
@@ -111,6 +130,7 @@ def cluster_files(
         notes += _left_out("aws.yaml and gcp.yaml", error)
     else:
         provider = launched["provider"]
+        launched["setup_commands"] += [INSTALL_SERVERS] if SERVERS in texts else []
         texts[_launcher_name(provider)] = _launcher_text(plan, launched, serve, setup)
         texts |= _access_text(plan, provider)
         notes += _launcher_notes(plan, provider, setup, code_uri(serve))
@@ -138,11 +158,45 @@ def cluster_files(
     return ClusterFiles(texts, tuple(notes), launched, deployed)
 
 
-def _image(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: Path | None) -> tuple[str, str]:
-    """The packages of the nodes' image, and its Dockerfile."""
+def _image(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: Path | None) -> tuple[str, str, str]:
+    """The packages of the nodes' image, those of its servers, and its Dockerfile."""
     needed = [*extras(plan), *(["tracing"] if setup.is_traced else []), *(["parquet"] if _archive(serve) else [])]
     copied = [PROGRAM, *([PROJECT] if code_uri(serve) == PROJECT_URI else []), *gate_files(plan)]
-    return requirements_text(needed, project), dockerfile(_base(plan, setup), copied)
+    needs = _needs(plan, serve, project)
+    servers = servers_text(project, needs)
+    return (
+        requirements_text(needed, project, needs),
+        servers,
+        dockerfile(_base(plan, setup), copied, has_servers=bool(servers)),
+    )
+
+
+def _needs(plan: AnyPlan, serve: dict[str, Any], project: Path | None) -> Needs:
+    if not isinstance(plan, Plan):
+        return Needs(has_servers=True, ray_llm=any("llm_configs" in a["args"] for a in serve.get("applications", ())))
+    placed = [(plan.pool.member(p.member), plan.offer(p.node_type).accelerators_per_node) for p in plan.placements]
+    graphs = ("onnxruntime", "tensorrt")
+    return Needs(
+        onnx_on_gpu=any(
+            m.runner == "onnx"
+            or m.engine in graphs
+            or (m.runner == "transformers" and in_onnxruntime(m, project or Path(plan.python_path or ".")))
+            for m, gpus in placed
+            if gpus
+        ),
+        exports=any(m.runner == "torch" and m.engine in graphs for m, _ in placed),
+        least_capability=min(_capabilities(plan), default=None),
+    )
+
+
+def _capabilities(plan: AnyPlan) -> list[float]:
+    """The compute capabilities of the plan's NVIDIA GPUs."""
+    kinds = (
+        accelerators.find(o.accelerator, o.accelerator_memory_gib or None)
+        for o in plan.offers
+        if o.accelerators_per_node
+    )
+    return [kind.capability for kind in kinds if kind is not None and kind.capability is not None]
 
 
 def _archive(serve: dict[str, Any]) -> str:
@@ -257,9 +311,10 @@ def _launcher_notes(plan: AnyPlan, provider: Fields, setup: ClusterSetup, code: 
         if setup.zone is None:
             zone = provider["availability_zone"]
             yield f"{file}: zone {zone}, which may lack the accelerators of the plan; then name another one there"
-    elif setup.machine_image is None:
-        which = "drivers too old for L4, L40S, H100 and newer" if any(_gpus(plan)) else "of 2022"
-        yield f"{file}: no ImageId, so Ray takes its default image ({which}); name one there"
+    if setup.machine_image is not None and _capabilities(plan):
+        yield f"{file}: service.machine_image must have Docker and NVIDIA's driver {DRIVER} or newer"
+    elif min(_capabilities(plan), default=7.5) < 7.5:
+        yield f"{file}: GPUs before Turing need NVIDIA's proprietary driver; name such an image in service.machine_image"
     if groups[0].offer.market == "spot":
         yield f"{file}: the head is a spot node, and when it is taken away the cluster ends"
 
@@ -278,6 +333,11 @@ def _kuberay_head(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> 
         *([f"If the Redis at {setup.redis} wants a password, before that:", password] if setup.redis else []),
         "Ray runs code only for those who have the token that KubeRay makes, in a Secret with the name of the Ray cluster.",
         "Node pools must hold the nodes above; one pod fills one node.",
+        *(
+            [f"Nodes with GPUs need NVIDIA's driver {DRIVER} or newer, and its device plugin."]
+            if _capabilities(plan)
+            else []
+        ),
     )
 
 

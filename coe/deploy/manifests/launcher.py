@@ -37,8 +37,8 @@ SHIPS_TOKEN = Version("2.61")
 AWS_TAGGED = ("instance", "volume", "network-interface")
 """The parts of a machine that AWS bills separately; a public address is billed to its interface."""
 
-GOOGLE_IMAGE = "projects/deeplearning-platform-release/global/images/family/common-cu128-ubuntu-2204-nvidia-570"
-"""Google's image with Docker and NVIDIA's driver; it also boots machines without accelerators."""
+GOOGLE_IMAGE = "projects/deeplearning-platform-release/global/images/family/common-cu129-ubuntu-2204-nvidia-580"
+"""Google's image with Docker and NVIDIA's driver 580, which CUDA 13 needs; it also boots machines without accelerators."""
 
 
 def launcher(plan: AnyPlan, setup: ClusterSetup) -> Fields:
@@ -168,7 +168,7 @@ def _node_type(plan: AnyPlan, group: NodeGroup, cloud: str, setup: ClusterSetup)
 
 
 def _aws_node(plan: AnyPlan, group: NodeGroup, setup: ClusterSetup) -> Fields:
-    """An EC2 instance. Ray takes security groups and the role from its launch template, and adds tags of its own."""
+    """An EC2 instance. Ray takes image, security groups and role from its launch template, and adds tags of its own."""
     tags = cost_tags(plan.name, setup.tags)
     node = {
         "LaunchTemplate": {"LaunchTemplateName": launch_template(plan, is_head=group.is_head)},

@@ -14,7 +14,8 @@ from coe.data.labels import spelled
 from coe.errors import Unavailable
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
-from coe.members.hub.tasks import Network, Texts, Tokens
+from coe.members.hub.engines import Network
+from coe.members.hub.tasks import Texts, Tokens
 from coe.members.runners.sklearn_runner import SklearnRunner, read_estimator
 from coe.types import Member, Pool, Probabilities
 

@@ -1,7 +1,7 @@
 """Engines that run a network, and the choice of the fastest whose outputs equal those of torch.
 
-The choice is measured once for a model and a machine, and kept in the user's cache with the exported graph. On a CPU all run in
-float32 on one thread, so that a replica uses no more than its share.
+The choice is measured once for a model and a machine, and kept in the user's cache with the exported graph. On a CPU all run on
+one thread, so that a replica uses no more than its share.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from coe.errors import CoeError
+from coe.errors import CoeError, Unavailable
 from coe.members.hub.source import in_a_line
 from coe.members.local_hardware import cpu_name
 from coe.members.remote import cache_folder, locked
@@ -37,7 +37,14 @@ log = logging.getLogger("coe.member")
 Inputs = Mapping[str, NDArray[Any]]
 Run = Callable[[Inputs], NDArray[np.float32]]
 
-NAMES = {"torch": "torch", "onnxruntime": "ONNX Runtime", "openvino": "OpenVINO", "compile": "torch.compile"}
+NAMES = {
+    "torch": "torch",
+    "onnxruntime": "ONNX Runtime",
+    "tensorrt": "TensorRT",
+    "openvino": "OpenVINO",
+    "compile": "torch.compile",
+}
+IN_ONNXRUNTIME = ("onnxruntime", "tensorrt")
 EXPORTED_BYTES = range(2**22, 2**31)
 """Sizes of networks for which other engines are tried: a smaller one costs next to nothing, a larger one fits no ONNX file."""
 KEPT_S = 30 * 86_400
@@ -57,13 +64,21 @@ class Engine:
     """Tokens of every text, for a graph that takes no other length."""
 
 
-def precision(device: str, saved: object, *, half: bool) -> Any:
-    """The type to compute in: half precision only on GPUs with units for it, where it was saved so or is asked for."""
-    wanted = str(saved).removeprefix("torch.")
-    generation = 0 if device == "cpu" else torch.cuda.get_device_capability()[0]
-    if wanted == "bfloat16" and generation >= 8:
-        return torch.bfloat16
-    return torch.float16 if (half or wanted == "float16") and generation >= 7 else torch.float32
+class Network(torch.nn.Module):  # type: ignore[misc]
+    """A model as a module from named tensors to one tensor, which every engine can run."""
+
+    def __init__(self, model: Any, call: Callable[[Any, dict[str, Any]], Any]) -> None:
+        super().__init__()
+        self.model, self._call = model, call
+        self.eval()
+
+    def forward(self, inputs: dict[str, Any]) -> Any:
+        return self._call(self.model, inputs)
+
+
+def tolerance(dtype: Any) -> float:
+    """The difference of outputs that rounding explains."""
+    return 1e-4 if dtype == torch.float32 else 0.03
 
 
 def are_equal(found: NDArray[Any], expected: NDArray[Any], within: float = 1e-4) -> bool:
@@ -87,11 +102,15 @@ def in_torch(network: Any, *, compiled: bool = False) -> Engine:
     return Engine("compile" if compiled else "torch", run)
 
 
-def in_onnxruntime(graph: Path) -> Engine:
-    """A graph in ONNX Runtime. It gets the inputs that it declares, in their types; its output is `logits`, or the first."""
-    from coe.members.runners.onnx_runner import session_of
+def in_onnxruntime(graph: Path, member: str = "", *, tensorrt: bool = False) -> Engine:
+    """A graph in ONNX Runtime, on the device that is placed."""
+    from coe.members.onnx_session import session_of
 
-    session = session_of(graph)
+    return in_session(session_of(graph, member, tensorrt=tensorrt))
+
+
+def in_session(session: Any) -> Engine:
+    """A session of ONNX Runtime. It gets the inputs that it declares, in their types; its output is `logits`, or the first."""
     types = {one.name: one.type[len("tensor(") : -1] for one in session.get_inputs()}
     outputs = [one.name for one in session.get_outputs()]
     output = "logits" if "logits" in outputs else outputs[0]
@@ -121,7 +140,11 @@ def in_openvino(graph: Path) -> Engine:
     return Engine("openvino", lambda inputs: np.asarray(model({name: inputs[name] for name in names & set(inputs)})[0]))
 
 
-OF_GRAPHS = {"onnxruntime": in_onnxruntime, "openvino": in_openvino}
+OF_GRAPHS = ("onnxruntime", "openvino", "tensorrt")
+
+
+def _of_graph(name: str, graph: Path, member: str) -> Engine:
+    return in_openvino(graph) if name == "openvino" else in_onnxruntime(graph, member, tensorrt=name == "tensorrt")
 
 
 def size_bytes(network: Any) -> int:
@@ -129,27 +152,28 @@ def size_bytes(network: Any) -> int:
     return sum(tensor.nbytes for tensor in (*network.parameters(), *network.buffers()))
 
 
-def chosen(network: Any, wanted: str, fingerprint: str, trials: Sequence[Inputs]) -> Engine:
-    """The engine that is wanted, or the fastest; on a GPU torch. Raises `ValueError` where one that is named cannot be used.
+def chosen(network: Any, wanted: str, fingerprint: str, trials: Sequence[Inputs], member: str = "") -> Engine:
+    """The engine that is wanted, or a CPU's fastest in float32. Raises `ValueError` where one that is named cannot be used.
 
     trials: inputs of several shapes, on which outputs must be equal. The first is traced, and all but the last are timed.
     """
     plain = in_torch(network, compiled=wanted == "compile")
-    if wanted in ("torch", "compile") or next(network.parameters()).device.type != "cpu":
+    weight = next(network.parameters())
+    if wanted in ("torch", "compile") or weight.device.type != "cpu":
         return plain
     if wanted != "fastest":
-        return _kept(network, [wanted], fingerprint, trials)
-    others = [name for name in OF_GRAPHS if find_spec(name) and find_spec("onnx")]
-    if not others or size_bytes(network) not in EXPORTED_BYTES:
+        return _kept(network, [wanted], fingerprint, trials, member)
+    others = [name for name in ("onnxruntime", "openvino") if find_spec(name) and find_spec("onnx")]
+    if not others or weight.dtype != torch.float32 or size_bytes(network) not in EXPORTED_BYTES:
         return plain
     try:
-        return _kept(network, ["torch", *others], fingerprint, trials)
+        return _kept(network, ["torch", *others], fingerprint, trials, member)
     except (OSError, CoeError) as error:
         log.warning("the model runs in torch, perhaps slower than planned, since no graph can be kept: %s", error)
         return plain
 
 
-def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence[Inputs]) -> Engine:
+def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence[Inputs], member: str) -> Engine:
     """The fastest of these engines, as it was measured on this machine before, or is now."""
     versions = [_version(name) for name in ("torch", "transformers", "timm", "peft", "onnx", *names)]
     key = json.dumps([fingerprint, release_id(), cpu_name(), names, versions])
@@ -159,13 +183,13 @@ def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence
     def as_noted() -> Engine:
         name, speedup = json.loads(note.read_bytes())
         note.touch()
-        return in_torch(network) if name == "torch" else Engine(name, OF_GRAPHS[name](graph).run, speedup)
+        return in_torch(network) if name == "torch" else Engine(name, _of_graph(name, graph, member).run, speedup)
 
     with locked(note):
         with suppress(Exception):  # not measured yet, or damaged
             return as_noted()
         _remove_unused(folder)
-        seconds, failure = _race(network, graph, names, trials)
+        seconds, failure = _race(network, graph, names, trials, member)
         best = min((name for name in names if name in seconds), key=seconds.__getitem__, default=None)
         if best not in OF_GRAPHS:
             graph.unlink(missing_ok=True)
@@ -175,19 +199,22 @@ def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence
         return as_noted()
 
 
-def _race(network: Any, graph: Path, names: Sequence[str], trials: Sequence[Inputs]) -> tuple[dict[str, float], str]:
+def _race(
+    network: Any, graph: Path, names: Sequence[str], trials: Sequence[Inputs], member: str
+) -> tuple[dict[str, float], str]:
     """Processor seconds of torch and of each engine with equal outputs, and the reason why the last other one failed."""
     runs, failure = {"torch": in_torch(network).run}, "other outputs than in torch"
     expected = [runs["torch"](inputs) for inputs in trials]
+    within = tolerance(next(network.parameters()).dtype)
     graph.unlink(missing_ok=True)
     for name in (name for name in names if name in OF_GRAPHS):
         try:
             if not graph.exists():
                 export(network, trials[0], graph)
-            run = OF_GRAPHS[name](graph).run
-            if all(are_equal(run(inputs), outputs) for inputs, outputs in zip(trials, expected, strict=True)):
+            run = _of_graph(name, graph, member).run
+            if all(are_equal(run(inputs), outputs, within) for inputs, outputs in zip(trials, expected, strict=True)):
                 runs[name] = run
-        except OSError:
+        except (OSError, Unavailable):
             raise
         except Exception as error:  # an operation that the exporter or the engine lacks
             failure = in_a_line(error)
@@ -202,7 +229,8 @@ def _race(network: Any, graph: Path, names: Sequence[str], trials: Sequence[Inpu
 
 def export(network: Any, inputs: Inputs, graph: Path) -> None:
     """Trace a network into an ONNX file that takes any number of items and tokens."""
-    tensors = {name: torch.from_numpy(array) for name, array in inputs.items()}
+    dtype = next(network.parameters()).dtype
+    tensors = {name: torch.from_numpy(a).to(dtype=dtype if a.dtype.kind == "f" else None) for name, a in inputs.items()}
     axes = {name: {0: "items", 1: "tokens"} if array.ndim == 2 else {0: "items"} for name, array in inputs.items()}
     with warnings.catch_warnings(action="ignore"), torch.no_grad():  # about fixed branches, which the trials look for
         torch.onnx.export(

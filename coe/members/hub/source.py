@@ -18,6 +18,7 @@ from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.members.remote import cache_folder, resolved
 from coe.storage import files
 from coe.types import FrozenModel, Member, Pool, PositiveCount
+from coe.types.variants import Variant
 
 HUB_S = 10.0
 CONFIG, ADAPTER_CONFIG, ADAPTER_WEIGHTS = "config.json", "adapter_config.json", "adapter_model.safetensors"
@@ -47,9 +48,9 @@ class HubOptions(FrozenModel):
     """Tokens after which a text is cut off; by default as many as the model takes."""
     top_label: bool = False
     """True takes the highest score of a model that was trained for several labels at once."""
-    engine: Literal["fastest", "torch", "onnxruntime", "openvino", "compile"] = "fastest"
+    engine: Literal["fastest", "torch", "onnxruntime", "tensorrt", "openvino", "compile"] = "fastest"
     half: bool = False
-    """True for float16 on GPUs that have it, whatever the weights were saved in."""
+    """The older way to write `precision: float16`."""
     base: str = ""
     """The base model of an adapter, in place of the one that it names."""
     base_revision: str = ""
@@ -88,6 +89,17 @@ class Source:
     def invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
         """The error for a mistake in this member."""
         return InvalidInput(Problem(self.where, rule, found, remedy))
+
+    @property
+    def variant(self) -> Variant:
+        """The precision, whatever the weights were saved in, and the engine on a GPU."""
+        precision, engine = self.member.computes_in, self.options.engine
+        if self.graph is not None:
+            if self.member.precision not in (None, "float32"):
+                remedy = "export it in that type, or name the model in safetensors"
+                raise self.invalid("is an ONNX graph, whose precision is fixed", precision, remedy)
+            return Variant("float32", "tensorrt" if engine == "tensorrt" else "onnxruntime")
+        return Variant(precision, "torch" if engine == "fastest" or engine == "openvino" else engine)
 
     def check_pinned(self) -> None:
         """Raise `InvalidInput` for a model of the hub without a commit, and name the one to write."""
@@ -235,6 +247,11 @@ class Source:
     def _unavailable(self, error: Exception) -> Unavailable:
         remedy = "check name and commit; a private or gated model needs HF_TOKEN"
         return Unavailable(f"{self.where}: {self.name} cannot be fetched from the hub ({in_a_line(error)}); {remedy}")
+
+
+def in_onnxruntime(member: Member, base_dir: Path) -> bool:
+    """True where a member of the runner `transformers` needs ONNX Runtime on a GPU."""
+    return Source(member, base_dir).variant.engine in ("onnxruntime", "tensorrt")
 
 
 def extras_of(member: Member, pool: Pool) -> set[str]:

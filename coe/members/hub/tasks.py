@@ -7,7 +7,8 @@ import io
 import itertools
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
@@ -16,12 +17,15 @@ import torch
 import transformers
 from numpy.typing import NDArray
 
+from coe.cost.gpu_time import Work
 from coe.data import images
 from coe.data.labels import listed, softmax, spelled
+from coe.members import torch_work
 from coe.members.code import fingerprint
+from coe.members.devices import placed
 from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
-from coe.members.hub.engines import Engine, Inputs
+from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.lengths import groups
 from coe.members.hub.source import Source
 from coe.types import Pool, Probabilities
@@ -34,18 +38,6 @@ MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
 MAX_PICTURES = {"cpu": 1, "cuda": 64}
 """Pictures of one call; a CPU gains little by more."""
 SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
-
-
-class Network(torch.nn.Module):  # type: ignore[misc]
-    """A model as a module from named tensors to one tensor, which every engine can run."""
-
-    def __init__(self, model: Any, call: Callable[[Any, dict[str, Any]], Any]) -> None:
-        super().__init__()
-        self.model, self._call = model, call
-        self.eval()
-
-    def forward(self, inputs: dict[str, Any]) -> Any:
-        return self._call(self.model, inputs)
 
 
 class Task(ABC):
@@ -63,7 +55,7 @@ class Task(ABC):
         base = source.base
         self.config = checkpoint.read_config(source) if base is None else adapters.adapted_config(source, base)
         self.config.use_cache = False
-        self.dtype = engines.precision(device, self.config.dtype, half=source.options.half)
+        self.dtype = getattr(torch, source.variant.precision)
         self.size_bytes = 0
         self.network_s = 0.0
         """Processor seconds in the network so far."""
@@ -88,18 +80,39 @@ class Task(ABC):
         source = self.source
         if source.graph is not None:
             source.fetch_weights()
-            self.engine = engines.in_onnxruntime(source.folder / source.graph)
+            self.engine = engines.in_onnxruntime(
+                source.folder / source.graph, source.member.name, tensorrt=source.options.engine == "tensorrt"
+            )
             self.size_bytes = sum(path.stat().st_size for path in source.folder.glob(f"{source.graph}*"))
             self._fit(None)
             return
-        network = self._network().to(self.device)
+        network = self._network().to("cpu" if source.variant.engine in engines.IN_ONNXRUNTIME else self.device)
         self.engine, self.size_bytes = engines.in_torch(network), engines.size_bytes(network)
         self._fit(network.model)
         wanted, code = source.options.engine, fingerprint(source.member, source.base_dir)
         try:
-            self.engine = engines.chosen(network, wanted, code, self._trials())
+            self.engine = engines.chosen(network, wanted, code, self._trials(), source.member.name)
         except ValueError as error:
             raise source.invalid(f"cannot run with `engine: {wanted}`", str(error), "write `engine: torch`") from error
+
+    def work(self, items: Sequence[Any]) -> Work:
+        """The operations for these items, of a network that is loaded on a CPU."""
+        served, source = self.engine, self.source
+
+        def run(engine: Engine) -> None:
+            self.engine = engine
+            try:
+                self.scores(items)
+            finally:
+                self.engine = served
+
+        if source.graph is not None:
+            from coe.members.onnx_session import counted
+
+            return counted(source.folder / source.graph, lambda session: run(engines.in_session(session)), len(items))
+        network = self._network()  # the served engine may be another one than torch
+        self._fit(network.model)
+        return torch_work.counted(network, lambda: run(engines.in_torch(network)), len(items))
 
     def _network(self) -> Network:
         model = self._model(self.dtype)
@@ -161,6 +174,8 @@ class Pictures(Task):
     def __init__(self, source: Source, pool: Pool, device: str) -> None:
         super().__init__(source, pool, device)
         self._processor = checkpoint.read_processor(source, self.config)
+        threads = 1 if (own := placed()) is None else own.threads
+        self._decoders = ThreadPoolExecutor(threads, "decode") if threads > 1 else None
 
     def made_up(self) -> list[Any]:
         return [images.made_up(number) for number in range(2)]
@@ -169,13 +184,14 @@ class Pictures(Task):
         return [{"pixel_values": self._pixels(item)} for item in self.made_up()]
 
     def _pixels(self, item: Any) -> NDArray[Any]:
-        """(1, 3, height, width). Photos are decoded one at a time: each may take a hundred megabytes."""
+        """(1, 3, height, width). A thread decodes one photo at a time: each may take a hundred megabytes."""
         picture = images.decoded(item) if isinstance(item, bytes) else _opened(item)
         return np.ascontiguousarray(self._processor(picture, return_tensors="pt")["pixel_values"].numpy())
 
     def scores(self, items: Sequence[Any]) -> Probabilities:
         logits = []
-        for _, alike in itertools.groupby(map(self._pixels, items), key=np.shape):
+        pixels = map(self._pixels, items) if self._decoders is None else self._decoders.map(self._pixels, items)
+        for _, alike in itertools.groupby(pixels, key=np.shape):
             while part := list(itertools.islice(alike, MAX_PICTURES[self.device])):
                 logits.append(self._run({"pixel_values": np.concatenate(part)}))
         return softmax(np.concatenate(logits))
@@ -234,7 +250,7 @@ class Texts(Task):
         alone = np.concatenate([self._run(self._padded(tokens, [row])) for row in (0, 1)])
         with suppress(Exception):  # such as that of a graph for one text
             together = self._run(self._padded(tokens, [0, 1]))
-            return engines.are_equal(together, alone, 1e-4 if self.dtype == torch.float32 else 0.03)
+            return engines.are_equal(together, alone, engines.tolerance(self.dtype))
         return False
 
     def _trials(self) -> list[Inputs]:

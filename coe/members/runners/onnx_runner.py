@@ -15,7 +15,7 @@ For two classes one output is enough: the logit or the probability of the second
 Exports of scikit-learn, XGBoost and LightGBM need no options: they have two outputs, label and probabilities, the latter possibly
 as maps by class. The label decides, and maps are read by name.
 
-It runs on the GPU where ONNX Runtime has one, and otherwise on one CPU thread, so that a replica uses no more than its share. The
+It runs on the device that it is placed on (`coe.members.devices`); on a CPU it has one thread. The
 graph is checked against the pool when it is loaded, before the first item.
 """
 
@@ -28,6 +28,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cost.gpu_time import Work
 from coe.data.labels import (
     Logits,
     Scores,
@@ -41,20 +42,16 @@ from coe.data.labels import (
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
-from coe.members.local_hardware import on_cpu
+from coe.members.devices import CPU, placed_on
+from coe.members.onnx_session import counted, session_of
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
 from coe.members.runners.onnx_inputs import GraphInputs
 from coe.members.runners.onnx_layout import agrees
 from coe.types import IntArray, Member, Pool, Probabilities
-
-try:
-    import onnxruntime as ort  # type: ignore[import-untyped,import-not-found,unused-ignore]
-except ImportError as error:
-    raise Unavailable(f"runner 'onnx' needs onnxruntime ({error}): pip install onnxruntime") from error
+from coe.types.variants import Variant
 
 GIB = 2**30
-PROVIDERS = ("CUDAExecutionProvider", "CPUExecutionProvider")
 OUTPUTS = ("logits", "probabilities")
 OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros", "white")
 LABELS = ("tensor(int64)", "tensor(string)")
@@ -99,7 +96,8 @@ class OnnxRunner(Runner):
     def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
         """The columns that a graph has an input for each of; empty for one that takes the whole batch."""
         runner = cls(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), base_dir)
-        inputs = runner._opened().get_inputs()
+        with placed_on(CPU):
+            inputs = runner._opened().get_inputs()
         return tuple(found.name for found in inputs) if len(inputs) > 1 else ()
 
     def load(self) -> None:
@@ -120,13 +118,23 @@ class OnnxRunner(Runner):
         self._label_name, scores = self._exported(session.get_outputs())
         self._output_name = scores or self._checked_output(session.get_outputs())
         self._session = session
+        is_half = any(one.type == "tensor(float16)" for one in session.get_inputs())
+        self.variant = Variant("float16" if is_half else "float32", self._member.engine or "onnxruntime")
+
+    def work(self, batch: Batch) -> Work:
+        """The operations of the graph."""
+        assert self._inputs is not None, "load() comes first"
+        inputs = self._inputs.of(batch)
+        return counted(self._path, lambda session: session.run(None, inputs), len(batch))
 
     def _opened(self) -> Any:
         """A session of ONNX Runtime with the graph."""
         if not self._path.is_file():
             raise self._invalid(f"the weights {self._path} do not exist", remedy="export the model, or fix the path")
         try:
-            return session_of(self._path)
+            return session_of(self._path, self._member.name, tensorrt=self._member.engine == "tensorrt")
+        except Unavailable:
+            raise
         except Exception as error:  # ONNX Runtime's exceptions have no other common base class
             raise self._invalid(
                 f"the weights {self._path} are no graph that ONNX Runtime runs", _line(error)
@@ -269,15 +277,6 @@ def _contradict(probs: Probabilities, answers: IntArray) -> bool:
         return len(np.unique(answers)) > 1
     first, second = probs[answers == 0, 1], probs[answers == 1, 1]
     return bool(len(first) and len(second) and second.mean() < first.mean())
-
-
-def session_of(graph: Path) -> Any:
-    """A session of ONNX Runtime: on the GPU where it has one, else on one thread."""
-    options = ort.SessionOptions()
-    options.intra_op_num_threads = options.inter_op_num_threads = 1
-    options.log_severity_level = 3  # errors, which become exceptions; warnings are about graph optimisation
-    there = [p for p in PROVIDERS[on_cpu.get() :] if p in ort.get_available_providers()]
-    return ort.InferenceSession(str(graph), options, providers=there)
 
 
 def _line(error: Exception) -> str:

@@ -1,8 +1,8 @@
 """A member that is a torch module: a factory from the user's code, weights from a safetensors file or a checkpoint.
 
 Without a factory, `weights` holds the whole module (`coe.members.runners.torch_files`). It maps a batch (n, *input_shape) to
-logits (n, classes); for two classes one logit or one sigmoid is enough. It runs on the GPU where there is one,
-and otherwise on one CPU thread, so that a replica uses no more than its share.
+logits (n, classes); for two classes one logit or one sigmoid is enough. It runs on the device that it is placed on
+(`coe.members.devices`), in the member's precision and engine. On a CPU it has one thread.
 """
 
 from __future__ import annotations
@@ -12,19 +12,22 @@ from typing import Any
 
 import numpy as np
 
+from coe.cost.gpu_time import Work
 from coe.data.labels import Logits, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, Runner
-from coe.members.code import imported
-from coe.members.local_hardware import on_cpu
+from coe.members.base import Batch, Runner, blank_batch
+from coe.members.code import fingerprint, imported
 from coe.members.remote import resolved
 from coe.types import Member, Pool, Probabilities
+from coe.types.variants import Variant
 
 try:
     import torch
     from safetensors import SafetensorError
     from safetensors.torch import load_file
 
+    from coe.members import torch_device, torch_work
+    from coe.members.hub import engines
     from coe.members.runners import torch_files
 except ImportError as error:
     raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
@@ -37,19 +40,27 @@ class TorchRunner(Runner):
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self.in_order = pool.classes
-        self._pool = pool
         self._where = f"member '{member.name}'"
         self._is_sigmoid: bool | None = None
         self._member = member
         self._base_dir = base_dir
-        self._device = "cuda" if torch.cuda.is_available() and not on_cpu.get() else "cpu"
+        self._pool = pool
+        self.variant = Variant(member.precision or "float32", member.engine or "torch")
+        self._dtype = getattr(torch, self.variant.precision)
+        is_graph = self.variant.engine in engines.IN_ONNXRUNTIME  # its session has the GPU, and the module stays here
+        self._device = "cpu" if is_graph else torch_device.chosen_device(member.name, self.variant.precision)
         self._module: Any = None
+        self._call: Any = None
         self._logits = Logits()
 
     def load(self) -> None:
         """Build the module and load its weights; `InvalidInput` where the two do not fit."""
         torch.set_num_threads(1)
-        self._module = torch_files.for_inference(self.module(self._device).to(self._device), self._where)
+        module = self.module(self._device)
+        if self._member.precision is not None:
+            module = module.to(self._dtype)
+        self._module = torch_files.for_inference(module.to(self._device), self._where)
+        self._call = self._in_engine()
 
     def module(self, device: str = "cpu") -> Any:
         """A new module with its weights, on the CPU; one that is saved whole is loaded onto `device`."""
@@ -59,6 +70,41 @@ class TorchRunner(Runner):
         if self._member.weights is not None:
             self._load_weights(module, resolved(self._member.weights, self._base_dir))
         return module
+
+    def _in_engine(self) -> Any:
+        """The module as a function of a tensor, in the member's engine."""
+        module, engine = self._module, self.variant.engine
+        if engine == "compile":
+            return torch.compile(module, dynamic=True)
+        if engine == "torch":
+            if self._device == "cuda":
+                torch_device.guard_embeddings(module)
+            return module
+        network = engines.Network(module, lambda module, inputs: module(inputs["items"]))
+        trials = [{"items": blank_batch(self._pool, size)} for size in (2, 1, 3)]
+        try:
+            run = engines.chosen(
+                network, engine, fingerprint(self._member, self._base_dir), trials, self._member.name
+            ).run
+        except ValueError as error:
+            raise self._invalid(f"cannot run with `engine: {engine}`", str(error), "write `engine: torch`") from error
+        return lambda inputs: torch.from_numpy(run({"items": inputs.numpy()}))
+
+    def _tensor(self, batch: Batch) -> Any:
+        inputs = torch.tensor(np.asarray(batch))  # a copy, since torch does not take read-only arrays
+        return inputs.to(self._device, self._dtype if inputs.is_floating_point() else None)
+
+    def work(self, batch: Batch) -> Work:
+        """The operations of the module in eager mode."""
+        inputs = self._tensor(batch)
+        with torch.inference_mode():
+            return torch_work.counted(self._module, lambda: self._module(inputs), len(batch))
+
+    def left_on_cpu(self, batch: Batch) -> str:
+        """A tensor that is neither parameter nor buffer, found with a second module on the `meta` device."""
+        if self.variant.engine in engines.IN_ONNXRUNTIME:  # the export has it as a constant
+            return ""
+        return torch_device.left_on_cpu(torch_files.for_inference(self.module(), self._where), self._tensor(batch).float())
 
     def _built(self) -> Any:
         factory = imported(self._member, self._base_dir)
@@ -90,9 +136,8 @@ class TorchRunner(Runner):
     def predict(self, batch: Batch) -> Probabilities:
         """Softmax over the logits."""
         assert self._module is not None, "load() comes first"
-        inputs = torch.tensor(np.asarray(batch))  # a copy, since torch does not take read-only arrays
         with torch.inference_mode():
-            logits = self._module(inputs.to(self._device))
+            logits = self._call(inputs := self._tensor(batch))
             if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == len(batch):
                 return self._of_one_output(logits.float().cpu().numpy(), inputs)
             if logits.ndim != 2:
@@ -102,21 +147,21 @@ class TorchRunner(Runner):
 
     def _of_one_output(self, values: Any, inputs: Any) -> Probabilities:
         if self._is_sigmoid is None:
-            self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs.to(self._device))
+            self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs)
         if self._is_sigmoid:
             return both_classes(values, self._where, "")
         return self._logits.of_one_output(values, self._where, "end it with the logit, or with torch.sigmoid")
 
     def close(self) -> None:
         """Release the module and its memory."""
-        self._module = None
+        self._module = self._call = None
         if self._device == "cuda":
             torch.cuda.empty_cache()
 
     def memory_gib(self) -> float:
         """On a GPU the most that torch has reserved; on a CPU the weights and buffers, without activations."""
         if self._device == "cuda":
-            return float(torch.cuda.max_memory_reserved()) / GIB
+            return torch_device.peak_gib()
         if self._module is None:
             return 0.0
         tensors = [*self._module.parameters(), *self._module.buffers()]

@@ -6,8 +6,8 @@
     options:                         # all of them: `coe.members.hub.source.HubOptions`
       revision: 714eb0fa89d2f80546fda750413ed43d93601a13
 
-Weights come from safetensors or ONNX, and code never from the hub. It runs on the GPU where there is one, and otherwise on one
-CPU thread. Its parts are in `coe.members.hub`.
+Weights come from safetensors or ONNX, and code never from the hub. It runs on the device that it is placed on; on a
+CPU it has one thread. Its parts are in `coe.members.hub`.
 """
 
 from __future__ import annotations
@@ -20,27 +20,29 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cost.gpu_time import Work
 from coe.data.labels import listed
 from coe.data.records import as_dicts
 from coe.errors import Unavailable
 from coe.members.base import Batch, Runner
+from coe.members.devices import placed
 from coe.members.hub.source import Source
-from coe.members.local_hardware import on_cpu
 from coe.types import Member, Pool, Probabilities
 
 try:
     import torch
 
+    from coe.members import torch_device
     from coe.members.hub.checkpoint import reading
-    from coe.members.hub.engines import NAMES
+    from coe.members.hub.engines import IN_ONNXRUNTIME, NAMES
     from coe.members.hub.tasks import Pictures, Task, Texts, ZeroShot
 except ImportError as error:
     remedy = "pip install transformers torch safetensors pillow"
     raise Unavailable(f"runner 'transformers' needs torch and transformers ({error}): {remedy}") from error
 
 GIB = 2**30
-TOLERANCE = {"cpu": 0.001, "cuda": 0.05}
-"""The most by which a probability may differ from the pipeline's. GPUs compute in half precision or TF32."""
+TOLERANCE = {"float32": 0.001, "float16": 0.05, "bfloat16": 0.05}
+"""The most by which a probability may differ from that of the pipeline, which computes in float32."""
 
 
 class TransformersRunner(Runner):
@@ -51,7 +53,8 @@ class TransformersRunner(Runner):
         self._source.check_pinned()
         self._pool = pool
         self._white = self._source.options.white or (1 if pool.is_pixels else 255)
-        self._device = "cuda" if torch.cuda.is_available() and not on_cpu.get() else "cpu"
+        self._is_torch_on_gpu = False
+        self.decodes_in_threads = not pool.is_text
         self._task: Task | None = None
         self._busy_s = 0.0
         self.in_order: tuple[str, ...] = ()
@@ -70,8 +73,17 @@ class TransformersRunner(Runner):
 
                 kind = Embeddings
             with reading(self._source):
-                self._task = kind(self._source, self._pool, self._device)
+                self._task = kind(self._source, self._pool, self._chosen_device())
         return self._task
+
+    def _chosen_device(self) -> str:
+        """The kind of device that calls are sized for. ONNX Runtime checks its own when it loads."""
+        self.variant = self._source.variant
+        if self.variant.engine in IN_ONNXRUNTIME:
+            return "cuda" if (device := placed()) is not None and device.gpu else "cpu"
+        kind = torch_device.chosen_device(self._source.member.name, self.variant.precision)
+        self._is_torch_on_gpu = kind == "cuda"
+        return kind
 
     def further_classes(self) -> tuple[str, ...]:
         """The model's classes that the pool lacks. Raises `InvalidInput` for all mistakes that show without the weights."""
@@ -102,7 +114,7 @@ class TransformersRunner(Runner):
         with reading(self._source):
             found, expected = task.scores(items), task.expected(items)
         apart, engine = np.abs(found - expected), NAMES[task.engine.name]
-        if not apart.max() <= TOLERANCE[self._device]:
+        if not apart.max() <= TOLERANCE[self.variant.precision]:
             row, output = np.unravel_index(apart.argmax(), apart.shape)
             item = f"the item '{names[row]}'" if names else "a made-up item"
             told = f"{found[row, output]:.4f} for '{task.classes.in_order[output]}' in place of {expected[row, output]:.4f}"
@@ -121,6 +133,11 @@ class TransformersRunner(Runner):
         task = self._inspected()
         network = min(1.0, task.network_s / self._busy_s) if self._busy_s else 1.0
         return 1 - network, network * task.engine.speedup
+
+    def work(self, batch: Batch) -> Work:
+        """The operations of the network, without the steps before and after it."""
+        with reading(self._source):
+            return self._inspected().work(self._items(batch))
 
     def _items(self, batch: Batch) -> list[Any]:
         items = np.asarray(batch)
@@ -150,11 +167,11 @@ class TransformersRunner(Runner):
     def close(self) -> None:
         """Release the model and its memory."""
         self._task = None
-        if self._device == "cuda":
+        if self._is_torch_on_gpu:
             torch.cuda.empty_cache()
 
     def memory_gib(self) -> float:
         """On a GPU the most that torch has reserved; on a CPU the weights, without activations."""
-        if self._device == "cuda":
-            return float(torch.cuda.max_memory_reserved()) / GIB
+        if self._is_torch_on_gpu:
+            return torch_device.peak_gib()
         return 0.0 if self._task is None else self._task.size_bytes / GIB

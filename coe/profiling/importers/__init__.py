@@ -14,7 +14,7 @@ from coe.cost.sources import shown
 from coe.cost.sources.table import finite, rows
 from coe.errors import InvalidInput, Problem
 from coe.profiling.importers import batch_latency, mlperf_log, perf_analyzer, timm, vllm
-from coe.profiling.importers.options import ProfileOptions, ProfileReading, profiles_of
+from coe.profiling.importers.options import TYPES, ProfileOptions, ProfileReading, profiles_of
 from coe.profiling.roofline import MeasuredBatch, WorkPerItem, estimate, fit, peak_of
 from coe.storage import files
 from coe.types import Profile, Profiles
@@ -122,8 +122,11 @@ def _estimates(
         for member, profile in known.items():
             if (member, device.name) not in have:
                 sizes = [t.batch_size for t in profile.timings]
+                made = estimate(
+                    roofline, member, work[member], device, precision, sizes, profile.memory_gib, profile.date
+                )
                 found.append(
-                    estimate(roofline, member, work[member], device, precision, sizes, profile.memory_gib, profile.date)
+                    made.model_copy(update={"precision": TYPES.get(precision, precision), "engine": profile.engine})
                 )
     return found
 

@@ -34,6 +34,10 @@ def read(path: Path, asked: ProfileOptions, batch_size: int | None = None) -> Pr
     if device is None:
         return reading
     member = member_name(asked.member)
+    if asked.precision is None:
+        reading.notes.append(
+            "most submissions run in int8 with TensorRT, many times faster than torch: give --precision"
+        )
     if scenario == "singlestream":
         p50, p99 = (_figure(path, fields, f"{q} percentile latency (ns)") / 1e9 for q in ("50.00", "99.00"))
         reading.timed.append(Timed(str(path), member, device.name, 1, p50, p99))

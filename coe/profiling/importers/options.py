@@ -18,8 +18,11 @@ from coe.cost.sources.table import PriceRow
 from coe.errors import InvalidInput, Problem
 from coe.profiling.roofline import MeasuredBatch, WorkPerItem
 from coe.types import BatchTiming, Profile
+from coe.types.variants import Engine
 
 Pick = Literal["median", "slowest", "fastest"]
+TYPES = {"fp32": "float32", "amp": "float16", "fp16": "float16", "bf16": "bfloat16"}
+"""A table's word for a precision -> that of profiles, where they differ."""
 
 
 @dataclass(frozen=True)
@@ -115,6 +118,8 @@ class Timed:
     runs: int = 0
     conditions: str = ""
     """A description that distinguishes it from other rows of the same batch."""
+    precision: str | None = None
+    engine: Engine | None = None
 
 
 @dataclass
@@ -171,6 +176,10 @@ def profiles_of(reading: ProfileReading, asked: ProfileOptions) -> list[Profile]
             problems.append(
                 Problem(f"{chosen[0].where}: {member}", "does not say how much memory it takes", remedy=remedy)
             )
+        precision, engine = chosen[0].precision or asked.precision, chosen[0].engine
+        if len({(t.precision, t.engine) for t in chosen}) > 1:
+            rule, remedy = "has times of several precisions or engines", "choose with --where COLUMN=VALUE"
+            problems.append(Problem(f"{chosen[0].where}: {member} on {accelerator}", rule, remedy=remedy))
         if len(problems) > 20:
             break
         if problems:
@@ -186,6 +195,8 @@ def profiles_of(reading: ProfileReading, asked: ProfileOptions) -> list[Profile]
             origin="imported",
             source=_source(reading, asked, chosen),
             date=reading.date,
+            precision=TYPES.get(precision or "", precision),  # type: ignore[arg-type]
+            engine=engine,
         )
         profile = checked(build, chosen[0].where, problems)
         if profile is not None:

@@ -138,6 +138,8 @@ def _add(reading: ProfileReading, row: TimmRow, device_name: str, member: str) -
             batch_size=int(row.batch_size),
             p50_s=seconds,
             conditions=" ".join(row.line.text(c) for c in shown if row.line.text(c)),
+            precision=row.line.text("precision") or row.precision,
+            engine="compile" if row.line.text("compile") == "1" or "dynamo" in str(row.line.path.name) else "torch",
         )
     )
     if row.params_m is not None:

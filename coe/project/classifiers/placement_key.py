@@ -15,9 +15,9 @@ from typing import Any
 import yaml
 
 from coe.cost import accelerators, machines
-from coe.cost.capacity import fits
+from coe.cost.capacity import SHARES, fits
 from coe.errors import InvalidInput, Problem, gathered
-from coe.planner.columns import HOSTED, SHARES
+from coe.planner.columns import HOSTED
 from coe.planner.pins import Pin, Pins
 from coe.project.classifiers.cascade_key import cascade_entries
 from coe.project.entries import Place, Places

@@ -6,33 +6,39 @@ hosted models cost money, so they are kept for other rows while these cost about
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import date
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cascade.certify import SPLIT
 from coe.cost.capacity import service_s
-from coe.cost.estimate import GIVEN_MACHINE, HOP_S, TIMED_ON_ONE_CORE, CoreTimes
+from coe.cost.estimate import GIVEN_MACHINE, HOP_S, TIMED_ON_ONE_CORE, CoreTimes, gpu_of, with_activations
 from coe.cost.machines import is_here
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members import local_hardware
+from coe.members.base import BatchReply
 from coe.members.code import fingerprint
 from coe.planner.candidates import hosted_model
 from coe.planner.columns import HOSTED
-from coe.profiling.estimate import core_times, is_cpu_only, library_versions, profiles_on
+from coe.profiling.estimate import ON_GPU, core_times, is_cpu_only, library_versions, profiles_on
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.quote import MIN_RUNS, WARM_UP_RUNS
 from coe.profiling.timing_sample import SAMPLE_ROWS, lengths, sample_fingerprint, timing_sample
 from coe.project.cache import digest
+from coe.project.classifiers.gpu_notes import changed_decisions, float16_saving
+from coe.project.classifiers.placement_key import pins_of
 from coe.project.classifiers.predictions import ProjectPredictions
 from coe.project.file import CORE, FILE
 from coe.storage import files
 from coe.types import BatchTiming, Member, Plan, Profile, Profiles
 from coe.types.base import significant
+from coe.types.variants import is_variant_of
 
 PROFILES = "profiles.yaml"
 TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
@@ -66,8 +72,16 @@ class ProjectTimings(ProjectPredictions):
         return self.cache.get(PROFILES, inputs, lambda path: files.read(path, Profiles), make, files.write)
 
     def measure(self, address: str) -> Profiles:
-        """Time the models on the machines of the Ray cluster at `address`. From then on plans use that in place of estimates."""
-        from coe.deploy.profile import profile_members  # imports Ray
+        """Time the models on the machines of the Ray cluster at `address`. From then on plans use that in place of estimates.
+
+        On each GPU type the models also answer the certification rows again, and `coe check` reports decisions that change.
+        """
+        from coe.deploy.profile import SIMULATED, profile_members  # imports Ray
+        from coe.project.rollout import packages
+
+        def code(member: Member) -> str | None:
+            named = {member.name: [member.model_dump(include={"runner", "model", "weights", "options"})]}
+            return packages(self, "cluster", named, lambda _: None).get(member.name)
 
         self.profiles()
         versions = self._model_versions()
@@ -80,7 +94,15 @@ class ProjectTimings(ProjectPredictions):
             sample=self._timing_rows,
             today=date.today().isoformat(),
             progress=lambda done, total: self.progress("time the models", done, total),
+            code=code,
+            rows=self._certified_rows() if self._real_gpus else None,
+            repeated=self._keep_repeated,
         ).profiles
+        if played := sorted(
+            {p.accelerator for p in timed if p.accelerator in self._real_gpus and SIMULATED in p.source}
+        ):
+            self.progress(f"The cluster only simulates {', '.join(played)}, so plans keep their estimates there.", 1, 1)
+        timed = tuple(p for p in timed if p.accelerator not in played)
         measured = [*self._measured(versions, times), *(self._with_rows(p, times[p.member]) for p in timed)]
         profiles = Profiles(profiles=(*self._on_nodes(times, measured), *self._of_hosted(measured)))
         self.cache.keep(PROFILES, inputs, lambda path: files.write(path, profiles))
@@ -97,6 +119,8 @@ class ProjectTimings(ProjectPredictions):
         for name, gpu in sorted(given):
             if self._is_cpu_only_on_gpu(name, gpu):
                 yield f"timings: the times of {name} on {gpu} are not used, since it runs on CPUs only."
+        if self._real_gpus:
+            yield from self._gpu_notes(plan, {name for name in used if name})
         for p in self.profiles().profiles:
             if p.member in used and p.accelerator == HOSTED and p.row_length is None:
                 yield (
@@ -107,6 +131,61 @@ class ProjectTimings(ProjectPredictions):
     def _model_versions(self) -> dict[str, str]:
         """Model -> its fingerprint, and its revision where it was retrained behind the same code."""
         return {m.name: fingerprint(m, self.folder) + self._revision(m.name) for m in self.pool.members}
+
+    # --- GPUs ---------------------------------------------------------------------------------------------------------
+
+    @property
+    def _real_gpus(self) -> set[str]:
+        return {o.accelerator for o in self.prices.offers if o.accelerators_per_node and o.market != "simulated"}
+
+    def _gpu_notes(self, plan: Plan, used: set[str]) -> Iterator[str]:
+        times, certified = self._local_times(self._model_versions()), self.predictions().split(SPLIT)
+        for name in sorted(used & times.keys()):
+            if tensor := times[name].left_on_cpu:
+                yield (
+                    f"{name} will not start on a GPU: {tensor} stays on the CPU. Use register_buffer, or make it on the "
+                    "input's device. (Ignore this if your code moves it to the GPU itself.)"
+                )
+        yield from self._imported_notes(times, used)
+        for gpu in sorted({offer.accelerator for offer in plan.offers if gpu_of(offer)}):
+            there = (p.member for p in plan.placements if not p.api and plan.offer(p.node_type).accelerator == gpu)
+            if repeated := {name: reply for name in there if (reply := self._repeated(name, gpu)) is not None}:
+                yield changed_decisions(plan, certified, repeated, gpu)
+        pins = pins_of(self.file.placement, self.prices, self.profiles(), f"{self._where}: placement")
+        if saving := float16_saving(plan, times, self.predictions(), self.pool, self.profiles(), self.prices, pins):
+            yield saving
+
+    def _certified_rows(self) -> NDArray[Any]:
+        """The rows of the certificate, in the order of their predictions."""
+        place = {item: row for row, item in enumerate(self.data.items.tolist())}
+        return self.data.x[[place[item] for item in self.predictions().split(SPLIT).items.tolist()]]
+
+    def _repeated_file(self, name: str, gpu: str) -> tuple[str, dict[str, str]]:
+        """The name and the inputs of the file with a model's replies to the certification rows on a GPU type."""
+        rows = digest(*self.predictions().split(SPLIT).items.tolist())
+        inputs = {"model": self._model_versions()[name], "data": self._data_fingerprint, "rows": rows}
+        return f"repeated/{digest(name, gpu)[:16]}.npz", inputs
+
+    def _keep_repeated(self, profile: Profile, reply: BatchReply) -> None:
+        def write(path: Path) -> None:
+            files.write_atomically(
+                path, lambda file: np.savez(file, probs=reply.probs, answers=np.asarray(reply.answers))
+            )
+
+        self.cache.keep(*self._repeated_file(profile.member, profile.accelerator), write)
+        certified = self.predictions().split(SPLIT)
+        changed = np.sum(certified.answers[:, certified.members.index(profile.member)] != reply.answers)
+        told = (
+            f"{profile.member} on {profile.accelerator}: {changed:,} of {len(certified):,} certified answers changed."
+        )
+        self.progress(told, 1, 1)
+
+    def _repeated(self, name: str, gpu: str) -> BatchReply | None:
+        file, inputs = self._repeated_file(name, gpu)
+        if self.cache.stale(file, inputs, is_measured=True) is not None:
+            return None
+        with np.load(self.cache.path(file)) as stored:
+            return BatchReply(stored["probs"], answers=stored["answers"])
 
     # --- Rows ---------------------------------------------------------------------------------------------------------
 
@@ -134,9 +213,9 @@ class ProjectTimings(ProjectPredictions):
 
     def _times(self, member: Member, version: str) -> CoreTimes:
         """The times of one model on one core: as `coe.yaml` states them, or measured here. Its memory is always measured."""
-        stated = self._stated().get((member.name, CORE))
+        stated, for_gpus = self._stated().get((member.name, CORE)), bool(self._real_gpus) and member.runner in ON_GPU
         name = f"timings/{digest(member.name)[:16]}.yaml"
-        inputs = {"model": version, "timed": str(stated is None)}
+        inputs = {"model": version, "timed": str(stated is None)} | ({"GPUs": "offered"} if for_gpus else {})
         if stated is None:
             inputs |= {"rows": self._timing_rows_fingerprint, "libraries": library_versions(member)}
             if is_here(self.file.machines):  # for other machines, any CPU is as good a basis of estimates
@@ -145,7 +224,9 @@ class ProjectTimings(ProjectPredictions):
         def make(_why: str) -> CoreTimes:
             number, total = self.pool.members.index(member), len(self.pool.members)
             self.progress("time the models", number, total)
-            times = core_times(member, self.pool, self.folder, self._timing_rows, 0.0 if stated else TIMING_S)
+            times = core_times(
+                member, self.pool, self.folder, self._timing_rows, 0.0 if stated else TIMING_S, for_gpus=for_gpus
+            )
             self.progress("time the models", number + 1, total)
             before = self.cache.inputs(name)
             if before and all(before.get(key, inputs.get(key)) == inputs.get(key) for key in ("model", "rows")):
@@ -207,7 +288,9 @@ class ProjectTimings(ProjectPredictions):
         for p in self._given(times, profiles):
             if not self._is_cpu_only_on_gpu(p.member, p.accelerator):
                 profiles[p.member, p.accelerator] = p
-        return list(profiles.values())
+        return [
+            with_activations(p, times[p.member]) if p.accelerator in self._real_gpus else p for p in profiles.values()
+        ]
 
     @property
     def _gpus(self) -> set[str]:
@@ -240,11 +323,43 @@ class ProjectTimings(ProjectPredictions):
         known = self.file.timings
         return files.read(self.folder / known, Profiles).profiles if isinstance(known, str) else ()
 
+    def _as_served(self, imported: Profile, times: Mapping[str, CoreTimes]) -> list[Profile]:
+        """An imported profile for the model that it names, or for those of its variants, that run as it was measured."""
+        own = times.get(imported.member)
+        if own is None or not own.uses_gpu or (imported.precision, imported.engine) == (None, None):
+            return [] if own is None else [imported]
+        engine = imported.engine if imported.accelerator in self._gpus else None
+        return [
+            imported.model_copy(update={"member": name})
+            for name, each in times.items()
+            if is_variant_of(name, imported.member)
+            and imported.precision in (None, each.precision)
+            and engine in (None, each.engine)
+        ]
+
+    def _imported_notes(self, times: Mapping[str, CoreTimes], used: Collection[str]) -> Iterator[str]:
+        """Warnings about imported timings of networks on GPUs that are of another variant, or do not say of which."""
+        for p in self._imported():
+            if p.member not in used or p.member not in times or p.accelerator not in self._real_gpus:
+                continue
+            where, own = f"timings: the times of {p.member} on {p.accelerator}", times[p.member]
+            if not self._as_served(p, times):
+                measured = " with ".join(filter(None, (p.precision, p.engine)))
+                yield f"{where} are of {measured}, and it runs in {own.variant}, so they are not used."
+            elif p.precision is None and own.uses_gpu:
+                yield f"{where} do not state their precision, and it runs in {own.variant}. Import them with --precision."
+
     def _given(self, times: Mapping[str, CoreTimes], others: Mapping[tuple[str, str], Profile]) -> Iterator[Profile]:
         """The profiles that `timings` gives for these models and machines; memory and overhead are those of `others`."""
         offered = sorted({offer.accelerator for offer in self.prices.offers})
         if isinstance(self.file.timings, str):
-            if not (known := [p for p in self._imported() if p.member in times and p.accelerator in offered]):
+            known = [own for p in self._imported() if p.accelerator in offered for own in self._as_served(p, times)]
+            if not known and (other_variant := next(self._imported_notes(times, times), "")):
+                remedy = "write `precision` and `engine` beside the model, or import times of the way it runs"
+                raise InvalidInput(
+                    Problem(self._where, other_variant.removesuffix(", so they are not used."), remedy=remedy)
+                )
+            if not known:
                 rule = "has no time of any of these models on any of these machines"
                 remedy = f"it needs one of {', '.join(sorted(times))} on one of {', '.join(offered)}"
                 raise InvalidInput(Problem(f"{self._where}: timings", rule, self.file.timings, remedy))
@@ -284,7 +399,8 @@ def _confirmed(stored: CoreTimes, new: CoreTimes) -> CoreTimes:
     same = stored.seconds.keys() == new.seconds.keys() and all(
         _within(CONFIRMED, seconds, new.seconds[size]) for size, seconds in stored.seconds.items()
     )
-    return new.model_copy(update={"seconds": stored.seconds}) if same else new
+    host_item_s = stored.host_item_s if _within(CONFIRMED, stored.host_item_s, new.host_item_s) else new.host_item_s
+    return new.model_copy(update={"seconds": stored.seconds if same else new.seconds, "host_item_s": host_item_s})
 
 
 def _within(factor: float, one: float, other: float) -> bool:

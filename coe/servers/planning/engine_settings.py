@@ -45,6 +45,7 @@ class ServerCommand:
     """True where it has `{gpus}`."""
     takes_share: bool
     """True where it has `{memory_share}`."""
+    dtype: str | None = None
 
 
 def read_command(words: Sequence[str], variables: Iterable[str] = ()) -> ServerCommand:
@@ -80,6 +81,7 @@ def read_command(words: Sequence[str], variables: Iterable[str] = ()) -> ServerC
         reserves_context=engine == "vllm" and text(*_CONTEXT) not in ("auto", "-1"),
         takes_cards="{gpus}" in whole,
         takes_share="{memory_share}" in whole,
+        dtype=text("--dtype"),
     )
 
 

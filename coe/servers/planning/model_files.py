@@ -34,6 +34,9 @@ def size_of(command: ServerCommand, parameters: float | None, folder: Path, wher
         size = _in_folder(path, command.bits)
     elif _ON_THE_HUB.fullmatch(name) and (fetched := _fetched(name, command.revision, where)):
         size = _in_folder(fetched, command.bits)
+    if size is not None and command.dtype in ("float32", "float"):
+        weight_bytes = size.weight_bytes if bits else max(size.weight_bytes, 4 * size.parameters)
+        size = replace(size, weight_bytes=weight_bytes, cache_bytes_per_token=2 * size.cache_bytes_per_token)
     if size is not None and command.has_fp8_cache:
         return replace(size, cache_bytes_per_token=size.cache_bytes_per_token / 2)
     return size

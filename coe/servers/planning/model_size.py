@@ -28,6 +28,7 @@ class ModelSize:
     context_tokens: int | None = None
     heads: int | None = None
     """Attention heads, which tensor parallelism must divide."""
+    model_type: str = ""
 
     def cache_tokens(self, cards: int, usable_gib: float) -> float:
         """The tokens that fit beside the weights, with so much memory on each card; below 0 where the weights do not fit."""
@@ -74,6 +75,7 @@ def from_config(config: Mapping[str, Any], bits: int | None = None, stored_bytes
         expert_share=used / experts,
         context_tokens=count("max_position_embeddings", "n_positions", default=0) or None,
         heads=heads,
+        model_type=str(text.get("model_type") or ""),
     )
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile
 
 from coe.cost import accelerators
+from coe.cost.gpu_time import LEAST_CAPABILITY
 from coe.cost.machines import name_of, price_list
 from coe.errors import InvalidInput, Problem
 from coe.servers.planning.engine_settings import ServerCommand
@@ -19,6 +21,8 @@ from coe.types.servers import USABLE_MEMORY, ServedModel, SpeedOrigin, TimedServ
 
 CARDS = (1, 2, 4, 8)
 SHARES = (0.5, 0.25)
+_NO_FLOAT16 = re.compile(r"gemma-?[23](?![\dnb])|glm-?4(?![\d._v])|plamo-?2", re.IGNORECASE)
+"""The types and names of the models in vLLM's `_FLOAT16_NOT_SUPPORTED_MODELS`."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -167,9 +171,29 @@ def _cache_tokens(model: OwnModel, offer: Offer, gpus: float) -> float:
     return model.size.cache_tokens(math.ceil(gpus), share * offer.accelerator_memory_gib)
 
 
+def _unsupported(model: OwnModel, offer: Offer) -> str:
+    """The reason why vLLM would not start on the offer's GPU; empty where none is known."""
+    command, gpu = model.command, accelerators.find(offer.accelerator) if offer.accelerators_per_node else None
+    if (
+        command.engine != "vllm"
+        or gpu is None
+        or gpu.capability is None
+        or gpu.capability >= LEAST_CAPABILITY["bfloat16"]
+    ):
+        return ""
+    if command.dtype == "bfloat16":
+        return f"{gpu.name} has no bfloat16"
+    kind = (model.size and model.size.model_type) or command.model or ""
+    if command.dtype not in ("float32", "float") and _NO_FLOAT16.search(kind):
+        return f"{gpu.name} has no bfloat16, and vLLM refuses float16 for this model (--dtype float32 takes twice the memory)"
+    return ""
+
+
 def _fits(model: OwnModel, offer: Offer, gpus: float) -> bool:
     if not gpus:
         return not offer.accelerators_per_node and ServerOption(model, offer, 0).devices <= offer.devices_per_node
+    if _unsupported(model, offer):
+        return False
     if model.command.cards is None and model.size and (model.size.heads or 0) % math.ceil(gpus):
         return False
     return gpus <= offer.accelerators_per_node and _cache_tokens(model, offer, gpus) >= model.needed_tokens
@@ -214,6 +238,8 @@ def _fits_nowhere(model: OwnModel, offers: Sequence[Offer], where: str) -> Probl
         cache_gib = model.needed_tokens * model.size.cache_bytes_per_token / GIB
         rule += f" with {model.size.weight_bytes / GIB:.1f} GiB of weights"
         rule += f" and {cache_gib:.1f} GiB for {model.needed_tokens:,} tokens"
+    if reasons := dict.fromkeys(filter(None, (_unsupported(model, offer) for offer in offers))):
+        rule += f": {'; '.join(reasons)}"
     providers = {offer.provider for offer in offers}
     listed = [offer for offer in price_list().offers if offer.market == "on_demand"]
     listed.sort(key=lambda offer: (offer.provider not in providers, offer.usd_per_hour))

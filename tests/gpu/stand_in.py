@@ -1,0 +1,87 @@
+"""A stand-in for a T4 under a CPU build of torch.
+
+Every operation runs on the CPU. Storages remember their device, so tensors of two devices cannot be mixed, memory is counted and
+runs out, and an index outside an embedding makes every later call fail. It knows nothing of speed, kernels or rounding.
+"""
+
+from __future__ import annotations
+
+import weakref
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import torch
+from torch.overrides import TorchFunctionMode
+from torch.utils._pytree import tree_leaves
+
+TOTAL_BYTES = 15 * 2**30
+CUDA = torch.device("cuda", 0)
+
+
+class StandIn(TorchFunctionMode):
+    """The device, for the threads that have entered it."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        super().__init__()
+        self.sizes: dict[int, int] = {}
+        self.peak, self.fraction, self.has_asserted = 0, 1.0, False
+        for name, function in {
+            "is_available": lambda: True,
+            "get_device_capability": lambda *_: (7, 5),
+            "get_device_properties": lambda *_: SimpleNamespace(total_memory=TOTAL_BYTES),
+            "get_device_name": lambda *_: "Tesla T4",
+            "get_arch_list": lambda: ["sm_75"],
+            "is_current_stream_capturing": lambda: False,
+            "empty_cache": lambda: None,
+            "synchronize": self._check,
+            "max_memory_reserved": lambda: self.peak,
+            "reset_peak_memory_stats": lambda: setattr(self, "peak", sum(self.sizes.values())),
+            "set_per_process_memory_fraction": lambda fraction: setattr(self, "fraction", fraction),
+        }.items():
+            patch.setattr(torch.cuda, name, function)
+
+    def _check(self) -> None:
+        if self.has_asserted:
+            raise RuntimeError("CUDA error: device-side assert triggered")
+
+    def _holds(self, tensor: torch.Tensor) -> bool:
+        return id(tensor.untyped_storage()) in self.sizes
+
+    def _allocate(self, result: Any) -> Any:
+        for tensor in tree_leaves(result):
+            if isinstance(tensor, torch.Tensor) and not self._holds(tensor):
+                storage = tensor.untyped_storage()
+                if (used := sum(self.sizes.values()) + storage.nbytes()) > self.fraction * TOTAL_BYTES:
+                    raise torch.OutOfMemoryError("CUDA out of memory.")
+                self.sizes[id(storage)], self.peak = storage.nbytes(), max(self.peak, used)
+                weakref.finalize(storage, self.sizes.pop, id(storage))
+        return result
+
+    def __torch_function__(self, func: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        kwargs, name = dict(kwargs or {}), func.__name__
+        tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, torch.Tensor)]
+        is_here = any(map(self._holds, tensors))
+        if name == "__get__" and is_here and getattr(func.__self__, "__name__", "") == "device":
+            return CUDA
+        if name in ("__get__", "__set__", "_parse_to", "device", "_has_compatible_shallow_copy_type"):
+            return func(*args, **kwargs)
+        named = [str(v) for v in (*args, kwargs.get("device")) if isinstance(v, str | torch.device)]
+        goes_here = any(word.startswith("cuda") for word in named) or (is_here and "cpu" not in (name, *named))
+        if is_here or goes_here:
+            self._check()
+        if name in ("to", "cpu") and "meta" not in named:
+            dtype = next((v for v in (*args, kwargs.get("dtype")) if isinstance(v, torch.dtype)), args[0].dtype)
+            moved = args[0].to(dtype, copy=goes_here != is_here)
+            return self._allocate(moved) if goes_here else moved
+        if is_here and name == "numpy":
+            raise TypeError("can't convert cuda:0 device type tensor to numpy")
+        if is_here and name != "__getitem__" and any(t.dim() and not self._holds(t) for t in tensors):
+            raise RuntimeError("Expected all tensors to be on the same device, but found cuda:0 and cpu")
+        try:
+            result = func(*args, **(kwargs | {"device": "cpu"} if goes_here and kwargs.get("device") else kwargs))
+        except IndexError:
+            self.has_asserted = is_here and name == "embedding"
+            self._check()
+            raise
+        return self._allocate(result) if goes_here else result

@@ -1,0 +1,129 @@
+"""The limits of a GPU node in plans and bills: memory, vCPUs, and turns on a shared device."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from coe.cost import accelerators, gpu_time
+from coe.cost.capacity import SHARES, fits, on_node, replica_throughput_per_s
+from coe.cost.estimate import CoreTimes, estimated, speed_of
+from coe.cost.machines import offers, price_list
+from coe.members.base import BatchReply
+from coe.members.devices import Device
+from coe.planner.branch_and_bound import feasible, solve
+from coe.planner.check import check, crowding, price
+from coe.planner.problem import PlacementProblem, Solution, build_problem
+from coe.serving import member
+from coe.types import Cascade, CascadeStats, Offer, Profile, Profiles, Tier
+from coe.types.variants import Variant, with_variants
+from tests import factories
+
+RESNET = gpu_time.Work(calls=175, weights=25.6e6, flops=8.2e9, activations=80e6, peak_activations=2.4e6)
+MACHINES = offers(["aws/g4dn.xlarge", "aws/g4dn.4xlarge"])
+FOUR, SIXTEEN = MACHINES.offer("g4dn.xlarge"), MACHINES.offer("g4dn.4xlarge")
+
+
+def resnet(work: gpu_time.Work = RESNET, host_item_s: float = 0.0) -> Profile:
+    facts = {"member": "m", "memory_gib": 0.1, "load_s": 1, "uses_gpu": True, "machine": "", "code": ""}
+    times = CoreTimes(seconds={1: 0.1}, work=work, host_item_s=host_item_s, decodes_in_threads=True, **facts)
+    return estimated(times, FOUR, speed_of(FOUR), "2026-12-01")
+
+
+def test_a_t4_has_15_gib_and_every_gpu_of_nvidia_a_capability() -> None:
+    assert {o.accelerator_memory_gib for o in price_list().offers if o.accelerator == "T4"} == {15}
+    assert accelerators.find("T4", 16) is accelerators.find("Tesla T4")
+    assert [a.name for a in accelerators.ACCELERATORS if a.capability is None] == ["MI300X", "CPU-i9-10940X"]
+
+
+@pytest.mark.parametrize(
+    ("precision", "items", "published_s"), [("float32", 1, 0.0104), ("float32", 64, 0.0533), ("float16", 256, 0.0757)]
+)
+def test_resnet_on_a_v100_takes_about_what_nvidia_published(precision: str, items: int, published_s: float) -> None:
+    found_s = gpu_time.batch_s(RESNET, accelerators.find("V100-16GB"), Variant(precision), items)
+    assert found_s == pytest.approx(published_s, rel=0.3)
+
+
+def test_a_batch_must_fit_with_its_activations_and_a_process_in_the_machine() -> None:
+    large = resnet(RESNET.model_copy(update={"peak_activations": 1e7}))
+    assert [fits(large, FOUR, 0.125, size) for size in (16, 64)] == [True, False]
+    assert fits(large, FOUR, 0.5, 64)
+    assert not fits(large, FOUR.model_copy(update={"memory_gib": 8}), 0.125, 1)
+
+
+def test_decoding_needs_vcpus_and_overlaps_with_the_gpu() -> None:
+    def per_s(offer: Offer, host_item_s: float) -> float:
+        profile = resnet(host_item_s=host_item_s)
+        return max(replica_throughput_per_s(on_node(profile, offer, s), 64, s) / s for s in SHARES)
+
+    assert per_s(FOUR, 0.02) == pytest.approx(4 / 0.02)
+    assert per_s(SIXTEEN, 0.02) == pytest.approx(per_s(FOUR, 0.0)), "enough vCPUs hide decoding altogether"
+
+
+def three_models(latency_s: float) -> PlacementProblem:
+    """One model that needs half a GPU's memory, and two that need an eighth."""
+    cascade = Cascade(tiers=(Tier(members=("a", "b", "c")),))
+    figures = {"accuracy": 0.9, "accuracy_low": 0.8, "accuracy_high": 1.0, "accuracy_accepted": (0.9,)}
+    stats = CascadeStats(items=1000, reach=(1.0,), accepted=(1.0,), calls=dict.fromkeys("abc", 1.0), **figures)
+    small = (factories.profile(name, "T4", 1e-4) for name in "bc")
+    profiles = Profiles(profiles=(factories.profile("a", "T4", 0.01, memory_gib=5), *small))
+    return build_problem(
+        cascade, stats, profiles, factories.prices(), factories.workload(rate_per_s=1, latency_s=latency_s)
+    )
+
+
+@pytest.mark.slow
+def test_a_half_beside_two_smaller_replicas_has_a_third_of_the_gpu() -> None:
+    loose = three_models(1.0)
+    wanted = {("a", 0.5), ("b", 0.125), ("c", 0.125)}
+    used = [i for i, c in enumerate(loose.columns) if (c.member, c.share) in wanted and c.batch_size == 1]
+    mixed = Solution(dict.fromkeys(used, 1), dict.fromkeys(used, (1.0,)), {"t4-node": 1}, 0.0, True)
+    assert [crowding(loose, mixed, i) for i in used] == [1.5, 1.0, 1.0]
+    tight = replace(loose, latency_s=1.2 * loose.columns[used[0]].latency_s[0])
+    assert (check(loose, mixed), len(check(tight, mixed))) == ([], 1)
+    assert check(tight, found := solve(tight)) == []
+    assert price(tight, found) == pytest.approx(price(loose, solve(loose)) + 0.5)
+    assert not feasible(replace(tight, quota={**tight.quota, "t4-node": 1}))
+
+
+NEIGHBOUR = """
+import fcntl, sys
+with open(sys.argv[1], "r+") as file:
+    fcntl.lockf(file, fcntl.LOCK_EX, 1, 0)
+    print(flush=True)
+    sys.stdin.read()
+"""
+
+
+def test_a_replica_pays_for_the_part_of_the_gpu_that_it_had(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class OneSecond:
+        now_s = 0.0
+
+        def ask(self, batch: np.ndarray) -> BatchReply:
+            OneSecond.now_s += 1
+            return BatchReply(batch)
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(member, "time", type("Clock", (), {"perf_counter": lambda: OneSecond.now_s}))
+    answer, batch = member.answering(OneSecond, "node", Device("T4", 0.125, 15)), np.ones((1, 1))
+    assert answer(batch).busy_s * 0.125 == 1, "alone it has the whole GPU"
+    command = [sys.executable, "-S", "-c", NEIGHBOUR, *tmp_path.iterdir()]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as neighbour:
+        neighbour.stdout.readline()
+        assert answer(batch).busy_s * 0.125 == 0.5
+    assert answer(batch).busy_s * 0.125 == 1
+
+
+def test_variants_are_named_by_what_differs_from_the_first() -> None:
+    net = {"torch": "nets:net", "precision": ["float32", "float16"], "engine": ["torch", "compile"]}
+    found = with_variants({"net": net})
+    assert list(found) == ["net", "net.compile", "net.float16", "net.float16.compile"]
+    assert found["net.float16.compile"] == {"torch": "nets:net", "precision": "float16", "engine": "compile"}
+    with pytest.raises(ValueError, match="'net.float16' is the name of a variant"):
+        with_variants({"net": net, "net.float16": "other.onnx"})

@@ -1,0 +1,133 @@
+"""Counted operations, variants and their certificates, in projects that plan GPUs from a machine without one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from torch.utils.flop_counter import FlopCounterMode
+
+from coe.cost.gpu_time import Work
+from coe.errors import InvalidInput
+from coe.members import onnx_session, torch_work
+from coe.members.base import BatchReply
+from coe.members.runners.torch_runner import TorchRunner
+from coe.profiling import estimate, stopwatch
+from coe.profiling.importers import import_profiles
+from coe.profiling.importers.options import ProfileOptions
+from coe.project.classifiers import timings
+from coe.storage import files
+from coe.types import Profiles
+from tests.gpu.gpu_case import project
+
+pytestmark = pytest.mark.slow
+
+SIGN = {"torch": "gpu_nets:Sign"}
+RESNET = Work(calls=175, weights=25.6e6, flops=8.2e9, activations=80e6, peak_activations=2.4e6)
+
+
+@pytest.fixture(autouse=True)
+def _quick(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(timings, "TIMING_S", 0.01)
+    monkeypatch.setattr(estimate, "forget_caches", lambda: bool)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / ".cache"))
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_operations_are_counted_as_torch_counts_them_and_alike_in_onnx(tmp_path: Path) -> None:
+    nn, x = torch.nn, torch.rand(4, 3, 16, 16)
+    net = nn.Sequential(
+        nn.Conv2d(3, 8, 3), nn.ReLU(), nn.Conv2d(8, 8, 3, groups=8), nn.Flatten(), nn.Linear(1152, 2)
+    ).eval()
+    with FlopCounterMode(display=False) as theirs:
+        net(x)
+    torch.onnx.export(net, (x,), str(tmp_path / "net.onnx"), input_names=["x"], dynamo=False)
+    with torch.inference_mode():
+        in_torch = torch_work.counted(net, lambda: net(x), 4)
+    in_onnx = onnx_session.counted(tmp_path / "net.onnx", lambda session: session.run(None, {"x": x.numpy()}), 4)
+    for work in (in_torch, in_onnx):
+        assert (work.calls, work.flops + work.depthwise_flops) == (4, theirs.get_total_flops() / 4)
+        assert work.depthwise_flops == 2 * 9 * 1152
+        assert work.weights == pytest.approx(sum(p.numel() for p in net.parameters()))
+        assert work.activations == pytest.approx(768 + 4 * 1568 + 2 * 1152 + 2)
+
+
+def test_estimates_are_the_same_from_a_slower_laptop_and_count_activations(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = []
+    for cpu_s in (0.001, 0.2):
+        monkeypatch.setattr(estimate, "time_call", lambda _, cpu_s=cpu_s: stopwatch.CallTime(cpu_s))
+        (folder := tmp_path / str(cpu_s)).mkdir()
+        found.append(project(folder, {"torch": "gpu_nets:Wide"}).profiles().find("net", "T4").timings)
+    assert found[0] == found[1]
+    assert 1 <= found[0][-1].memory_gib / (64 * 12 / 1024) <= 2
+
+
+def test_check_names_a_tensor_that_stays_on_the_cpu(tmp_path: Path) -> None:
+    assert "net will not start on a GPU: the tensor spread stays" in " ".join(
+        str(project(tmp_path, {"torch": "gpu_nets:Scaled"}).check()).split()
+    )
+    assert "will not start" not in str(project(tmp_path, SIGN).check())
+
+
+def test_float16_is_suggested_and_then_certified_against_float32(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(TorchRunner, "work", lambda *_: RESNET)
+    net = {"torch": "gpu_nets:Fine"}
+    before = project(tmp_path, net, "2000/s").check()
+    assert "write `precision: [float32, float16]` beside net" in " ".join(str(before).split())
+    opened = project(tmp_path, net | {"precision": ["float32", "float16", "bfloat16"]}, "2000/s")
+    table, plan = opened.predictions(), opened.plan()
+    right = dict(zip(table.members, (table.answers == table.labels[:, None]).mean(axis=0), strict=True))
+    assert right["net"] == 1 > right["net.float16"] > right["net.bfloat16"], "each is predicted in its own precision"
+    assert opened.profiles().find("net.bfloat16", "T4") is None
+    assert plan.pool.members[0].precision == "float16", str(opened.check()) + str(plan)
+    assert plan.cascade.certificate is not None
+    assert plan.cost.usd_per_hour_allocation < 0.6 * before.plan.cost.usd_per_hour_allocation
+
+
+def test_a_precision_that_loses_too_much_is_not_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TorchRunner, "work", lambda *_: RESNET)
+    net = {"torch": "gpu_nets:Fine", "precision": ["float32", "bfloat16"]}
+    assert project(tmp_path, net, "2000/s", machines=["aws/g6.xlarge"]).plan().cascade.tiers[-1].members == ("net",)
+
+
+def test_a_module_runs_in_onnx_runtime_with_the_same_answers(tmp_path: Path) -> None:
+    opened = project(tmp_path, SIGN | {"engine": ["torch", "onnxruntime"]})
+    table = opened.predictions()
+    assert table.members == ("net", "net.onnxruntime")
+    assert table.probs[:, 0] == pytest.approx(table.probs[:, 1], abs=1e-5)
+    assert "float32 with onnxruntime" in opened.profiles().find("net.onnxruntime", "T4").source
+
+
+def test_imported_times_count_only_for_their_precision(tmp_path: Path) -> None:
+    columns = "model,hw,precision,img_size,batch_size,samples_per_s,step_ms,params_m,gmacs,macts"
+    (tmp_path / "timm.csv").write_text(f"{columns}\nnet,T4,amp,224,64,1165,54.94,25.56,4.11,11.11\n")
+    imported, _ = import_profiles("timm", [tmp_path / "timm.csv"], ProfileOptions(day="2021-03-01", p99_factor=1.1))
+    files.write(tmp_path / "known.yaml", imported)
+    with pytest.raises(InvalidInput, match="are of float16 with torch, and it runs in float32"):
+        project(tmp_path, SIGN, timings="known.yaml").profiles()
+    profiles = project(tmp_path, SIGN | {"precision": ["float32", "float16"]}, timings="known.yaml").profiles()
+    assert [profiles.find(name, "T4").origin for name in ("net", "net.float16")] == ["estimated", "imported"]
+
+
+@pytest.mark.parametrize("source", ["Tesla T4", "simulated by 1 of one core"])
+def test_measuring_reports_changed_decisions_and_keeps_no_simulated_times(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    opened = project(tmp_path, SIGN)
+    profile = opened.profiles().find("net", "T4").model_copy(update={"origin": "measured", "source": source})
+
+    def on_the_cluster(*_: Any, rows: Any, repeated: Any, **__: Any) -> Profiles:
+        answers = (rows[:, 0] > 0) ^ (np.arange(len(rows)) < 3)
+        repeated(profile, BatchReply(np.eye(2, dtype=np.float32)[answers.astype(int)], answers=answers.astype(int)))
+        return Profiles(profiles=(profile,))
+
+    monkeypatch.setattr("coe.deploy.profile.profile_members", on_the_cluster)
+    assert opened.measure("cluster").find("net", "T4").origin == ("measured" if source == "Tesla T4" else "estimated")
+    assert "With net on T4, 3 of " in " ".join(str(opened.check()).split())

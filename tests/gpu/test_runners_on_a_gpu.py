@@ -1,0 +1,168 @@
+"""Runners and replicas on a GPU: the real one where torch has one, else the stand-in. `make test-gpu` runs these."""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import os
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+
+from coe.deploy import gpu_check
+from coe.deploy.profile import _Measurement, measured_on
+from coe.errors import Unavailable
+from coe.members.devices import CPU, Device
+from coe.members.shorthand import member_from
+from coe.router.queries import DeviceLost
+from coe.serving.member import answering, loaded, loaded_on
+from coe.serving.replica_server import ReplicaServer
+from coe.serving.transport import ReplicaClosing, ReplicaConnection
+from coe.types import MISSING_VOTE, Pool
+from tests.gpu.gpu_case import ITEMS, graph, placement, pool_of
+from tests.gpu.stand_in import StandIn
+from tests.members import tiny_models
+
+pytestmark = [pytest.mark.slow, pytest.mark.gpu]
+
+IS_REAL = torch.cuda.is_available() or "COE_REAL_GPU" in os.environ
+"""`make test-gpu` sets the variable where there is a GPU, so that one that torch cannot use fails the tests."""
+WHOLE = Device("T4", 1.0, 15.0)
+SMALL = Device("T4", 0.125, 6.0)
+"""A share that leaves a model 256 MiB."""
+
+
+@pytest.fixture
+def gpu(monkeypatch: pytest.MonkeyPatch) -> Iterator[AbstractContextManager[Any]]:
+    """The GPU, in this thread; other threads enter it themselves."""
+    with (device := nullcontext() if IS_REAL else StandIn(monkeypatch)):
+        yield device
+        torch.cuda.set_per_process_memory_fraction(1.0)
+
+
+@pytest.mark.usefixtures("gpu")
+@pytest.mark.parametrize("precision", ["float32", "float16"])
+def test_the_placement_decides_the_device_and_the_member_the_precision(tmp_path: Path, precision: str) -> None:
+    pool = pool_of(tmp_path, "Sign", precision=precision)
+    for device, kind in ((WHOLE, "cuda"), (CPU, "cpu")):
+        runner = loaded_on(device, pool.members[0], pool, tmp_path)
+        weight = runner.inner._module.sides
+        assert (weight.device.type, weight.dtype) == (kind, getattr(torch, precision))
+        assert runner.predict(ITEMS).argmax(axis=1).tolist() == [1, 0]
+    assert not torch.backends.cudnn.allow_tf32
+
+
+def test_a_model_of_the_hub_answers_on_a_gpu_as_its_pipeline(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    tiny_models.saved(tmp_path / "m")
+    request.getfixturevalue("gpu")
+    member = member_from("net", {"transformers": "m", "precision": "float16"}, tmp_path)
+    pool = Pool(classes=tiny_models.NAMES, input_shape=(1,), input_dtype="text", members=(member,))
+    runner = loaded(pool, placement(), str(tmp_path), WHOLE)  # which compares the two
+    assert (runner.inner._task.device, runner.inner._task.dtype) == ("cuda", torch.float16)
+    assert runner.memory_gib() > 0
+
+
+@pytest.mark.usefixtures("gpu")
+def test_a_graph_runs_on_the_gpu_or_says_which_provider_it_lacks(tmp_path: Path) -> None:
+    import onnxruntime
+
+    graph(tmp_path / "net.onnx")
+    pool = Pool(classes=("no", "yes"), input_shape=(4,), members=(member_from("net", "net.onnx", tmp_path),))
+    if "CUDAExecutionProvider" in onnxruntime.get_available_providers():
+        assert loaded(pool, placement(), str(tmp_path), WHOLE).predict(ITEMS).argmax(axis=1).tolist() == [1, 0]
+    else:
+        with pytest.raises(Unavailable, match="has no CUDAExecutionProvider.*onnxruntime-gpu"):
+            loaded(pool, placement(), str(tmp_path), WHOLE)
+
+
+@pytest.mark.usefixtures("gpu")
+def test_every_batch_size_is_warm_and_the_largest_must_fit_in_the_share(tmp_path: Path) -> None:
+    pool = pool_of(tmp_path, "Wide")
+    loaded(pool, placement(8, 0.125), str(tmp_path), SMALL)
+    assert sorted(sys.modules["gpu_nets"].SIZES) == list(range(1, 9))
+    with pytest.raises(Unavailable, match="a batch of 64 does not fit in 0.125 of its memory"):
+        loaded(pool, placement(64, 0.125), str(tmp_path), SMALL)
+
+
+@pytest.mark.usefixtures("gpu")
+def test_a_batch_that_runs_out_of_memory_is_halved(tmp_path: Path) -> None:
+    pool = pool_of(tmp_path, "Wide")
+    answer = answering(lambda: loaded_on(SMALL, pool.members[0], pool, tmp_path), "node", SMALL, ITEMS[:1])
+    assert answer(np.tile(ITEMS, (32, 1))).probs.argmax(axis=1).tolist() == [1, 0] * 32
+    assert sys.modules["gpu_nets"].SIZES == [64, 32, 16, 16, 32, 16, 16]
+
+
+@pytest.mark.usefixtures("gpu")
+def test_a_module_that_leaves_a_tensor_on_the_cpu_does_not_start(tmp_path: Path) -> None:
+    with pytest.raises(Unavailable, match="same device"):
+        loaded(pool_of(tmp_path, "Scaled"), placement(), str(tmp_path), WHOLE)
+
+
+@pytest.mark.usefixtures("gpu")
+def test_an_index_outside_an_embedding_fails_its_item_alone(tmp_path: Path) -> None:
+    pool = pool_of(tmp_path, "Embedded")
+    answer = answering(lambda: loaded_on(WHOLE, pool.members[0], pool, tmp_path), "node", WHOLE, ITEMS[:1])
+    probs = answer(np.array([ITEMS[0], [1, 77, 0, 0], ITEMS[1]], dtype=np.float32)).probs
+    assert np.where(np.isnan(probs[:, 0]), MISSING_VOTE, probs.argmax(axis=1)).tolist() == [1, MISSING_VOTE, 0]
+
+
+def lose_the_device(folder: Path, enter: Callable[[], object] = bool) -> None:
+    """Send a replica an index that no guard sees."""
+    pool = pool_of(folder, "Embedded", options={"is_function": True})
+
+    def load() -> Any:
+        enter()
+        return answering(lambda: loaded(pool, placement(), str(folder), WHOLE), "node", WHOLE, ITEMS[:1])
+
+    async def asked() -> None:
+        server = ReplicaServer("replica", "127.0.0.1", load)
+        router = ReplicaConnection(await server.address("127.0.0.1"))
+        await router.ask(ITEMS)
+        server.check_health()
+        with pytest.raises(DeviceLost, match="device-side assert"):
+            await router.ask(np.array([ITEMS[0], [1, 77, 0, 0]], dtype=np.float32))
+        with pytest.raises(RuntimeError, match="is being replaced.*device-side assert"):
+            server.check_health()
+        with pytest.raises(ReplicaClosing):  # so the router takes other batches to other replicas
+            await router.ask(ITEMS)
+        router.close()
+        await server.close()
+
+    asyncio.run(asked())
+
+
+def test_after_a_device_side_assert_the_replica_fails_its_health_check(tmp_path: Path, gpu: Any) -> None:
+    if not IS_REAL:
+        lose_the_device(tmp_path, gpu.__enter__)
+        return
+    with ProcessPoolExecutor(
+        1, multiprocessing.get_context("spawn")
+    ) as apart:  # the error lasts as long as its process
+        apart.submit(lose_the_device, tmp_path).result()
+
+
+@pytest.mark.usefixtures("gpu")
+def test_memory_is_measured_for_each_model_and_batch_and_the_rows_are_repeated(tmp_path: Path) -> None:
+    large, wide = pool_of(tmp_path, "Sign", options={"spare": 2**25}), pool_of(tmp_path, "Wide")
+    work = _Measurement(large, tmp_path, (1, 8, 64), 3, 0.01, "2026-12-01", ITEMS, rows=np.tile(ITEMS, (10, 1)))
+    first = measured_on(WHOLE, large.members[0], work, tmp_path)
+    second = measured_on(SMALL, wide.members[0], replace(work, pool=wide), tmp_path)
+    assert first.memory_gib >= 1 / 8 > second.memory_gib, "the peak of the model before does not count"
+    assert [t.batch_size for t in second.timings] == [1, 8], "64 do not fit"
+    assert second.timings[1].memory_gib >= 8 * 12 / 1024 > second.timings[0].memory_gib
+    assert second.repeated.answers.tolist() == [1, 0] * 10
+
+
+@pytest.mark.usefixtures("gpu")
+def test_doctor_computes_on_the_gpu() -> None:
+    report = gpu_check.tried()
+    assert report.is_usable
+    assert f"torch {torch.__version__} with CUDA" in str(report)
