@@ -4,8 +4,8 @@
     PYTHONPATH=.venv/timm python -m benchmarks.gpu_estimates --data ../shared/data --count      # renews counted_networks.json
 
 The networks are timm's, counted by `coe.members.torch_work` as a user's would be: a seeded sample of 60, those that NVIDIA has
-timed, and the ImageNet pool. The constants of `coe.cost.gpu_time` were set with the rows marked "fit" alone. Published times are of
-torch with automatic mixed precision, or in float32 without TF32, and leave out decoding and the copy of the batch.
+timed, and the ImageNet pool. The constants of `coe.cost.gpu_time` were set on ResNet-50 alone, with its times on T4, V100, RTX 3090
+and RTX 4090. Published times are of torch in mixed precision, or in float32 without TF32, without decoding and copying the batch.
 """
 
 from __future__ import annotations
@@ -45,6 +45,10 @@ NVIDIA = {
 }
 """Images per second at these batch sizes, from the READMEs of resnet50v1.5 and efficientnet in
 github.com/NVIDIA/DeepLearningExamples, PyTorch/Classification/ConvNets."""
+RTX_5090: dict[str, tuple[int, float]] = {}
+"""Batch size and images per second of networks of the sample, from timm's benchmark-infer-amp-nchw-pt291-cu130-5090.csv."""
+UNSEEN = ("A100-80GB", "RTX-5090")
+"""GPUs of which no time was used to set a constant."""
 
 
 @dataclass(frozen=True)
@@ -81,19 +85,16 @@ def timm_rows(data: Path) -> tuple[list[dict[str, str]], list[str]]:
 def published(data: Path) -> Iterator[Published]:
     """All times, each in its group."""
     for (network, gpu, precision), rates in NVIDIA.items():
-        group = "fit: ResNet-50, T4" if gpu == "T4" else "other GPU: ResNet-50, V100"
-        group = group if network.startswith("resnet") else f"held out: EfficientNet, V100 and A100, {precision}"
+        group = "ResNet-50" if network.startswith("resnet") else f"{'held out: ' * (gpu in UNSEEN)}{gpu}, {precision}"
         for items, rate in zip(NVIDIA_SIZES, rates, strict=True):
             yield Published(group, network, gpu, Variant(precision), items, items / rate)
+    for network, (items, rate) in RTX_5090.items():
+        yield Published("held out: RTX-5090, float16", network, "RTX-5090", Variant("float16"), items, items / rate)
     rows, sample = timm_rows(data)
     for row in (row for row in rows if row["network"] in sample):
-        is_fit, is_compiled = sample.index(row["network"]) < SAMPLE // 2, row["compile"] == "1"
-        if is_fit and row["hw"] == "rtx4090" and not is_compiled:
-            continue
-        part = "fit" if is_fit else "held out" if row["hw"] == "rtx4090" and not is_compiled else "other models"
-        group = f"{part}: timm, {accelerator(row['hw']).name}{', compiled' * is_compiled}"
-        items, variant = int(float(row["batch_size"])), Variant("float16", "compile" if is_compiled else "torch")
-        yield Published(group, row["network"], row["hw"], variant, items, items / float(row["samples_per_s"]))
+        items, gpu = int(float(row["batch_size"])), accelerator(row["hw"]).name
+        variant = Variant("float16", "compile" if row["compile"] == "1" else "torch")
+        yield Published(f"{gpu}, {variant}", row["network"], gpu, variant, items, items / float(row["samples_per_s"]))
 
 
 def errors(group: str, times: Sequence[Published], works: Mapping[str, Work]) -> dict[str, object]:
@@ -119,12 +120,11 @@ def cheapest(times: Sequence[Published], works: Mapping[str, Work]) -> dict[str,
     choices = defaultdict(list)
     for each in (each for each in times if each.gpu in usd):
         choices[each.network, each.variant, each.items].append(each)
-    right = [
-        min(own, key=lambda t: usd[t.gpu] * t.seconds) is min(own, key=lambda t: usd[t.gpu] * t.estimate_s(works))
-        for own in choices.values()
-        if len(own) > 1
-    ]
-    return {"choices": len(right), "right": sum(right)}
+    paid = []
+    for own in (own for own in choices.values() if len(own) > 1):
+        named = min(own, key=lambda t: usd[t.gpu] * t.estimate_s(works))
+        paid.append(usd[named.gpu] * named.seconds / min(usd[t.gpu] * t.seconds for t in own))
+    return {"choices": len(paid), "right": paid.count(1), "mean_overpaid": np.mean(paid) - 1, "worst": max(paid) - 1}
 
 
 def count(data: Path) -> None:

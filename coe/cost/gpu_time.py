@@ -3,7 +3,7 @@
     seconds(n) = max(calls * LAUNCH_S, (n * flops / peak + (weights + n * activations) / bandwidth) / EFFICIENCY)
 
 Kernels are launched while earlier ones run, so a batch takes the longer of the two. Nothing here depends on the speed of the
-machine that counted. The constants come from ResNet-50 on a T4 and from timm's tables for an RTX 3090;
+machine that counted. The constants come from published times of ResNet-50;
 `python -m benchmarks.gpu_estimates` compares the result with published times of other models on other GPUs.
 """
 

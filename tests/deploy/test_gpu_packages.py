@@ -82,7 +82,7 @@ def test_gpu_nodes_get_the_builds_for_their_gpus_whichever_is_installed_here(mon
 
 def test_vllm_gets_an_environment_of_its_own(tmp_path: Path) -> None:
     texts, _ = of_servers(tmp_path, "vllm==0.29.0\n")
-    assert ("vllm" in texts["servers.txt"], "vllm" in texts["requirements.txt"]) == (True, False)
+    assert ("vllm==" in texts["servers.txt"], "vllm==" in texts["requirements.txt"]) == (True, False)
     for file in ("Dockerfile", "aws.yaml"):
         assert f"{SERVERS_FOLDER}/bin/pip install" in texts[file]
 

@@ -36,6 +36,11 @@ def _quick(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / ".cache"))
 
 
+def as_large_as_resnet(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TorchRunner, "work", lambda *_: RESNET)
+    monkeypatch.setattr(estimate, "time_call", lambda _: stopwatch.CallTime(1.0))
+
+
 @pytest.mark.filterwarnings("ignore")
 def test_operations_are_counted_as_torch_counts_them_and_alike_in_onnx(tmp_path: Path) -> None:
     nn, x = torch.nn, torch.rand(4, 3, 16, 16)
@@ -77,7 +82,7 @@ def test_check_names_a_tensor_that_stays_on_the_cpu(tmp_path: Path) -> None:
 def test_float16_is_suggested_and_then_certified_against_float32(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(TorchRunner, "work", lambda *_: RESNET)
+    as_large_as_resnet(monkeypatch)
     net = {"torch": "gpu_nets:Fine"}
     before = project(tmp_path, net, "2000/s").check()
     assert "write `precision: [float32, float16]` beside net" in " ".join(str(before).split())
@@ -86,13 +91,13 @@ def test_float16_is_suggested_and_then_certified_against_float32(
     right = dict(zip(table.members, (table.answers == table.labels[:, None]).mean(axis=0), strict=True))
     assert right["net"] == 1 > right["net.float16"] > right["net.bfloat16"], "each is predicted in its own precision"
     assert opened.profiles().find("net.bfloat16", "T4") is None
-    assert plan.pool.members[0].precision == "float16", str(opened.check()) + str(plan)
+    assert plan.pool.members[0].precision == "float16"
     assert plan.cascade.certificate is not None
     assert plan.cost.usd_per_hour_allocation < 0.6 * before.plan.cost.usd_per_hour_allocation
 
 
 def test_a_precision_that_loses_too_much_is_not_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(TorchRunner, "work", lambda *_: RESNET)
+    as_large_as_resnet(monkeypatch)
     net = {"torch": "gpu_nets:Fine", "precision": ["float32", "bfloat16"]}
     assert project(tmp_path, net, "2000/s", machines=["aws/g6.xlarge"]).plan().cascade.tiers[-1].members == ("net",)
 
