@@ -4,8 +4,9 @@
     PYTHONPATH=.venv/timm python -m benchmarks.gpu_estimates --data ../shared/data --count      # renews counted_networks.json
 
 The networks are timm's, counted by `coe.members.torch_work` as a user's would be: a seeded sample of 60, those that NVIDIA has
-timed, and the ImageNet pool. The constants of `coe.cost.gpu_time` were set on ResNet-50 alone, with its times on T4, V100, RTX 3090
-and RTX 4090. Published times are of torch in mixed precision, or in float32 without TF32, without decoding and copying the batch.
+timed, and the ImageNet pool. The constants of `coe.cost.gpu_time` were set on ResNet-50 alone, with its times on T4, V100,
+RTX 3090 and RTX 4090. Published times are of torch in mixed precision, or in float32 without TF32. They leave
+out decoding and copying the batch.
 """
 
 from __future__ import annotations
@@ -45,8 +46,19 @@ NVIDIA = {
 }
 """Images per second at these batch sizes, from the READMEs of resnet50v1.5 and efficientnet in
 github.com/NVIDIA/DeepLearningExamples, PyTorch/Classification/ConvNets."""
-RTX_5090: dict[str, tuple[int, float]] = {}
-"""Batch size and images per second of networks of the sample, from timm's benchmark-infer-amp-nchw-pt291-cu130-5090.csv."""
+RTX_5090 = {
+    "ecaresnet50d_pruned@224": 8874, "rexnet_150@224": 8541, "repvgg_b1g4@224": 8137, "vit_tiny_r_s16_p8_384@384": 7833,
+    "sedarknet21@256": 7813, "poolformer_s12@224": 7687, "mixnet_m@224": 7654, "efficientnet_cc_b0_8e@224": 7231,
+    "ecaresnet101d_pruned@224": 7076, "mobilenetv4_conv_large@256": 7049, "fastvit_s12@256": 6791,
+    "fastvit_sa12@256": 6597, "vgg11@224": 6391, "convnextv2_pico@224": 6217, "botnet26t_256@256": 6086,
+    "mobilenetv4_hybrid_large_075@256": 5918, "regnety_032@224": 5713, "densenet121@224": 5369, "pvt_v2_b3@224": 3160,
+    "edgenext_base@320": 3100, "vgg16_bn@224": 3037, "resnetv2_152@224": 3005, "regnetz_d8@256": 2974,
+    "resnet152@224": 2946, "vit_base_patch16_reg4_gap_256@256": 2907, "legacy_xception@299": 2878,
+    "regnetz_040_h@256": 2873, "regnety_040_sgn@224": 2577, "densenet161@224": 2542, "tf_efficientnet_el@300": 2542,
+    "xception41@299": 2364, "dm_nfnet_f0@256": 2296, "ecaresnet101d@288": 2088,
+}  # fmt: skip
+"""Images per second in batches of 1,024, from timm's benchmark-infer-amp-nchw-pt291-cu130-5090.csv: all counted networks in a
+third of that file."""
 UNSEEN = ("A100-80GB", "RTX-5090")
 """GPUs of which no time was used to set a constant."""
 
@@ -88,8 +100,8 @@ def published(data: Path) -> Iterator[Published]:
         group = "ResNet-50" if network.startswith("resnet") else f"{'held out: ' * (gpu in UNSEEN)}{gpu}, {precision}"
         for items, rate in zip(NVIDIA_SIZES, rates, strict=True):
             yield Published(group, network, gpu, Variant(precision), items, items / rate)
-    for network, (items, rate) in RTX_5090.items():
-        yield Published("held out: RTX-5090, float16", network, "RTX-5090", Variant("float16"), items, items / rate)
+    for network, rate in RTX_5090.items():
+        yield Published("held out: RTX-5090, float16", network, "RTX-5090", Variant("float16"), 1024, 1024 / rate)
     rows, sample = timm_rows(data)
     for row in (row for row in rows if row["network"] in sample):
         items, gpu = int(float(row["batch_size"])), accelerator(row["hw"]).name

@@ -92,7 +92,9 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     threshold = [] if member.threshold is None else [member.threshold]
     variant = [{key: value} for key in ("precision", "engine") if (value := getattr(member, key))]
     columns = [member.columns] if member.columns else []
-    facts = json.dumps([member.runner, member.model, member.options, *threshold, *columns, *variant], sort_keys=True, default=str)
+    facts = json.dumps(
+        [member.runner, member.model, member.options, *threshold, *columns, *variant], sort_keys=True, default=str
+    )
     paths = _files(member, base_dir)
     try:
         states = [path.stat() for path in paths]

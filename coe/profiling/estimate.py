@@ -34,8 +34,8 @@ from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
 from coe.profiling.stopwatch import CallTime, core_speed, time_call
 from coe.profiling.timing_sample import lengths, representative
 from coe.types import Member, Offer, Pool, Prices, Profile, Profiles
-from coe.utils.release import installed_version
 from coe.types.pool import STUDENTS
+from coe.utils.release import installed_version
 
 BATCH_SIZES = (1, 4, 16, 64)
 ENOUGH_RUNS, ENOUGH_S = 12, 0.2

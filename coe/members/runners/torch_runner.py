@@ -104,7 +104,9 @@ class TorchRunner(Runner):
         """A tensor that is neither parameter nor buffer, found with a second module on the `meta` device."""
         if self.variant.engine in engines.IN_ONNXRUNTIME:  # the export has it as a constant
             return ""
-        return torch_device.left_on_cpu(torch_files.for_inference(self.module(), self._where), self._tensor(batch).float())
+        return torch_device.left_on_cpu(
+            torch_files.for_inference(self.module(), self._where), self._tensor(batch).float()
+        )
 
     def _built(self) -> Any:
         factory = imported(self._member, self._base_dir)
