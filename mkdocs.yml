@@ -33,6 +33,7 @@ nav:
       - Running your own servers: own-servers.md
   - How it decides: how-it-decides.md
   - The plan: plan.md
+  - GPUs: gpus.md
   - Write your own cascade and placement: placement.md
   - Running it:
       - Running it: running.md

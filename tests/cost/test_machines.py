@@ -14,7 +14,7 @@ from coe.types import Offer
 def test_names_stand_for_hardware_and_price_of_the_list() -> None:
     cpu, t4, _ = offers(["aws/c7i.xlarge", "aws/g4dn.xlarge"]).offers
     assert (cpu.vcpus, cpu.memory_gib, cpu.usd_per_hour, cpu.accelerators_per_node) == (4, 8, 0.1785, 0)
-    assert (t4.accelerator, t4.accelerator_memory_gib, t4.usd_per_hour) == ("T4", 16, 0.526)
+    assert (t4.accelerator, t4.accelerator_memory_gib, t4.usd_per_hour) == ("T4", 15, 0.526)
     assert "github.com/" in t4.source
 
 

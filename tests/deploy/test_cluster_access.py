@@ -66,7 +66,7 @@ def test_on_aws_only_you_reach_the_head_and_it_changes_only_its_own_machines() -
     named = {r["Properties"].get("LaunchTemplateName"): r["Properties"] for r in template["Resources"].values()}
     head, workers = nodes(found.launcher)
     data = named[head["LaunchTemplate"]["LaunchTemplateName"]]["LaunchTemplateData"]
-    assert data.keys() == {"SecurityGroupIds", "IamInstanceProfile"}
+    assert data.keys() == {"ImageId", "SecurityGroupIds", "IamInstanceProfile"}
     for worker in workers:
         data = named[worker["LaunchTemplate"]["LaunchTemplateName"]]["LaunchTemplateData"]
         assert data == {"SecurityGroupIds": [{"Fn::GetAtt": ["Inside", "GroupId"]}]}

@@ -407,7 +407,7 @@ def test_what_was_not_given_is_said() -> None:
         "2.60.0", "py311", image="repo/coe:1", zone="us-central1-a", project="mine", machine_image="image"
     )
     told = cluster_files(gcp_plan(), SERVE, full)
-    assert told.notes == ()
+    assert told.notes == ("gcp.yaml: service.machine_image must have Docker and NVIDIA's driver 580 or newer",)
     assert told.launcher is not None
     assert told.launcher["provider"] == {
         "type": "gcp", "region": "us-central1", "availability_zone": "us-central1-a", "project_id": "mine"
@@ -430,7 +430,7 @@ def test_members_code_travels_to_the_nodes() -> None:
     trees = tuple(m.model_copy(update={"runner": "onnx"}) for m in plan.pool.members)
     exported = plan.model_copy(update={"pool": plan.pool.model_copy(update={"members": trees})})
     needed = cluster_files(exported, SERVE, SETUP).texts["requirements.txt"]
-    assert "onnxruntime==" in needed
+    assert "onnxruntime-gpu[cuda,cudnn]==" in needed
     assert "torch==" not in needed
     assert environment(plan)["PYTHONPATH"] == f"{FOLDER}:/home/me/project"
     assert any(

@@ -174,7 +174,7 @@ def test_packages_import_only_what_the_table_allows_them() -> None:
 
 
 def test_only_public_modules_lie_at_the_top() -> None:
-    assert {path.stem for path in PACKAGE.glob("*.py")} == {"__init__", "classifier", "errors", "serve"}
+    assert {path.stem for path in PACKAGE.glob("*.py")} == {"__init__", "__main__", "classifier", "errors", "serve"}
 
 
 def test_a_kind_of_project_knows_only_the_kind_that_it_extends() -> None:

@@ -1,4 +1,4 @@
-# Written by coe from plan e73718483dfb (example): a cluster for Ray's launcher, ray up
+# Written by coe from plan 88025effd28d (example): a cluster for Ray's launcher, ray up
 # Rents 1 x m7i.xlarge, 1 x g4dn.xlarge, 2 x g5.xlarge: $2.740 per hour, without disks and traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Use it in its own folder, which is copied to every node:

@@ -1,4 +1,4 @@
-# Written by coe from plan e73718483dfb (example): kubectl apply -k . takes it
+# Written by coe from plan 88025effd28d (example): kubectl apply -k . takes it
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,10 +1,11 @@
-# Written by coe from plan e73718483dfb (example): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan 88025effd28d (example): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x m7i.xlarge, 1 x g4dn.xlarge, 2 x g5.xlarge: $2.740 per hour, without disks and traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Use it with this, which also makes the Secret example-tokens and a budget for disruptions:
 #   kubectl apply -k .
 # Ray runs code only for those who have the token that KubeRay makes, in a Secret with the name of the Ray cluster.
 # Node pools must hold the nodes above; one pod fills one node.
+# Nodes with GPUs need NVIDIA's driver 580 or newer, and its device plugin.
 apiVersion: ray.io/v1
 kind: RayService
 metadata:
@@ -180,7 +181,7 @@ spec:
           - node_type: g4dn.xlarge
             accelerator: T4
             accelerators_per_node: 1
-            accelerator_memory_gib: 16.0
+            accelerator_memory_gib: 15.0
             vcpus: 4.0
             memory_gib: 16.0
             usd_per_hour: 0.526

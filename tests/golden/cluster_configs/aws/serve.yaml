@@ -1,7 +1,7 @@
-# Written by coe from plan e73718483dfb (example): the service, for serve run and serve deploy
+# Written by coe from plan 88025effd28d (example): the service, for serve run and serve deploy
 # middle + other + small, then large: $2.740 per hour at 100 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: e73718483dfbc419850f30916b0ad41fd86c07d1fdd83c9c6c2f5fce126f9fd3
+# Plan: 88025effd28d3c22d11c309885f9646b164d7ed64423bce49443a612b57f6959
 # Run it with: serve run serve.yaml
 # That ends every application on the cluster that came with another file, whoever deployed it; `coe up` ends none.
 # The cluster needs these nodes, known by their GPUs and CPUs, or by the label coe.dev/node-type=<node type>:
@@ -182,7 +182,7 @@ applications:
       - node_type: g4dn.xlarge
         accelerator: T4
         accelerators_per_node: 1
-        accelerator_memory_gib: 16.0
+        accelerator_memory_gib: 15.0
         vcpus: 4.0
         memory_gib: 16.0
         usd_per_hour: 0.526

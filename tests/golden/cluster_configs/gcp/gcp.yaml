@@ -55,7 +55,7 @@ available_node_types:
         type: PERSISTENT
         initializeParams:
           diskSizeGb: 150
-          sourceImage: projects/deeplearning-platform-release/global/images/family/common-cu128-ubuntu-2204-nvidia-570
+          sourceImage: projects/deeplearning-platform-release/global/images/family/common-cu129-ubuntu-2204-nvidia-580
           labels:
             coe_project: example
       labels:
@@ -87,7 +87,7 @@ available_node_types:
         type: PERSISTENT
         initializeParams:
           diskSizeGb: 150
-          sourceImage: projects/deeplearning-platform-release/global/images/family/common-cu128-ubuntu-2204-nvidia-570
+          sourceImage: projects/deeplearning-platform-release/global/images/family/common-cu129-ubuntu-2204-nvidia-580
           labels:
             coe_project: example
       scheduling:
@@ -101,10 +101,10 @@ available_node_types:
     resources:
       CPU: 12
       GPU: 1
-      accelerator_type:A100-40GB: 1
+      accelerator_type:A100: 1
     labels:
       coe.dev/node-type: a2-highgpu-1g
-      ray.io/accelerator-type: A100-40GB
+      ray.io/accelerator-type: A100
     min_workers: 2
     max_workers: 2
     docker:
@@ -124,7 +124,7 @@ available_node_types:
         type: PERSISTENT
         initializeParams:
           diskSizeGb: 150
-          sourceImage: projects/deeplearning-platform-release/global/images/family/common-cu128-ubuntu-2204-nvidia-570
+          sourceImage: projects/deeplearning-platform-release/global/images/family/common-cu129-ubuntu-2204-nvidia-580
           labels:
             coe_project: example
       scheduling:

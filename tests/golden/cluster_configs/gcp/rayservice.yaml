@@ -5,6 +5,7 @@
 #   kubectl apply -k .
 # Ray runs code only for those who have the token that KubeRay makes, in a Secret with the name of the Ray cluster.
 # Node pools must hold the nodes above; one pod fills one node.
+# Nodes with GPUs need NVIDIA's driver 580 or newer, and its device plugin.
 apiVersion: ray.io/v1
 kind: RayService
 metadata:
@@ -403,7 +404,7 @@ spec:
       maxReplicas: 2
       labels:
         coe.dev/node-type: a2-highgpu-1g
-        ray.io/accelerator-type: A100-40GB
+        ray.io/accelerator-type: A100
       rayStartParams:
         num-cpus: '12'
         num-gpus: '1'
