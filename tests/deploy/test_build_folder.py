@@ -182,7 +182,7 @@ def test_a_file_of_another_plan_goes_and_one_of_yours_stays(tmp_path: Path) -> N
     assert all(
         (tmp_path / n).read_text().startswith(MARK)
         for n in NAMES
-        if n not in ("aws.yaml", "load-balancer.yaml", AWS_ACCESS, TOKENS)
+        if n not in ("aws.yaml", "load-balancer.yaml", "servers.txt", AWS_ACCESS, TOKENS)
     )
 
 
@@ -267,7 +267,6 @@ def test_a_gate_that_has_changed_or_cannot_travel_is_refused(tmp_path: Path, mon
 def test_images_are_named(tmp_path: Path) -> None:
     config = serve_config(aws_plan(), ledger_dir=None)
     notes = write_folder(aws_plan(), config, tmp_path, setup_here())
-    assert any("aws.yaml: no ImageId" in note for note in notes)
     assert any("left out rayservice.yaml: access: the pods can be reached from the whole cluster" in n for n in notes)
     write_folder(aws_plan(), config, tmp_path, setup_here(machine_image="ami-1"))
     kinds = yaml.safe_load((tmp_path / "aws.yaml").read_text())["available_node_types"].values()

@@ -11,7 +11,7 @@ import pytest
 import yaml
 from ray.autoscaler._private.util import prepare_config, validate_config
 
-from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS
+from coe.deploy.manifests.cloud_access import AWS_ACCESS, AWS_IMAGE, GCP_ACCESS
 from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.node_groups import ClusterSetup
 from coe.types import Plan
@@ -69,7 +69,7 @@ def test_on_aws_only_you_reach_the_head_and_it_changes_only_its_own_machines() -
     assert data.keys() == {"ImageId", "SecurityGroupIds", "IamInstanceProfile"}
     for worker in workers:
         data = named[worker["LaunchTemplate"]["LaunchTemplateName"]]["LaunchTemplateData"]
-        assert data == {"SecurityGroupIds": [{"Fn::GetAtt": ["Inside", "GroupId"]}]}
+        assert data == {"ImageId": {"Ref": "Image"}, "SecurityGroupIds": [{"Fn::GetAtt": ["Inside", "GroupId"]}]}
 
 
 @pytest.mark.slow
@@ -91,8 +91,15 @@ def test_rays_launcher_starts_machines_with_these_rights_and_makes_none_itself(
 
         region = found.launcher["provider"]["region"]
         here = [{"ParameterKey": "From", "ParameterValue": "203.0.113.7/32"}]
+        image = boto3.client("ec2", region).describe_images()["Images"][0]["ImageId"]
+        boto3.client("ssm", region).put_parameter(
+            Name="/image", Value=image, Type="String"
+        )  # AWS's own are not simulated
         boto3.client("cloudformation", region).create_stack(
-            StackName="example", TemplateBody=found.texts[AWS_ACCESS], Parameters=here, Capabilities=["CAPABILITY_IAM"]
+            StackName="example",
+            TemplateBody=found.texts[AWS_ACCESS].replace(AWS_IMAGE, "/image"),
+            Parameters=here,
+            Capabilities=["CAPABILITY_IAM"],
         )
         config = prepare_config(found.launcher)
         validate_config(config)
@@ -104,7 +111,7 @@ def test_rays_launcher_starts_machines_with_these_rights_and_makes_none_itself(
         groups = {g["GroupId"]: g["IpPermissions"] for g in ec2.describe_security_groups()["SecurityGroups"]}
         started = [i for r in ec2.describe_instances()["Reservations"] for i in r["Instances"]]
         assert len(iam.list_roles()["Roles"]) == 1
-    assert len(started) == 3
+    assert [machine["ImageId"] for machine in started] == [image] * 3
     for machine in started:
         is_head = machine["InstanceType"] == "m7i.xlarge"
         open_to = [r["CidrIp"] for g in machine["SecurityGroups"] for p in groups[g["GroupId"]] for r in p["IpRanges"]]

@@ -218,7 +218,7 @@ def test_an_engine_gives_the_same_answers_and_is_prepared_once(tmp_path: Path, e
 
 def test_a_fast_engine_with_other_outputs_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wrong = engines.Engine("onnxruntime", lambda inputs: np.zeros((len(inputs["input_ids"]), 3), dtype=np.float32))
-    monkeypatch.setattr(engines, "OF_GRAPHS", {"onnxruntime": lambda _: wrong})
+    monkeypatch.setattr(engines, "_of_graph", lambda *_: wrong)
     monkeypatch.setattr(engines, "EXPORTED_BYTES", range(2**31))
     saved(tmp_path / "m")
     assert "(in torch)" in loaded(tmp_path, "m").compare()

@@ -63,7 +63,9 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The models that were timed; a call takes them 1 ms, and a character 10 microseconds."""
     names: list[str] = []
 
-    def core_times(member: Member, _pool: Pool, folder: Path, sample: NDArray[Any], _max_s: float) -> CoreTimes:
+    def core_times(
+        member: Member, _pool: Pool, folder: Path, sample: NDArray[Any], _max_s: float, **__: object
+    ) -> CoreTimes:
         names.append(member.name)
         seconds = {size: 1e-3 + 1e-5 * size * float(lengths(sample).mean()) for size in (1, 4, 16, 64)}
         code = fingerprint(member, folder)

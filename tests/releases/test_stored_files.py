@@ -92,7 +92,7 @@ def test_an_upgrade_that_confirms_the_timings_asks_no_labels_again(
     assert len(before.questions) == 1
     stored = {t.member: t for t in (files.read(path, CoreTimes) for path in points.cache.path("timings").iterdir())}
 
-    def a_little_slower(member: Member, *_: object) -> CoreTimes:
+    def a_little_slower(member: Member, *_: object, **__: object) -> CoreTimes:
         seconds = {size: 1.1 * s for size, s in stored[member.name].seconds.items()}
         return stored[member.name].model_copy(update={"seconds": seconds})
 

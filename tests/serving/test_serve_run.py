@@ -145,7 +145,9 @@ def test_coe_up_and_measuring_need_no_label_either(cluster: StockCluster, folder
         "m6i.large": 0.096,
         "g4dn.xlarge": 0.2,
     }
-    assert "estimated" not in plan["profile_origins"]["dense@g4dn.xlarge"]
+    assert "estimated" in plan["profile_origins"]["dense@g4dn.xlarge"], (
+        "times of a simulated GPU are not kept as a T4's"
+    )
     assert f":{PORT} answers" in cluster.output("coe", "up", "--address", cluster.address, cwd=project)
     cluster.shut_down_serve()
 

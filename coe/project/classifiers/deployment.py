@@ -46,6 +46,7 @@ from coe.project.rollout import (
 )
 from coe.project.running import STATE, RunningService, Where, running
 from coe.router.audits import with_alarm
+from coe.serving.member import device_of, loaded_on
 from coe.serving.scaling_policy import ROUTER
 from coe.storage import files
 from coe.types import Fleet, Offer, Plan, PlannedNodes
@@ -86,6 +87,8 @@ def _up_here(project: ProjectResults, where: Where, *, replace: bool, tell: Tell
     refuse_taken_ports(project)
     plan = project.plan() if where == "simulated" else on_this_machine(project.plan())
     _refuse_incomplete(project, plan, where)
+    if machines.is_here(project.file.machines):
+        _refuse_unusable_gpu(project)
     fleet = _planned_nodes(plan) if where == "simulated" else _own_nodes(plan)
     with cluster_here(project, fleet, tell) as own:
         return _deployed(project, plan, own, where, owns_cluster=True, replace=replace, tell=tell)
@@ -215,6 +218,14 @@ def _refuse_incomplete(project: ProjectResults, plan: Plan, where: Where) -> Non
     for placement in plan.placements:
         if placement.api is not None:
             make_runner(plan.pool.member(placement.member), plan.pool, project.folder).load()  # sends no request
+
+
+def _refuse_unusable_gpu(project: ProjectResults) -> None:
+    """Raise `Unavailable` where the plan is for this machine's own GPU, and a model cannot use it."""
+    plan = project.plan()
+    for placement in (p for p in plan.placements if p.api is None and plan.offer(p.node_type).accelerators_per_node):
+        device = device_of(plan.offer(placement.node_type), 1.0)
+        loaded_on(device, plan.pool.member(placement.member), plan.pool, project.folder).close()
 
 
 def named_files(plan: Plan, tokens: str | None = None) -> dict[str, list[Any]]:
