@@ -98,6 +98,8 @@ def _role(content: bytes) -> str:
         if not has("classes_", "XGBClassifier", "LGBMClassifier", "CatBoostClassifier", "_label_binarizer"):
             return ""
         return "pipeline" if has("Pipeline", "vocabulary_") else "classifier"
+    if has("xgboost.core", "lightgbm.basic") and b"Regressor" not in content:
+        return "pipeline"
     if has("LabelEncoder", "LabelBinarizer"):
         return "encoder"
     return "step" if re.search(rb"sklearn\.(preprocessing|feature_|compose|decomposition|impute)", content) else ""

@@ -34,6 +34,7 @@ from typing import Any
 from pydantic import Field, ValidationError
 
 from coe.cost.hosted import ADDRESSES
+from coe.data.labels import in_yaml
 from coe.errors import InvalidInput, Problem
 from coe.members import pickles
 from coe.members.discovery import is_whole_module
@@ -262,7 +263,10 @@ def _saved_objects(where: str, first: str, given: Mapping[str, Any], folder: Pat
         if not isinstance(names := given.get(key, []), list) or not all(isinstance(name, str) for name in names):
             raise _invalid(where, f"{key} must be a list of names", repr(names), f"write {key}: [NAME]")
     modules = list(given.get("modules", ()))
-    for name in (first, *given.get("then", ())):
+    pieces = [first, *given.get("then", ())]
+    if len(pieces) > 1 and not given.get("pickle") and (pickled := list(filter(pickles.is_pickle, pieces))):
+        raise _invalid(where, _RUNS_CODE, pickled[0], f"if you trust them all, write {{joblib: {in_yaml(pieces)}}}")
+    for name in pieces:
         _file(where, name, folder, None if given.get("pickle") else ".skops")
         if not is_uri(name) and not name.lower().endswith(".skops"):
             modules += pickles.own_modules(folder / Path(name).expanduser(), folder)

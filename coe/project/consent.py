@@ -120,6 +120,8 @@ def _pickle_digest(name: str, folder: Path) -> str:
 def _functions(member: Member) -> Iterator[str]:
     yield from (f"the pickle {name}" for name in pickled_files(member))
     yield from (path for path in (member.model, member.runner) if ":" in path)
+    if member.runner in ("sklearn", "torch") and not member.model:
+        yield from map(str, member.options.get("modules", ()))
     if member.runner == "sklearn":
         yield from map(str, member.options.get("trusted", ()))
 

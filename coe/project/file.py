@@ -248,6 +248,8 @@ def _model(value: object) -> object:
     """The entry of a model. The message does not repeat another value, which may contain a key."""
     if isinstance(value, str | dict):
         return value
+    if isinstance(value, list) and value and all(isinstance(piece, str) for piece in value):
+        return {"sklearn": value}
     raise ValueError("must be the name of a file, or keys such as {openai: gpt-5.5, key: OPENAI_API_KEY}")
 
 

@@ -161,6 +161,19 @@ def test_own_code_in_a_pickle_is_deployed_with_it(is_from_script: bool, monkeypa
     del sys.modules["own_steps"]
 
 
+@pytest.mark.parametrize("is_booster", [False, True])
+@pytest.mark.parametrize("library", ["xgboost", "lightgbm"])
+def test_pickled_trees_that_were_trained_on_categories(library: str, is_booster: bool) -> None:
+    train, rest = (rows.astype({"city": pd.CategoricalDtype(["Oslo", "Lima"])}) for rows in (X, REST))
+    if library == "xgboost":
+        model = xgboost.XGBClassifier(n_estimators=9, n_jobs=1, enable_categorical=True).fit(train, CODES[:160])
+        own, booster = np.array(["leave", "stay"])[model.predict(rest)], model.get_booster()
+    else:
+        model = lightgbm.LGBMClassifier(n_estimators=30, n_jobs=1, verbose=-1, min_data_per_group=5).fit(train, Y)
+        own, booster = model.predict(rest), model.booster_
+    assert_answers(project(dumped(booster if is_booster else model)), own, OBJECTS)
+
+
 # --- Pieces ---
 
 
@@ -190,7 +203,7 @@ def test_pieces_may_be_files_of_skops() -> None:
     model = LogisticRegression().fit(scaler.transform(X[NUMBERS].to_numpy()), Y)
     skops.io.dump(scaler, "scaler.skops")
     skops.io.dump(model, "m.skops")
-    opened = project("{sklearn: [scaler.skops, m.skops]}", "numbers.csv")
+    opened = project("[scaler.skops, m.skops]", "numbers.csv")
     assert_answers(opened, model.predict(scaler.transform(LISTS)), LISTS)
     assert not unagreed()
 

@@ -14,10 +14,10 @@ from sklearn.pipeline import Pipeline
 from sklearn.preprocessing import FunctionTransformer, LabelBinarizer, LabelEncoder
 from sklearn.utils import get_tags
 
+from coe.data.labels import listed
 from coe.errors import InvalidInput, Problem
+from coe.members.runners.pickled_trees import is_booster
 from coe.members.runners.sklearn_categories import first_steps
-
-SAVING_BOOSTERS = {"xgboost": "model.ubj", "lightgbm": "model.txt"}
 
 
 class _Step(BaseEstimator):  # type: ignore[misc]
@@ -52,12 +52,16 @@ def assembled(saved: Sequence[Any], where: str) -> tuple[Any, list[Any] | None]:
     pieces = [piece for content in saved for piece in _pieces(content, where)]
     encoder = pieces.pop() if len(pieces) > 1 and isinstance(pieces[-1], LabelEncoder | LabelBinarizer) else None
     *steps, model = pieces or saved[:1]
-    if type(model).__name__ == "Booster" and (file := SAVING_BOOSTERS.get(type(model).__module__.partition(".")[0])):
-        remedy = f'save it with model.save_model("{file}"), and name that file'
-        raise InvalidInput(Problem(where, "must be an estimator of scikit-learn's interface", "a Booster", remedy))
+    if is_booster(model) and not steps:
+        return model, None if encoder is None else encoder.classes_.tolist()
+    if is_booster(model):
+        rule, remedy = "must end with a classifier of scikit-learn's interface", "call the pieces from a function"
+        raise InvalidInput(Problem(where, rule, "a Booster", remedy))
     if len(pieces) > 1 and not (all(map(_is_transformer, steps)) and hasattr(model, "predict")):
         rule = "must list its transformers first, then one classifier, then the label encoder if there is one"
-        raise InvalidInput(Problem(where, rule, ", ".join(type(piece).__name__ for piece in pieces)))
+        has_names = any(isinstance(piece, str | list) or hasattr(piece, "tolist") for piece in pieces)
+        remedy = "write the names of columns beside the model instead: `columns: [a, b]`" if has_names else ""
+        raise InvalidInput(Problem(where, rule, listed([type(piece).__name__ for piece in pieces]), remedy))
     joined = [model]
     for step in reversed(steps):
         joined[:0] = _before(step, joined[0], where)

@@ -35,8 +35,10 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members import pickles
 from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner
 from coe.members.code import make_importable, model_files, weight_files
+from coe.members.features import named as given_names
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier, places_in
+from coe.members.runners.pickled_trees import booster_columns, is_booster, native_runner
 from coe.members.runners.sklearn_categories import begins_with_vectorizer, encoded_features
 from coe.storage.files import write_atomically
 from coe.types import IntArray, Member, Pool, Probabilities
@@ -104,6 +106,8 @@ class SklearnRunner(Runner):
         self._options = member.options
         self._class_names: list[Any] | None = None
         """The names that a label encoder gives to the estimator's classes."""
+        self._trees: Runner | None = None
+        """The runner that answers in place of this one; see `coe.members.runners.pickled_trees`."""
         self._other_version = ""
         """The version of scikit-learn that wrote a pickle, if it is not the installed one."""
         self._pool = pool
@@ -129,6 +133,8 @@ class SklearnRunner(Runner):
     def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
         """The columns that a member was trained on; empty where it does not know their names."""
         model = read_estimator(member, base_dir)
+        if is_booster(model):
+            return given_names(booster_columns(model))
         return (ANY_TEXT,) if begins_with_vectorizer(model) else _names_in(model)
 
     @classmethod
@@ -143,6 +149,10 @@ class SklearnRunner(Runner):
         model = self._read()
         classes = getattr(model, "classes_", None)
         _refuse_other_kinds(model, self._where)
+        if is_booster(model) or saving_with_categories(model) is not None:
+            self._trees = native_runner(model, self._class_names or classes, self._member, self._pool)
+            self.features, self.in_order = self._trees.features, self._trees.in_order
+            return
         if classes is None or not len(classes):
             raise self._invalid(f"{self._path} must hold a fitted classifier with one label", type(model).__name__)
         named = self._options.get("classes")
@@ -150,9 +160,6 @@ class SklearnRunner(Runner):
         self._classes = pool_classes(list(classes), self._pool, self._where, named)
         self.in_order = known_by_order(list(classes), self._classes, self._pool, named)
         self._with_categories = saving_with_categories(_last_estimator(model)) is not None and _passes_on(model)
-        if (saving := saving_with_categories(model)) is not None:
-            rule = f"{self._path} was trained on pandas' categories, whose names are only in the library's own file"
-            raise self._invalid(rule, type(model).__name__, f"save it with {saving}, and name that file")
         takes = getattr(model, "n_features_in_", None) or None  # 0 in CatBoost's models
         names = getattr(model, "feature_names_in_", None)
         self.features = _names_in(model)
@@ -164,6 +171,7 @@ class SklearnRunner(Runner):
             found = "texts" if self._pool.is_text else f"{given} numbers an item"
             columns = listed([] if names is None else list(map(str, names)))
             remedy = f"leave it those that the model was trained on, beside the labels: {columns}" if columns else ""
+            remedy = remedy or "if a vectorizer or encoder was saved apart, list the files in order: [first, second]"
             raise self._invalid(f"{self._path} takes {takes} numbers an item, and the data have others", found, remedy)
         self._reads_texts = self._pool.is_text and takes is None
         if begins_with_vectorizer(model) and not self._pool.is_text:
@@ -242,6 +250,8 @@ class SklearnRunner(Runner):
 
     def classify(self, batch: Batch) -> BatchReply:
         """The certainties of a batch, with the answers of the estimator's `predict`."""
+        if self._trees is not None:
+            return self._trees.classify(batch)
         assert self._model is not None, "load() comes first"
         if self._pool.is_record:
             return self._of_records(batch)
@@ -301,6 +311,8 @@ class SklearnRunner(Runner):
         """The pool's classes that the estimator's `predict` gives to rows of the data as pandas reads them."""
         import pandas
 
+        if self._trees is not None:
+            return self._trees.library_answers(frame)
         frame = frame[[column.name for column in self._columns] or list(frame)].copy()
         for place, name in enumerate(frame):
             if place in self._readers:
@@ -316,7 +328,7 @@ class SklearnRunner(Runner):
 
     def close(self) -> None:
         """Release the estimator."""
-        self._model = None
+        self._model = self._trees = None
 
     def memory_gib(self) -> float:
         """Size of the files."""
@@ -417,7 +429,9 @@ def is_library_class(name: str) -> bool:
     if module.partition(".")[0] not in LIBRARIES:
         return False
     found = getattr(importlib.import_module(module), attribute, None)
-    is_score = str(getattr(found, "__module__", "")).startswith(METRICS) and attribute.endswith(("_score", "_loss"))
+    is_score = str(getattr(found, "__module__", "")).startswith(METRICS) and attribute.endswith(
+        ("_score", "_loss", "_corrcoef", "_error")
+    )
     return isinstance(found, type) or is_score
 
 

@@ -24,7 +24,7 @@ from coe.types import Member
 
 WRAPPERS = ("state_dict", "model_state_dict", "model", "net")
 """Keys under which checkpoints hold the weights, beside the optimizer's state."""
-_OF_TRAINING = re.compile(r"loss|criterion|metric", re.IGNORECASE)
+_OF_TRAINING = re.compile(r"loss|criterion|metric|(class|pos)_weight", re.IGNORECASE)
 
 
 class _Skipped:

@@ -204,18 +204,13 @@ def test_columns_that_are_not_those_of_training_are_refused(tmp_path: Path, data
         answers(data, ("0", "1", "2"), tmp_path, "catboost", "gaps.cbm")
 
 
-def test_classifiers_in_skops_name_their_own_files_where_only_these_have_the_categories(
-    tmp_path: Path, data: DataSet
-) -> None:
+def test_classifiers_in_skops_get_their_categories(tmp_path: Path, data: DataSet) -> None:
     skops = pytest.importorskip("skops.io")
     x, y = for_library(table(), is_catboost=False), labels_of(table(), 3)
-    for kind, saving in (
-        ("lightgbm", r'booster_.save_model\("model.txt"\)'),
-        ("xgboost", r'save_model\("model.ubj"\)'),
-    ):
-        skops.dump(trained(kind, x, y), tmp_path / "m.skops")
-        with pytest.raises(InvalidInput, match=rf"trained on pandas' categories.*save it with model.{saving}"):
-            answers(data, ("0", "1", "2"), tmp_path, "sklearn", "m.skops")
+    for kind in ("lightgbm", "xgboost"):
+        skops.dump(model := trained(kind, x, y), tmp_path / "m.skops")
+        found = answers(data, ("0", "1", "2"), tmp_path, "sklearn", "m.skops")
+        np.testing.assert_allclose(found, model.predict_proba(x), atol=1e-6)
     numbers = x[["age"]].assign(plan=x["plan"].astype(int)).to_numpy(np.float32)
     np.savez(tmp_path / "rows.npz", x=numbers, y=y)
     model = trained("catboost", numbers, y)
