@@ -1,9 +1,12 @@
-# Written by coe from plan 0c5556f3d381 (digits): the network and the rights of its machines
+# Written by coe from plan ec9f8e1c64c1 (digits): the network and the rights of its machines
 Parameters:
   From:
     Type: String
     AllowedPattern: '[0-9.]+/[0-9]+'
     Description: 'Who may use SSH: 203.0.113.7/32'
+  Image:
+    Type: AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>
+    Default: /aws/service/deeplearning/ami/x86_64/base-oss-nvidia-driver-gpu-ubuntu-22.04/latest/ami-id
 Resources:
   Inside:
     Type: AWS::EC2::SecurityGroup
@@ -79,6 +82,8 @@ Resources:
     Properties:
       LaunchTemplateName: digits-head
       LaunchTemplateData:
+        ImageId:
+          Ref: Image
         SecurityGroupIds:
         - Fn::GetAtt:
           - Inside
@@ -96,6 +101,8 @@ Resources:
     Properties:
       LaunchTemplateName: digits-worker
       LaunchTemplateData:
+        ImageId:
+          Ref: Image
         SecurityGroupIds:
         - Fn::GetAtt:
           - Inside

@@ -1,4 +1,4 @@
-# Written by coe from plan 0c5556f3d381 (digits): a cluster for Ray's launcher, ray up
+# Written by coe from plan ec9f8e1c64c1 (digits): a cluster for Ray's launcher, ray up
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge, 1 x c6a.large: $1.407 per hour, without disks and traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Use it in its own folder, which is copied to every node:

@@ -1,4 +1,4 @@
-# Written by coe from plan 0c5556f3d381 (digits): Kubernetes drains one node at a time
+# Written by coe from plan ec9f8e1c64c1 (digits): Kubernetes drains one node at a time
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,10 +1,11 @@
-# Written by coe from plan 0c5556f3d381 (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan ec9f8e1c64c1 (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge, 1 x c6a.large: $1.407 per hour, without disks and traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Use it with this, which also makes the Secret digits-tokens and a budget for disruptions:
 #   kubectl apply -k .
 # Ray runs code only for those who have the token that KubeRay makes, in a Secret with the name of the Ray cluster.
 # Node pools must hold the nodes above; one pod fills one node.
+# Nodes with GPUs need NVIDIA's driver 580 or newer, and its device plugin.
 apiVersion: ray.io/v1
 kind: RayService
 metadata:
@@ -216,7 +217,7 @@ spec:
           - node_type: g4dn.xlarge
             accelerator: T4
             accelerators_per_node: 1
-            accelerator_memory_gib: 16.0
+            accelerator_memory_gib: 15.0
             vcpus: 4.0
             memory_gib: 16.0
             usd_per_hour: 0.526
@@ -386,9 +387,9 @@ spec:
           inputs:
             models: a5f5ed64d0437039b0cbca9fa078ae91d175282264593d74633b2fdc6cee0bf0
             cascades: cfa62163db899db7bbc10116c27958ff539018cbc0a1fa49446c670044b523b4
-            profiles.yaml: 83cdefc21a0be54abc549c9e21028abdb44bf3ab1daa9ab48e69c5c43f9023e6
+            profiles.yaml: 41406e44716a24cbd6ea5fd0563d41936c69346df8e7fc355b1a7d56d71d5605
             predictions.npz: 73f088bda07738c4306a9f2955698a8f9c043510081c1bab8883690091a1265b
-            prices: c097c93b6d3016ccd4b42bcc786f3d98bfae510e2b81b1ae69dd57938c92a528
+            prices: 763f57a88f5f5b36cd82a567cddf20c7a4e6dd492ae0880497a7b03707271d89
             promise: 9fe9dd1beb098acf2c6206007017dfee4b61f0912eae79d7661b8864807240da
             placement: 143e4b41daf7bde913c25748b39d07b58fe9d38b2058f764a914f1aa0b5fe38a
         ledger_dir: ~/.coe/digits/ledger
@@ -428,7 +429,7 @@ spec:
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:1ce2b940564c
+            image: coe-digits:5b43a5fb9048
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -503,7 +504,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:1ce2b940564c
+            image: coe-digits:5b43a5fb9048
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -578,7 +579,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:1ce2b940564c
+            image: coe-digits:5b43a5fb9048
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

@@ -1,4 +1,4 @@
-# Written by coe from plan 02c398652450 (digits): Kubernetes drains one node at a time
+# Written by coe from plan 93c985cd8b84 (digits): Kubernetes drains one node at a time
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

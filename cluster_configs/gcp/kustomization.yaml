@@ -1,4 +1,4 @@
-# Written by coe from plan 02c398652450 (digits): kubectl apply -k . takes it
+# Written by coe from plan 93c985cd8b84 (digits): kubectl apply -k . takes it
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
