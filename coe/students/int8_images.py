@@ -72,7 +72,7 @@ class Int8Images(Recipe):
         if reference.runner == "onnx":
             shutil.copyfile(resolved(reference.weights or "", lesson.folder), graph)  # the quantizer writes beside it
             return graph, list(items[:, None])
-        from coe.members.hub.tasks import Network
+        from coe.members.hub.engines import Network
 
         if reference.runner == "torch":
             from coe.members.runners.torch_runner import TorchRunner

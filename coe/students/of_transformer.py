@@ -25,8 +25,8 @@ class _OfTransformer(EncoderRecipe):
         import transformers
 
         from coe.members.hub import checkpoint
+        from coe.members.hub.engines import Network
         from coe.members.hub.source import Source
-        from coe.members.hub.tasks import Network
         from coe.members.runners.encoder_runner import save_tokenizer
 
         source = Source(lesson.reference, lesson.folder)

@@ -146,7 +146,7 @@ def test_a_cluster_measurement_is_kept_while_the_rows_are_alike(
 def test_a_function_gets_a_gpu_only_if_it_is_faster_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, row_s: float, on_gpu: dict[str, str]
 ) -> None:
-    monkeypatch.setattr("coe.members.local_hardware._gpu_names", list)
+    monkeypatch.setattr("coe.members.local_hardware.listed_gpus", list)
     assert origins(measure(project(tmp_path), monkeypatch, {GPU: row_s})) == {CPU: "estimated", **on_gpu}
 
 

@@ -195,7 +195,7 @@ def profiles_of(reading: ProfileReading, asked: ProfileOptions) -> list[Profile]
             origin="imported",
             source=_source(reading, asked, chosen),
             date=reading.date,
-            precision=TYPES.get(precision or "", precision),  # type: ignore[arg-type]
+            precision=TYPES.get(precision or "", precision),
             engine=engine,
         )
         profile = checked(build, chosen[0].where, problems)

@@ -27,7 +27,7 @@ def changed_decisions(plan: Plan, certified: PredictionTable, repeated: Mapping[
     answers, probs = certified.answers.copy(), None if certified.probs is None else certified.probs.copy()
     for member, reply in repeated.items():
         column = certified.members.index(member)
-        answers[:, column] = reply.answers
+        answers[:, column] = np.asarray(reply.answers)
         if probs is not None:
             probs[:, column] = reply.probs
     before, now = (
