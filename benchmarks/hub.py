@@ -115,7 +115,7 @@ def opponents(model: Model, items: Sequence[Any], folder: Path) -> Iterator[tupl
 
     yield "transformers.pipeline", partial(of_pipeline, model, pipeline)
     engines.export(network, inputs(items[1:3]), folder / "model.onnx")
-    for name, make in engines.OF_GRAPHS.items():
+    for name, make in (("onnxruntime", engines.in_onnxruntime), ("openvino", engines.in_openvino)):
         if find_spec(name):
             yield engines.NAMES[name], partial(answer, make(folder / "model.onnx"))
         else:

@@ -55,6 +55,7 @@ def test_every_image_has_the_driver_for_cuda_13() -> None:
     assert f"driver {DRIVER} or newer" in texts["rayservice.yaml"]
 
 
+@pytest.mark.slow
 def test_the_image_is_a_key_of_the_project(tmp_path: Path) -> None:
     from coe.project.opening import kind_of
 
@@ -80,6 +81,7 @@ def test_gpu_nodes_get_the_builds_for_their_gpus_whichever_is_installed_here(mon
     assert "torch==2.13.0+cu126" in lines("p3.2xlarge"), "CUDA 13 has no code for a V100"
 
 
+@pytest.mark.slow
 def test_vllm_gets_an_environment_of_its_own(tmp_path: Path) -> None:
     texts, _ = of_servers(tmp_path, "vllm==0.29.0\n")
     assert ("vllm==" in texts["servers.txt"], "vllm==" in texts["requirements.txt"]) == (True, False)
