@@ -37,6 +37,7 @@ def init(
       coe init try-it && cd try-it && coe check
       coe init --llm try-it && cd try-it && coe gateway
     """
+    from coe.members.discovery import models_in
     from coe.project.consent import agree_to_folder
     from coe.project.starter import write_proposal, write_starter
 
@@ -46,7 +47,10 @@ def init(
         say(f"wrote coe.yaml; no model was loaded. Read it, then: {there}coe check")
         return
     say(f"wrote {', '.join(write_starter(folder, llm=llm))}")
-    agree_to_folder(folder)
+    if not models_in(folder, folder):
+        agree_to_folder(folder)
+    elif not llm:
+        say("this folder has models but no table, so coe.yaml is an example: put them and their labelled data into it")
     say(f"next: {there}coe gateway   (and beside it: python play.py)" if llm else f"next: {there}coe check")
 
 

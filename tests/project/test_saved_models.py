@@ -408,3 +408,13 @@ def test_init_proposes_a_project_that_runs_and_loads_no_pickle() -> None:
     assert coe.open(".").predictions().members == ("trees", "linear", "pipe")
     with pytest.raises(InvalidInput, match="coe.yaml: is there already"):
         init(Path())
+
+
+def test_init_agrees_to_nothing_in_a_folder_with_models_and_no_table(capsys: pytest.CaptureFixture[str]) -> None:
+    for table in Path().glob("*.csv"):
+        table.unlink()
+    joblib.dump(PIPELINE, "m.pkl")
+    init(Path())
+    assert "has models but no table" in capsys.readouterr().err
+    project("{joblib: m.pkl}", "points.csv")
+    assert unagreed()
