@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import orjson
+import uvloop
 
 from benchmarks.caching_provider import PATHS, CachingProvider, Json, Prompt, Reply
 from tests.threaded_server import listening
@@ -222,7 +223,7 @@ def _listens(port: int) -> bool:
 def through_gateway(row: Row, requests: int) -> tuple[float, Json]:
     """The provider's bill, and the month's totals in `coe report`."""
     provider = CachingProvider(models_of(row))
-    with tempfile.TemporaryDirectory() as folder, listening(provider) as address:
+    with tempfile.TemporaryDirectory() as folder, listening(provider, run=uvloop.run) as address:
         with gateway(row, address, Path(folder)) as port, client(row, port) as ask:
             replay(row, requests, provider, ask)
             time.sleep(1.0)  # for the last comparisons

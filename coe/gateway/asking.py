@@ -121,7 +121,9 @@ class RouteModels:
         if provider is self.expensive:
             return chat.protocol in (MESSAGES, RESPONSES)
         is_beside = provider.account == self.expensive.account and not provider.dialect.is_set_by_hand
-        return chat.protocol is RESPONSES and is_beside
+        client = chat.client  # its own key pays for the expensive model, and may be another account's
+        has_same_key = client.key is None or provider.key is None or (client.key == provider.key and not client.account)
+        return chat.protocol is RESPONSES and is_beside and has_same_key
 
     async def ask_cheap(
         self, name: str, chat: Chat, routing: Routing, on_prose: Callable[[], None] | None = None

@@ -273,6 +273,8 @@ class MessageTranslation:
     def whole(self, status: int, body: bytes) -> tuple[int, bytes]:
         """Status and body of a whole response. An error never has status 200, which clients take for a message."""
         found = _reply_in(body)
+        if found.get("type") == "message":
+            return status, body
         if status == 200 and found.get("choices") and not found.get("error"):
             try:
                 return status, dumps(self._message(found))
