@@ -1,6 +1,6 @@
 """Students of one model: the cost that is certified without labels, how often the certificate is wrong, and the training time.
 
-python -m benchmarks.students --data DATA [--splits 3] [--only NAME ...] [--json FILE]
+python -m benchmarks.students --data DATA [--splits 3] [--draws 100] [--only NAME ...] [--json FILE]
 
 Each split draws 3,000 rows as a project would get them. The students train on half, and the threshold's path is laid on 15%. The
 certificate is then drawn many times, with 1,050 rows each, from all rows that did neither. These are the population, so the
@@ -40,7 +40,7 @@ from coe.types import Member, Pool
 from coe.types.tables import PredictionTable
 
 TRAINING, SEARCHED, CERTIFYING, POPULATION = 1500, 450, 1050, 4000
-DRAWS, BATCH = 100, 32
+BATCH = 32
 HOSTED_S = 10.0
 """The CPU seconds that a hosted request is worth: $0.0001 at the price of a vCPU."""
 MINILM = {
@@ -145,7 +145,7 @@ def asked(member: Member, pool: Pool, folder: Path, x: np.ndarray) -> tuple[np.n
         return probs, (time.process_time() - started_s) / len(x)
 
 
-def splits(case: Case, folder: Path, count: int) -> Iterator[dict[str, Any]]:
+def splits(case: Case, folder: Path, count: int, draws: int) -> Iterator[dict[str, Any]]:
     """The figures of each split and guarantee."""
     rows = case.rows.rows(np.random.default_rng(0).permutation(len(case.rows))[: TRAINING + SEARCHED + POPULATION])
     large, kind = (
@@ -192,18 +192,18 @@ def splits(case: Case, folder: Path, count: int) -> Iterator[dict[str, Any]]:
         )
         seconds = {name: each for name, (_, each) in outputs.items()}
         for epsilon in case.epsilons:
-            yield {"epsilon": epsilon, "training_s": training_s} | certified(table, seconds, epsilon, rng)
+            yield {"epsilon": epsilon, "training_s": training_s} | certified(table, seconds, epsilon, rng, draws)
 
 
 def certified(
-    table: PredictionTable, seconds: dict[str, float], epsilon: float, rng: np.random.Generator
+    table: PredictionTable, seconds: dict[str, float], epsilon: float, rng: np.random.Generator, draws: int
 ) -> dict[str, Any]:
     """Means over draws of the certificate's rows, judged on the whole population."""
     front = threshold_front(
         table.rows(np.arange(SEARCHED + CERTIFYING)), constant(seconds, "s", "timed"), "large", epsilon, 0.05
     )
     population, results = table.split("certification"), []
-    for _ in range(DRAWS):
+    for _ in range(draws):
         drawn = rng.integers(len(population), size=CERTIFYING)
         names = ("labels", "splits", "answers", "probs")
         items = np.char.add("drawn ", np.arange(CERTIFYING).astype(str))
@@ -227,6 +227,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--data", type=Path, required=True)
     parser.add_argument("--splits", type=int, default=3)
+    parser.add_argument("--draws", type=int, default=100, help="certificates for each split")
     parser.add_argument("--only", nargs="+", choices=list(CASES), default=list(CASES))
     parser.add_argument("--json", type=Path)
     args, every = parser.parse_args(), []
@@ -235,7 +236,9 @@ def main() -> None:
     )
     for name in args.only:
         with tempfile.TemporaryDirectory() as folder, threadpool_limits(1):
-            results = pd.DataFrame(splits(CASES[name](args.data.resolve(), Path(folder)), Path(folder), args.splits))
+            results = pd.DataFrame(
+                splits(CASES[name](args.data.resolve(), Path(folder)), Path(folder), args.splits, args.draws)
+            )
         for epsilon, own in results.groupby("epsilon"):
             spread = f"{own.cost.min():.2f}-{own.cost.max():.2f}"
             print(
