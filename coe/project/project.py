@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from coe.project.classifiers.results import ProjectResults
 from coe.project.folder import GoOn, Progress
 from coe.project.opening import kind_of
+from coe.types.servers import is_served
 
 if TYPE_CHECKING:
     from coe.project.running import RunningService
@@ -26,6 +27,11 @@ class Project(ProjectResults):
     >>> project.plan(load="400/s").workload.rate_per_s
     400.0
     """
+
+    @property
+    def has_servers(self) -> bool:
+        """True where `coe` starts the server of one of the project's language models."""
+        return any(map(is_served, self.file.models.values()))
 
     def up(self, *, local: bool = False, address: str | None = None) -> RunningService:
         """Deploy the `plan`, and return when it answers. It rents nothing."""
