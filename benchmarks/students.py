@@ -200,7 +200,11 @@ def certified(
 ) -> dict[str, Any]:
     """Means over draws of the certificate's rows, judged on the whole population."""
     front = threshold_front(
-        table.rows(np.arange(min(len(table), SEARCHED + CERTIFYING))), constant(seconds, "s", "timed"), "large", epsilon, 0.05
+        table.rows(np.arange(min(len(table), SEARCHED + CERTIFYING))),
+        constant(seconds, "s", "timed"),
+        "large",
+        epsilon,
+        0.05,
     )
     population, results = table.split("certification"), []
     for _ in range(draws):
