@@ -61,7 +61,7 @@ class Route(ExtendedModel):
     """The judge of cheap replies that differ: ``outcomes`` reported by the application, a ``person``, the name of another model,
     or a function ``package.module:name``. None: every reply that differs counts as worse."""
     usd_per_day: Positive | None = None
-    """The budget for watching and checking; None for no limit."""
+    """The budget for shadow mode and audits. Without it, shadow mode may add 2.5% to the direct bill."""
     answers: str | tuple[str, ...] | None = None
     """The kind of its texts, where the prompts do not ask for it in a usual way: see `routes.answers.comparison_of`."""
     ignore: tuple[str, ...] = ()
