@@ -227,7 +227,7 @@ def _classes(report: Report) -> Section:
     sentences = (*(() if is_labelled else (says,)), *((f"And {more} more classes, which lose less.",) if more else ()))
     titles = (
         "class",
-        "labelled" if is_labelled else "audited",
+        "audited" if not is_labelled else "labelled" if report.measure == "accuracy" else "queries",
         "found",
         "share",
         "by the reference" if is_labelled else last,

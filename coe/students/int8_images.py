@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from coe.members.base import make_runner
 from coe.members.remote import resolved
+from coe.members.runners.onnx_inputs import GraphInputs
 from coe.students.recipe import Lesson, Recipe, Unsuitable
 from coe.types import Member, Pool
 
@@ -61,10 +62,13 @@ class Int8Images(Recipe):
 
         with TemporaryDirectory() as scratch, quietly():
             exact, batches = self._exact_graph(lesson, Path(scratch) / GRAPH, folder)
-            (given, *_) = onnxruntime.InferenceSession(exact, providers=["CPUExecutionProvider"]).get_inputs()
-            quantize_static(
-                exact, folder / GRAPH, _Calibration(given.name, batches), per_channel=True, reduce_range=True
-            )
+            declared = onnxruntime.InferenceSession(exact, providers=["CPUExecutionProvider"]).get_inputs()
+            if lesson.reference.runner == "onnx":  # the graph may want another layout or scale than the data has
+                inputs = map(GraphInputs(declared, lesson.pool, lesson.reference.name, lesson.reference).of, batches)
+                calibration = _Calibration(inputs)
+            else:
+                calibration = _Calibration({declared[0].name: batch} for batch in batches)
+            quantize_static(exact, folder / GRAPH, calibration, per_channel=True, reduce_range=True)
 
     def _exact_graph(self, lesson: Lesson, graph: Path, folder: Path) -> tuple[Path, list[NDArray[Any]]]:
         """The reference as a graph in float32, and inputs for it. What else the student needs is written into the folder."""
@@ -123,8 +127,8 @@ def _of_the_hub(lesson: Lesson, files: Sequence[bytes], folder: Path) -> tuple[A
 class _Calibration:
     """Inputs one at a time, as ONNX Runtime's quantizer reads them."""
 
-    def __init__(self, name: str, batches: Sequence[NDArray[Any]]) -> None:
-        self._inputs = iter([{name: batch} for batch in batches])
+    def __init__(self, inputs: Iterator[dict[str, NDArray[Any]]]) -> None:
+        self._inputs = inputs
 
     def get_next(self) -> dict[str, NDArray[Any]] | None:
         return next(self._inputs, None)

@@ -144,6 +144,20 @@ def test_image_networks_in_int8(tmp_path):
     assert 0 < np.abs(theirs - ours).mean() < 0.1
 
 
+def test_int8_is_calibrated_in_the_layout_that_the_graph_reads(tmp_path):
+    import torch
+
+    from coe.members.hub.engines import Network, export
+
+    torch.manual_seed(0)
+    layers = torch.nn.Sequential(torch.nn.Conv2d(1, 4, 3), torch.nn.Flatten(), torch.nn.Linear(144, 3))
+    channels_last = Network(layers, lambda module, inputs: module(inputs["input"].permute(0, 3, 1, 2)))
+    x = np.random.default_rng(0).normal(size=(80, 8, 8)).astype(np.float32)
+    export(channels_last, {"input": x[:2, ..., None]}, tmp_path / "large.onnx")
+    theirs, ours = taught(tmp_path, "large.onnx", x, "int8")
+    assert 0 < np.abs(theirs - ours).mean() < 0.01
+
+
 @pytest.mark.network
 def test_a_sentence_encoder_learns_a_hosted_models_answers_from_other_words(tmp_path):
     about = [["refund", "invoice", "payment", "charge", "bill"], ["wifi", "router", "laptop", "printer", "modem"]]

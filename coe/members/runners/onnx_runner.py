@@ -100,6 +100,14 @@ class OnnxRunner(Runner):
             inputs = runner._opened().get_inputs()
         return tuple(found.name for found in inputs) if len(inputs) > 1 else ()
 
+    @classmethod
+    def own_classes(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
+        runner = cls(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), base_dir)
+        with placed_on(CPU):
+            outputs = runner._opened().get_outputs()
+        shape = list(outputs[0].shape or ()) if len(outputs) == 1 else []
+        return tuple(map(str, range(max(2, shape[1])))) if len(shape) == 2 and isinstance(shape[1], int) else ()
+
     def load(self) -> None:
         """Read the graph; `InvalidInput` where it and the pool do not fit together."""
         session = self._opened()
