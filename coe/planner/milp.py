@@ -364,12 +364,12 @@ class Program:
             own = [i for i in replicas if problem.columns[i].member == member]
             classes = range(len(problem.classes[member]))
             if any((i, k) in self.f for i in own for k in classes):
-                parts = [[values[self.f[i, k]] if (i, k) in self.f else 0.0 for i in own] for k in classes]
+                parts = [[max(0.0, values[self.f[i, k]]) if (i, k) in self.f else 0.0 for i in own] for k in classes]
+                # A demand below the solver's tolerance has no flow; it goes to the columns that can serve it.
+                parts = [p if any(p) else [float((i, k) in self.f) for i in own] for k, p in enumerate(parts)]
             else:
                 parts = [[replicas[i] * self._capacity(i) for i in own]]
-            served = [
-                [demand * problem.classes[member][k] * max(0.0, p) / sum(parts[k]) for p in parts[k]] for k in classes
-            ]
+            served = [[demand * problem.classes[member][k] * p / sum(parts[k]) for p in parts[k]] for k in classes]
             flows |= {i: tuple(float(served[k][j]) for k in classes) for j, i in enumerate(own)}
         return flows
 

@@ -83,7 +83,7 @@ def without() -> RouterRun:
 
 
 def test_as_many_are_chosen_as_the_share_says_and_each_costs_its_busy_time(rich: RouterRun) -> None:
-    found, answers = figures(rich), of(Answer, rich)
+    found, answers = figures(rich), [a for a in of(Answer, rich) if a.status != "refused"]
     early = sum(a.tier == 0 for a in answers)
     assert found.chosen == pytest.approx(RICH.share * early, abs=4 * math.sqrt(early * 0.25))
     assert found.planned == pytest.approx(RICH.share * sum(PLAN.stats.accepted[:-1]) * len(answers))
