@@ -284,8 +284,8 @@ def gateway_project(folder: Path) -> None:
     models = ", ".join(f"{name}: {{openai: gpt-4o}}" for name in ("a", "b", "dear", "judge"))
     (folder / "coe.yaml").write_text(f"models: {{{models}}}\nroutes: {{gpt-4o: {{ask: [a, b], else: dear}}}}\n")
     with served(folder / ".coe/gateway") as case:
-        case.ask()
-        case.ask()
+        for team in ("search", "ads"):  # each team has a proof of its own
+            case.ask(extra_headers={"x-coe-team": team})
         case.save()
         for team in ("search", "search", "ads"):
             case.ask(extra_headers={"x-coe-team": team})
