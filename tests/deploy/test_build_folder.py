@@ -228,6 +228,7 @@ def saved_gate(folder: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 def test_gates_are_copied_where_the_service_looks_for_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("torch", reason="needs torch's version")
     plan = gated(saved_gate(tmp_path, "gates/one.safetensors", monkeypatch))
     notes = build(plan, tmp_path / "out")
     copied = tmp_path / "out/gates/one.safetensors"
@@ -250,6 +251,7 @@ def test_a_gate_beside_the_pool_is_found_from_anywhere(tmp_path: Path, monkeypat
 
 
 def test_a_gate_that_has_changed_or_cannot_travel_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("torch", reason="needs torch's version")
     rule = saved_gate(tmp_path, "one.safetensors", monkeypatch)
     with pytest.raises(Stale, match="must be the file whose SHA-256 starts with 0000"):
         build(gated("gate:one.safetensors#0000"), tmp_path / "out")
