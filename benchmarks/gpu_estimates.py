@@ -122,7 +122,7 @@ def errors(group: str, times: Sequence[Published], works: Mapping[str, Work]) ->
 
 
 def cheapest(times: Sequence[Published], works: Mapping[str, Work]) -> dict[str, object]:
-    """How often the GPU type with the least dollars per image is named, where one batch was timed on two that can be rented."""
+    """The number of cases in which the estimates pick the cheapest GPU type, among batches timed on several rentable types."""
     usd: dict[str, float] = {}
     for offer in price_list().offers:
         if offer.accelerators_per_node and offer.market == "on_demand" and offer.provider in ("aws", "gcp"):

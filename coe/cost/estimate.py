@@ -100,7 +100,7 @@ class CoreTimes(ExtendedModel):
 
     @property
     def variant(self) -> Variant:
-        """How it runs on a GPU."""
+        """The precision and engine on a GPU."""
         return Variant(self.precision, self.engine)
 
     def total_s(self, batch_size: int) -> float:

@@ -27,7 +27,7 @@ _DATE = re.compile(r"\d{4}-\d\d-\d\d|.*\b\d\d:\d\d:\d\d\b.{0,12}$")
 
 @dataclass(frozen=True)
 class ModelInputs:
-    """What a project knows about its models' inputs, beside the columns that they were trained on."""
+    """A project's settings and facts about its models' inputs, other than their training columns."""
 
     text: tuple[str, ...] = ()
     image: str = ""

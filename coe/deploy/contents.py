@@ -70,7 +70,7 @@ class Contents:
         return tuple(sorted((*self.needed, *self.others)))
 
     def notes(self) -> Iterator[str]:
-        """What a user should know before the files are sent, and how to change it."""
+        """Warnings about the files to be uploaded, each with a remedy."""
         if self.others:
             yield f"models also get {_listed(self.others)}; what they need not have, name in {IGNORE}"
         if self.left_out:

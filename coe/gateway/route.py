@@ -123,7 +123,7 @@ class ServedRoute:
         return routing if may_save else replace(routing, action="forward")
 
     def _reason_against(self, chat: Chat) -> str:
-        """Why only the expensive model may get a request, as far as its protocol shows that; else empty."""
+        """The protocol's reason for sending a request only to the expensive model; empty if there is none."""
         if chat.refusal is not None:
             if chat.refusal.param in STATEFUL:
                 return f"depend on state at the provider ({chat.refusal.param})"

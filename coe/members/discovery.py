@@ -87,7 +87,7 @@ def _kind_of_file(path: Path) -> str:
 
 
 def _role(content: bytes) -> str:
-    """What a saved object of scikit-learn is: pipeline, classifier, step, encoder; or empty."""
+    """The role of a saved scikit-learn object: pipeline, classifier, step, encoder; or empty."""
 
     def has(*words: str) -> bool:
         return any(pickles.mentions(content, word) for word in words)

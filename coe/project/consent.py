@@ -39,7 +39,7 @@ _OF_OTHERS = re.compile(
 
 @dataclass(frozen=True)
 class Actions:
-    """What a project does in its user's name. `str()` says it in words."""
+    """The actions of a project that need its user's consent. `str()` describes them."""
 
     functions: tuple[str, ...] = ()
     """Functions and commands that `coe.yaml` names, pickles, and classes that a model of scikit-learn may contain."""

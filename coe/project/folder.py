@@ -24,7 +24,7 @@ Tell = Callable[[str], None]
 
 
 class ProjectFolder:
-    """What every kind of project has: its folder, its `coe.yaml`, its name and its cache."""
+    """The base of every kind of project: folder, `coe.yaml`, name and cache."""
 
     def __init__(self, folder: str | Path = ".", progress: Progress | None = None, go_on: GoOn | None = None) -> None:
         """Raises `InvalidInput` for a folder without a valid `coe.yaml`.

@@ -91,7 +91,7 @@ class ReportOptions:
 
 
 class ProjectKind(ABC):
-    """What the commands can ask of a project. Methods raise `InvalidInput` for options that the kind does not have."""
+    """The interface between the commands and a project. Methods raise `InvalidInput` for options that the kind does not have."""
 
     def __init__(self, project: ProjectFolder) -> None:
         self.project = project
@@ -132,14 +132,14 @@ class ProjectKind(ABC):
 
     @abstractmethod
     def report(self, options: ReportOptions) -> Output:
-        """What the service cost, and what it would have cost otherwise."""
+        """The service's bill, beside that of its baseline."""
 
     @abstractmethod
     def charges(self, paid: Sequence[Charge], within: Period) -> Statement:
         """The charges in a period. paid: the cloud's own charges, which replace list prices."""
 
     def status(self, service: RunningService) -> str:
-        """What `coe doctor` says about the running service besides its cluster."""
+        """The status of the running service for `coe doctor`, apart from its cluster."""
         del service
         return ""
 

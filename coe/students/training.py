@@ -27,7 +27,7 @@ RECORD = "student.json"
 
 
 class StudentRecord(FrozenModel):
-    """How a student was made. It lies beside the student's files."""
+    """The training record of a student, stored beside its files."""
 
     kind: Literal["student"] = "student"
     version: Literal[1] = 1

@@ -104,7 +104,7 @@ class Profile(ExtendedModel):
         return self
 
     def origin_at(self, batch: float) -> TimingOrigin:
-        """How the time of a batch of this size is obtained. Below the smallest listed size, the time of that one is taken."""
+        """The origin of the timing for this batch size. Below the smallest listed size, the time of that one is taken."""
         if self.origin == "estimated":
             return "estimated"
         batch = max(batch, self.timings[0].batch_size)

@@ -23,7 +23,7 @@ class Protocol:
         return request
 
     def reason_against(self, request: Json, *, is_native: bool) -> str:  # noqa: ARG002
-        """Why cheap models cannot honour a request, as the end of "the requests ..."; empty where they can.
+        """The reason that cheap models cannot serve a request, as the end of "the requests ..."; empty where they can.
 
         is_native: the expensive model gets it in this protocol.
         """

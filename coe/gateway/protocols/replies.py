@@ -12,7 +12,7 @@ from coe.llm.streams import assembled, events_in, whole_events, with_plain_texts
 
 
 class Reading(NamedTuple):
-    """What a reply holds."""
+    """The parsed contents of a reply."""
 
     billed: Sequence[Json]
     """The objects in which to look for its usage."""

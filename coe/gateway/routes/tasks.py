@@ -33,7 +33,7 @@ NO_SYSTEM_PROMPT = system_key({"messages": []})
 
 @dataclass(slots=True)
 class Inheritance:
-    """Who may use a proof of release 0.3.0 or earlier, whose key names neither owner nor tools."""
+    """The scope of a proof from release 0.3.0 or earlier, whose key names neither owner nor tools."""
 
     owners: list[str]
     """`owner_of` each client that the route had by then: no other has earned it."""

@@ -58,7 +58,7 @@ class Gateway(ProjectKind):
         return Output(verdict.prose, f"{found_routes(config)}\n\n{who_gets_prompts(config)}", notes)
 
     def _verdict(self) -> tuple[Output, dict[str, object]]:
-        """What `check` says before the routes: as text, and as fields of its JSON."""
+        """The summary that `check` prints before the routes, as text and as JSON fields."""
         return Output(), {}
 
     def plan(self, options: PlanOptions, tell: Tell) -> Output:

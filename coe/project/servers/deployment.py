@@ -75,7 +75,7 @@ class ServersRollout(GatewayRollout):
         return routes_file(self.project, self.config, self.plan, name, runtime_env, self._code(), is_here=self.is_local)
 
     def _change_to(self, deployed: Mapping[str, Any], state: RunningService) -> RunningService:
-        """Where a server does not start, the previous version is deployed again."""
+        """Deploy a new version, and roll back if a server does not start."""
         self.tell(f"deploying the gateway and {_in_a_line(self.plan, is_here=self.is_local)}")
         applications.start_serve(deployed)
         first, *companions = deployed["applications"]
