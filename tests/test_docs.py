@@ -40,6 +40,21 @@ def test_python_lines_give_what_is_printed_below_them(page: Path) -> None:
     assert result.failed == 0
 
 
+def anchors(page: Path) -> set[str]:
+    text = page.read_text(encoding="utf-8")
+    titles = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
+    slugs = {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+    return slugs | set(re.findall(r'<a id="([^"]+)">', text))
+
+
+@pytest.mark.parametrize(
+    "line", (ROOT / "tests/stored/guide-links-0.3.0.txt").read_text().splitlines(), ids=lambda line: line.split()[0]
+)
+def test_links_to_the_released_guide_keep_working(line: str) -> None:
+    page, *released = line.split()
+    assert set(released) <= anchors(ROOT / "docs" / page)
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
 def test_links_lead_somewhere(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
@@ -47,9 +62,7 @@ def test_links_lead_somewhere(page: Path) -> None:
         there = page if not target else (page.parent / target)
         assert there.exists(), f"{page.name} links to {target}"
         if anchor and there.suffix == ".md":
-            titles = re.findall(r"^#+ (.+)$", there.read_text(encoding="utf-8"), flags=re.MULTILINE)
-            slugs = {re.sub(r"[^\w\- ]", "", t.lower()).replace(" ", "-") for t in titles}
-            assert anchor[1:] in slugs, f"{page.name} links to {target}{anchor}"
+            assert anchor[1:] in anchors(there), f"{page.name} links to {target}{anchor}"
 
 
 @pytest.mark.parametrize(
