@@ -1,4 +1,4 @@
-# The guide as a site: make docs
+# The documentation site. Build it with `make docs`.
 site_name: coe
 site_description: Cut your inference bill with cascades of ensembles
 docs_dir: docs
@@ -6,7 +6,7 @@ site_dir: build/site
 exclude_docs: "*.py"
 theme:
   name: material
-  font: false                       # loads nothing from elsewhere
+  font: false                       # no third-party requests
   features: [navigation.top, content.code.copy]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default, primary: indigo}
@@ -18,35 +18,41 @@ markdown_extensions:
   - pymdownx.superfences
 validation: {links: {anchors: warn}}
 nav:
-  - The guide: README.md
-  - Does it pay?: does-it-pay.md
-  - Start from one model: students.md
-  - First cascade: first-cascade.md
-  - Model and data formats: formats.md
-  - Models from the hub: hub.md
-  - Language models:
-      - When cheap ones may answer: one-address.md
-      - Agents and prompt caches: agents.md
-      - The gateway: gateway.md
-      - Beside LiteLLM, vLLM and Ollama: beside-others.md
-      - Planning your own servers: server-plans.md
-      - Running your own servers: own-servers.md
-  - How it decides: how-it-decides.md
-  - The plan: plan.md
-  - GPUs: gpus.md
-  - Write your own cascade and placement: placement.md
-  - Running it:
-      - Running it: running.md
-      - Cluster files: cluster-files.md
-      - Failures: failures.md
-      - Scale: scale.md
-      - How clients ask: clients.md
+  - coe: README.md
+  - Quickstart: quickstart.md
+  - Guides:
+      - Serve a cascade: first-cascade.md
+      - Estimate savings: does-it-pay.md
+      - Write your own cascade and placement: placement.md
+      - Start from one model: students.md
+      - Score a table: score.md
+      - Hugging Face models: hub.md
+      - GPUs: gpus.md
+      - Deploy and monitor: running.md
+      - AWS, Google Cloud and Kubernetes: cluster-files.md
+      - Extend coe: extending.md
+  - LLM gateway:
+      - LLM gateway: gateway.md
+      - LLM routing and its guarantee: one-address.md
+      - Agents and prompt caching: agents.md
+      - LiteLLM, vLLM and Ollama: beside-others.md
+      - Plan self-hosted LLMs: server-plans.md
+      - Run self-hosted LLMs: own-servers.md
+  - Concepts:
+      - Cascades and the accuracy guarantee: how-it-decides.md
+      - Placement and cost model: plan.md
+      - Methods from the literature: papers.md
+  - Operations:
+      - Autoscaling and throughput: scale.md
+      - High availability: failures.md
       - Security: security.md
-  - The bill:
-      - The bill: bill.md
-      - The ledger: ledger.md
-      - For the finance department: finance.md
-  - Compatibility: compatibility.md
-  - The papers: papers.md
-  - Extending it: extending.md
-  - Reference: reference.md
+      - Cost reports: bill.md
+      - Ledger: ledger.md
+      - Cost allocation and FOCUS: finance.md
+      - Troubleshooting: troubleshooting.md
+  - Reference:
+      - Command and configuration reference: reference.md
+      - HTTP and gRPC APIs: clients.md
+      - Model and data formats: formats.md
+      - Compatibility and upgrading: compatibility.md
+  - Benchmarks: benchmarks.md
