@@ -1,41 +1,42 @@
-# Everything a newcomer needs; each target sets up `.venv` by itself.
-#   make demo    from nothing to a dollar report, in minutes
-#   make serve   the same, but leaves the service up
+# Each target creates `.venv` if needed.
+#   make demo    serve a cascade on simulated GPUs and report its cost
+#   make serve   the same, but keep the service running until `make stop`
 #   make test    the fast tests     make test-slow   the others     make test-all   both
-#   make test-newest   what depends on Ray's version, with the newest packages
-#   make test-gpu      the runners on this machine's GPU; without one, on a stand-in
+#   make test-newest   the Ray tests, with the newest allowed dependencies
+#   make test-gpu      the model runners on this machine's GPU, or on a stand-in if it has none
 #   make lint    ruff and strict mypy
 #   make bench   every figure that README and docs quote
-#   make docs    the reference written anew, and the guide as a site in build/site
-#   make prices  today's prices in the list that ships          make release    the packages, unless these are too old
-#   make clean   forget the environment and all results
+#   make docs    regenerate the reference and build the documentation in build/site
+#   make prices  update the bundled price list
+#   make release build the distributions; fails if the prices are too old
+#   make clean   delete the environment and all results
 
 PYTHON ?= python3
-# CPU wheels of torch; other platforms and GPUs: make TORCH_INDEX=https://download.pytorch.org/whl/cu130 demo
+# The default is torch's CPU build. For GPUs or other platforms: make TORCH_INDEX=https://download.pytorch.org/whl/cu130 demo
 TORCH_INDEX ?= https://download.pytorch.org/whl/cpu
 TIMM := timm==1.0.31 torchvision==0.28.0
 BIN := .venv/bin
 PIP := $(BIN)/pip --disable-pip-version-check
 INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-url 2> /dev/null),https://pypi.org/simple)
-# Some container images forbid compiled files; then every process compiles all that it imports.
+# Some container images disable bytecode caching, which makes every process recompile its imports.
 export PYTHONDONTWRITEBYTECODE =
 
 .PHONY: setup demo serve stop test test-slow test-all test-gpu test-kubernetes test-timm test-newest newest lint format docs bench constraints prices release clean
 
 setup: .venv/dev
 
-# Two sets of packages: .venv/demo has what the demo needs, .venv/dev everything. Torch comes first, since its own index has it
-# without the libraries for GPUs; where that cannot be reached, PyPI's is taken. All else is installed by uv: in seconds, where pip
-# takes minutes, and with its hashes checked. What many processes import at once is compiled beforehand.
+# .venv/demo installs the demo's dependencies, and .venv/dev installs everything. Torch is installed first, from its own index,
+# which has a build without the GPU libraries; PyPI is the fallback. uv installs the rest, much faster than pip, and verifies the
+# hashes. Modules that many processes import at once are precompiled.
 .venv/demo .venv/dev: pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(0 if sys.version_info >= (3, 11) else "coe needs Python 3.11 or newer, this is %s; run: make PYTHON=/path/to/python3.11 ..." % sys.version.split()[0])'
 	@test -x $(BIN)/python || $(PYTHON) -m venv .venv
 	@if $(BIN)/python -c 'import sys, urllib.request as u; u.urlopen(sys.argv[1], timeout=5)' $(TORCH_INDEX)/torch/ 2> /dev/null; \
-	then extra='--extra-index-url $(TORCH_INDEX)'; else echo "$(TORCH_INDEX) cannot be reached: torch comes from PyPI"; fi; \
+	then extra='--extra-index-url $(TORCH_INDEX)'; else echo "$(TORCH_INDEX) is unreachable; installing torch from PyPI"; fi; \
 	echo "installing packages into .venv"; \
 	$(PIP) install -q --no-compile --no-deps $$extra $$(grep -o '^torch==[^ ;]*\|^uv==[^ ;]*' constraints.txt) 2> .venv/install.log && \
 	$(BIN)/uv pip install -q --python $(BIN)/python --system-certs --default-index $(INDEX) -c constraints.txt -b constraints.txt -e '.[$(@F)]' || { \
-	grep -v WARNING .venv/install.log; echo "where no package index can be reached, name another one: make PIP_INDEX_URL=https://... $(MAKECMDGOALS)"; exit 1; }
+	grep -v WARNING .venv/install.log; echo "if the package index is unreachable, set another one: make PIP_INDEX_URL=https://... $(MAKECMDGOALS)"; exit 1; }
 	@$(BIN)/python -m compileall -q -j 0 -x '/(pip|tests?|rllib|data|train|tune|_inductor|_dynamo)/' .venv/lib > /dev/null || true
 	@touch $@
 
@@ -48,7 +49,7 @@ serve: .venv/demo
 stop: .venv/demo
 	@$(BIN)/coe down deployments/digits
 
-# The two tiers of tests; see CONTRIBUTING.md.
+# The two test tiers; see CONTRIBUTING.md.
 test: setup
 	$(BIN)/pytest -n 2 -m 'not slow'
 
@@ -58,7 +59,7 @@ test-slow: setup test-timm
 test-all: setup test-timm test-kubernetes
 	$(BIN)/pytest -n 2
 
-# Where there is a GPU, an environment of its own has the builds for CUDA, as the cluster files install them.
+# On a machine with a GPU, a separate environment holds the same CUDA builds that the cluster files install.
 GPU_VENV = $(if $(shell nvidia-smi -L 2> /dev/null | grep ^GPU),.venv-gpu,.venv)
 
 test-gpu: $(GPU_VENV)/dev
@@ -72,7 +73,7 @@ test-gpu: $(GPU_VENV)/dev
 	"onnxruntime-gpu[cuda,cudnn]==$$(sed -n 's/^onnxruntime==\([^ ;]*\).*/\1/p' constraints.txt)"
 	@touch $@
 
-# The written files on a real API server and scheduler, which micromamba fetches (650 MB).
+# Test the generated manifests on a real API server and scheduler, which micromamba downloads (650 MB).
 test-kubernetes: .venv/kubernetes
 	KUBERNETES=.venv/kubernetes $(BIN)/pytest tests/deploy/on_kubernetes.py
 
@@ -80,7 +81,7 @@ test-kubernetes: .venv/kubernetes
 	@command -v micromamba > /dev/null || { echo "make test-kubernetes needs micromamba on the PATH"; exit 1; }
 	micromamba create -q -y -p $(abspath $@) -c conda-forge kubernetes-server kubernetes-client etcd openssl
 
-# timm needs torchvision, whose build on PyPI does not load beside a CPU build of torch and would break transformers in all of .venv.
+# timm needs torchvision, whose PyPI build does not load with a CPU build of torch. Installing it in .venv would break transformers.
 test-timm: .venv/timm
 	PYTHONPATH=.venv/timm $(BIN)/pytest tests/members/timm_models.py
 
@@ -88,7 +89,7 @@ test-timm: .venv/timm
 	@$(BIN)/uv pip install -q --python $(BIN)/python --system-certs --default-index $(INDEX) --no-deps --target $@ $(TIMM)
 	@touch $@
 
-# The files that use Ray, with the newest versions that pyproject.toml allows; `make newest` renews their list. That environment has no torch.
+# The Ray tests, with the newest versions that pyproject.toml allows; `make newest` updates the pins. This environment has no torch.
 RAY_TESTS = $(filter-out %/test_digits_example.py,$(shell grep -rlE '^ *(from|import) ray\b|mark\.serving|fleet_cluster|ray_session' tests --include='test_*.py'))
 
 test-newest: .venv-newest/test
@@ -121,8 +122,8 @@ format: setup
 bench: setup
 	$(BIN)/python -m benchmarks.run
 
-# Ray stays at the oldest version that pyproject.toml allows, since `make test-newest` has the newest; torch is gigabytes, so it is
-# renewed by hand.
+# Ray stays at the oldest version that pyproject.toml allows, because `make test-newest` covers the newest. torch is a very large
+# download, so it is upgraded manually.
 KEPT := ray==2.60.0 torch==2.13.0
 
 constraints: setup
@@ -136,7 +137,7 @@ constraints: setup
 prices: setup
 	$(BIN)/coe import prices latest -o coe/cost/prices.json
 
-# Users see the dollars of the list that ships, so hosted prices older than 90 days are no release.
+# Costs are computed from the bundled price list, so a release requires hosted API prices that are at most 90 days old.
 release: setup
 	@$(BIN)/python -c 'import datetime, sys; from coe.storage.files import read_prices; \
 	day = max(api.date for api in read_prices("coe/cost/prices.json").apis); \
