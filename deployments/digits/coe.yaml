@@ -3,12 +3,12 @@ models:
   conv:      {torch: "models:conv", weights: conv.safetensors}
   recurrent: {torch: "models:recurrent", weights: recurrent.safetensors}
   large:     {torch: "models:large", weights: large.safetensors}
-data: digits.csv                                # labelled rows that no model was trained on
-cascade:                                        # escalate only where the small networks disagree
+data: digits.csv                                # labeled rows, not used in training
+cascade:                                        # escalate only when the small networks disagree
   - {ask: [conv, recurrent, dense], answer_if: all agree}
   - large
-machines: laptop                                # simulated; real ones by name: [aws/g4dn.xlarge, aws/g6.xlarge]
-timings:                                        # of a batch on one core of a small server: the same plan on every computer
+machines: laptop                                # simulated GPUs; for real instance types: [aws/g4dn.xlarge, aws/g6.xlarge]
+timings:                                        # latency by batch size on one core; fixed, so every machine gets the same plan
   dense:     {core: {1: 0.1 ms, 64: 0.2 ms}}
   conv:      {core: {1: 0.3 ms, 64: 1.5 ms}}
   recurrent: {core: {1: 0.7 ms, 64: 3 ms}}

@@ -1,9 +1,9 @@
-"""`make demo`: from a `coe.yaml` to a served cascade and its bill, on machines that this one plays, on one screen.
+"""`make demo`: serve the cascade in `coe.yaml` on simulated GPUs and report its cost.
 
-    python deployments/digits/demo.py [--keep]          # --keep leaves the service up, with its live page
+    python deployments/digits/demo.py [--keep]          # --keep leaves the service and its dashboard running
 
-It does what a user would type: `python models.py`, `coe up`, `coe bench`, `coe report`, `coe down`. Exits 0 only where every
-promise was kept.
+This is equivalent to `python models.py`, `coe up`, `coe bench`, `coe report` and `coe down`. The exit code is 0 only if all
+requirements were met.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ LEDGER_S = 1.5
 
 
 def main() -> int:
-    """Run everything; 0 where every promise was kept, 4 where one was missed."""
+    """Run everything; return 0 if all requirements were met, and 4 otherwise."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--keep", action="store_true", help="leave the service up")
+    parser.add_argument("--keep", action="store_true", help="leave the service running")
     keep = parser.parse_args().keep
     started_s = time.monotonic()
 
@@ -50,13 +50,13 @@ def main() -> int:
     import models
 
     models.write_all()
-    say("certifying the cascade, and placing its networks on GPUs")
+    say("certifying the cascade and placing its networks on GPUs")
     project = coe.open(HERE)
     with quiet_solver():
         by_hand = placed_by_hand(project)
         try:
             running = kind_of(project).up(tell=say)
-            say("sending digits that no model and no search has seen")
+            say("sending held-out digits")
             bench.bench(project)
             time.sleep(LEDGER_S)
             report = bills.report(project, benched=True)
@@ -64,7 +64,7 @@ def main() -> int:
             files.write_text(page, render_html(report, report_plots(report)))
         finally:
             if not keep:
-                say("ending the service")
+                say("stopping the service")
                 shutdown.down(project)
     card = local_hardware.hardware().accelerator
     own = [on_own_gpu(project, card)] if card else []
@@ -97,8 +97,8 @@ def on_own_gpu(project: coe.Project, card: str) -> str:
     finally:
         runner.close()
     return (
-        f"The {card} in this machine is real: large answers {BATCH} digits there in "
-        f"{formatting.seconds(timing.latency_p50_s)}. To plan with it, write `machines: here`."
+        f"On this machine's real {card}, large classifies {BATCH} digits in "
+        f"{formatting.seconds(timing.latency_p50_s)}. To plan with this GPU, set `machines: here`."
     )
 
 
@@ -110,18 +110,18 @@ def screen(
     assert report.month is not None
     assert latency is not None
     right = next(row for row in report.accuracy if row.role == "cascade").accuracy
-    verdict = "Every promise was kept." if not report.missed else f"Promises missed: {'; '.join(report.missed)}."
+    verdict = "All requirements were met." if not report.missed else f"Not met: {'; '.join(report.missed)}."
     paragraphs = [
         f"{report.month.sentence} {report.month.basis}",
         check.tiers(cards=True),
         check.accuracy(),
-        f"Served over HTTP: {served.answered:,} of {served.requests:,} unseen digits, {right:.1%} right; "
-        f"{latency.quantile:.0%} within {formatting.seconds(latency.observed_s)}, promised "
-        f"{formatting.seconds(latency.promised_s)}. {verdict}",
+        f"Served over HTTP: {served.answered:,} of {served.requests:,} held-out digits, accuracy {right:.1%}; "
+        f"{latency.quantile:.0%} within {formatting.seconds(latency.observed_s)} (SLO: "
+        f"{formatting.seconds(latency.promised_s)}). {verdict}",
         *own,
         f"With a GPU for each model (placement.yaml): {by_hand}",
         [
-            f"Live page   {url}/" + ("" if kept_up else "   (make serve leaves it up)"),
+            f"Dashboard   {url}/" + ("" if kept_up else "   (make serve keeps it running)"),
             f"Report      {os.path.relpath(page)}",
             f"Next        {'make stop' if kept_up else '.venv/bin/coe init try-it && .venv/bin/coe check try-it'}",
         ],

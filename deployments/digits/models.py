@@ -1,8 +1,8 @@
-"""Networks that read handwritten digits, and the labelled rows that none of them was trained on.
+"""Networks that classify handwritten digits, and their held-out data.
 
-    python models.py            # trains them, and writes their files and digits.csv beside this one
+    python models.py            # train the networks; write their weights and digits.csv to this directory
 
-The digits are scikit-learn's: 1,797 scans of 8 x 8 pixels. 500 of them train the models; the others are the data of `coe.yaml`.
+The data is scikit-learn's digits set: 1,797 images of 8 x 8 pixels. The models train on 500; the rest is the `data` of `coe.yaml`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-placement:                                      # by hand, a GPU for each model. Append it to coe.yaml to compare
+placement:                                      # one GPU per model; append this to coe.yaml to compare costs
   conv:      {machine: T4, replicas: 1}
   recurrent: {machine: T4, replicas: 1}
   dense:     {machine: T4, replicas: 1}

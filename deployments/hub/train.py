@@ -1,4 +1,4 @@
-"""Train the head of each encoder of `coe.yaml` on a part of some labelled texts, and keep the rest for `coe check`.
+"""Train a head for each encoder in `coe.yaml` on 40% of the labeled texts, and hold out the rest for `coe check`.
 
 python train.py texts.csv       # two columns: the text, then its label
 """

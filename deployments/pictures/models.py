@@ -1,8 +1,8 @@
-"""Convolutional nets for photos of 32 x 32 pixels, and the photos that none of them was trained on.
+"""Convolutional networks for 32 x 32 images, and their held-out data.
 
-    COE_DATA=/path/to/data python models.py         # needs images_cifar10 there: train_0.npz, ... and test.npz
+    COE_DATA=/path/to/data python models.py         # needs images_cifar10/train_0.npz and test.npz there
 
-8,000 photos of CIFAR-10 train the nets. The 5,000 of test.npz become the data of `coe.yaml`, a folder for each class.
+The networks train on 8,000 CIFAR-10 images. The 5,000 in test.npz become the `data` of `coe.yaml`, one directory per class.
 """
 
 from __future__ import annotations

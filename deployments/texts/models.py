@@ -1,10 +1,9 @@
-"""Models that read a bank customer's question, and the questions that none of them was trained on.
+"""Models that classify bank customers' questions, and their held-out data.
 
-    COE_DATA=/path/to/data python models.py         # needs text_banking77 there: train.csv.gz and test.csv.gz
+    COE_DATA=/path/to/data python models.py         # needs text_banking77/train.csv.gz and test.csv.gz there
 
-Banking77 has 13,072 different questions of 77 kinds. 5,000 train the models; the others are the data of `coe.yaml`. Three models
-are linear in the words of a question, or pieces of them. The fourth is linear in what a sentence encoder makes of it, which the
-Hugging Face hub has.
+Banking77 has 13,072 distinct questions in 77 classes. The models train on 5,000; the rest is the `data` of `coe.yaml`. Three
+models are linear in word or character n-grams. The fourth is a linear head on a sentence encoder from the Hugging Face Hub.
 """
 
 from __future__ import annotations
