@@ -59,7 +59,7 @@ def test_the_page_names_every_route_of_the_gateway(tmp_path: Path) -> None:
     assert PAGES.keys() | MODELS.keys() <= GATEWAY.keys()
     for route, least in (PAGES | MODELS).items():
         allowed = [kind for kind, right in GATEWAY[route].items() if right != "–"]
-        first = {"nothing": "nothing", "key": "own key", "team": "team", "operator": "operator"}[least]
+        first = {"nothing": "anonymous", "key": "own key", "team": "team", "operator": "operator"}[least]
         assert first in allowed, route
 
 
@@ -73,13 +73,13 @@ def case(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tenants]:
 def test_a_route_of_the_gateway_as_every_kind_of_client(case: Tenants, route: str) -> None:
     rights, (method, path) = GATEWAY[route], route.replace("{name}", "x-1").split()
     keys = {"own key": STRANGERS, "team": case.tokens["anna"], "operator": case.tokens["olga"]}
-    nobody = {"nothing": None, "unknown": "sk-unknown", "revoked": case.tokens["revoked"]}
+    nobody = {"anonymous": None, "unknown": "sk-unknown", "revoked": case.tokens["revoked"]}
     for prefix in ("", "/v1"):
         case.settle()
         before = len(case.paid)
         for kind, key in nobody.items():
             status = case.ask(key, method, prefix + path).status_code
-            assert (status in REFUSED) == (rights["nothing"] == "–"), (kind, status)
+            assert (status in REFUSED) == (rights["anonymous"] == "–"), (kind, status)
         for kind, key in keys.items():
             status = case.ask(key, method, prefix + path).status_code
             assert (status in REFUSED) == (rights[kind] == "–"), (kind, status)
@@ -111,7 +111,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Access:
     return Access(tokens=str(path))
 
 
-KEYS = {"nothing": None, "unknown": "coe_revoked", "team": "token-of-anna", "operator": "token-of-olga"}
+KEYS = {"anonymous": None, "unknown": "coe_revoked", "team": "token-of-anna", "operator": "token-of-olga"}
 
 
 def test_every_route_of_the_classifying_service_as_every_kind_of_client(guarded: Access) -> None:
@@ -121,7 +121,7 @@ def test_every_route_of_the_classifying_service_as_every_kind_of_client(guarded:
             for kind, key in KEYS.items():
                 headers = {} if key is None else {"authorization": f"Bearer {key}"}
                 status = httpx.request(method, url + path, headers=headers).status_code
-                right = CLASSIFIERS[route][kind if kind != "unknown" else "nothing"]
+                right = CLASSIFIERS[route][kind if kind != "unknown" else "anonymous"]
                 assert (status in REFUSED) == (right == "–"), (route, kind, status)
 
 
@@ -145,5 +145,5 @@ def test_every_method_over_grpc_as_every_kind_of_client(guarded: Access) -> None
                     send(headers={} if key is None else {"authorization": f"Bearer {key}"})
                 except InferenceServerException as error:
                     refused = "UNAUTHENTICATED" in str(error.status())
-                right = CLASSIFIERS[method][kind if kind != "unknown" else "nothing"]
+                right = CLASSIFIERS[method][kind if kind != "unknown" else "anonymous"]
                 assert refused == (right == "–"), (method, kind)
