@@ -2,7 +2,7 @@
 
     python models.py            # train the networks; write their weights and digits.csv to this directory
 
-The data is scikit-learn's digits set: 1,797 images of 8 x 8 pixels. The models train on 500; the rest is the `data` of `coe.yaml`.
+scikit-learn's digits set has 1,797 images of 8 x 8 pixels. The models train on 500; the rest is the `data` of `coe.yaml`.
 """
 
 from __future__ import annotations
