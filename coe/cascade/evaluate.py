@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Protocol
 
 import numpy as np
 
@@ -21,6 +22,15 @@ from coe.types.tables import Outputs, PredictionTable
 CONFIDENCE = 0.95
 ENOUGH_FOUND = 10
 """Rows of a class that the reference finds, from which on finding less than half of them is taken for more than chance."""
+
+
+class ModelOutputs(Protocol):
+    """The outputs of named models for the same items, such as a `PredictionTable`."""
+
+    def __len__(self) -> int: ...
+
+    def outputs(self, members: Sequence[str]) -> Outputs:
+        """The outputs of these models, in this order."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +48,7 @@ class Routing:
     asked: BoolArray
 
 
-def route(cascade: Cascade, table: PredictionTable) -> Routing:
+def route(cascade: Cascade, table: ModelOutputs) -> Routing:
     """Send every item of the table through the cascade.
 
     >>> first = coe.Tier(members=("first", "second", "third"), quorum=3)
@@ -83,7 +93,7 @@ def scores_of(cascade: Cascade, table: PredictionTable, routing: Routing) -> Flo
     return scores
 
 
-def tier_outputs(cascade: Cascade, number: int, table: PredictionTable, rows: IntArray | None = None) -> Outputs:
+def tier_outputs(cascade: Cascade, number: int, table: ModelOutputs, rows: IntArray | None = None) -> Outputs:
     """The outputs of the voters of tier `number` for the items `rows` (all by default), as the cascade reads them."""
     voters = cascade.voters(number)
     outputs = table.outputs(voters)
