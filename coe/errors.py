@@ -85,7 +85,7 @@ class NewerVersion(InvalidInput):
 def check_version(where: str, version: object, latest: int = 1) -> None:
     """Raise `NewerVersion` for a version of a file format above the latest that this release knows."""
     if isinstance(version, int) and version > latest:
-        rule = f"was written by a newer release of coe: this one reads up to version {latest}"
+        rule = f"was written by a newer release of coe; this release reads up to version {latest}"
         raise NewerVersion(Problem(where, rule, f"version {version}", "upgrade coe"))
 
 
@@ -111,9 +111,11 @@ class Infeasible(CoeError):
     def __init__(self, conflict: Iterable[str], nearest: Iterable[str] = ()) -> None:
         self.conflict = tuple(conflict)
         self.nearest = tuple(nearest)
-        text = "no plan keeps these promises together:\n" + "\n".join(f"  - {c}" for c in self.conflict)
+        text = "no plan meets all of these requirements:\n" + "\n".join(f"  - {c}" for c in self.conflict)
         if self.nearest:
-            text += "\nany one of these would make a plan possible:\n" + "\n".join(f"  - {n}" for n in self.nearest)
+            text += "\nany one of these changes would make a plan feasible:\n" + "\n".join(
+                f"  - {n}" for n in self.nearest
+            )
         super().__init__(text)
 
 
@@ -124,7 +126,7 @@ class GateExceeded(CoeError):
 
     def __init__(self, missed: Iterable[str]) -> None:
         self.missed = tuple(missed)
-        super().__init__("promises missed:\n" + "\n".join(f"  - {m}" for m in self.missed))
+        super().__init__("requirements not met:\n" + "\n".join(f"  - {m}" for m in self.missed))
 
 
 class CannotCertify(CoeError):

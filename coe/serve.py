@@ -85,7 +85,7 @@ def _with_models(args: PlannedArgs, written: Path) -> CascadeArgs:
     if folder == Path(FOLDER):  # `ray up` and the image put it on every node
         uri = PROJECT_URI
     elif sum(path.stat().st_size for path in (folder / PROJECT).rglob("*")) > MAX_BYTES:
-        rule = f"must be at most {MAX_BYTES // 2**20} MiB to travel through Ray"
+        rule = f"must be at most {MAX_BYTES // 2**20} MiB to be uploaded through Ray"
         raise InvalidInput(Problem(str(folder / PROJECT), rule, remedy=f"copy {folder} to {FOLDER} on every node"))
     else:
         uri = upload(folder / PROJECT)
@@ -101,7 +101,7 @@ def _found(names: list[str], content: str, key: str) -> Path:
         if (folder / content).exists():
             return folder.resolve()
     rule = f"must be a folder with {content} on {os.uname().nodename}, where Ray builds the application"
-    raise InvalidInput(Problem(key, rule, names[0], "copy the folder there, and give its absolute path"))
+    raise InvalidInput(Problem(key, rule, names[0], "copy the folder to that node and pass its absolute path"))
 
 
 def _joined_cluster() -> bool:

@@ -24,13 +24,15 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def init(
-    folder: Annotated[Path, typer.Argument(metavar="[FOLDER]", help="Created if missing.", show_default=False)] = HERE,
+    folder: Annotated[
+        Path, typer.Argument(metavar="[FOLDER]", help="Project folder; created if missing.", show_default=False)
+    ] = HERE,
     llm: Annotated[
         bool,
-        typer.Option("--llm", help="Routes between language models, and a program that plays these: no key is needed."),
+        typer.Option("--llm", help="Create an LLM gateway project with mock models; no API key is needed."),
     ] = False,
 ) -> None:
-    """Write a coe.yaml: for the models and data in the folder, or with some to try.
+    """Create a coe.yaml for the models and data in a folder, or a starter project.
 
     \b
     Example:
@@ -44,25 +46,27 @@ def init(
     there = "" if folder == HERE else f"cd {folder} && "
     if not llm and (text := write_proposal(folder)) is not None:  # the files may be somebody else's: nothing is agreed
         print(text)
-        say(f"wrote coe.yaml; no model was loaded. Read it, then: {there}coe check")
+        say(f"wrote coe.yaml without loading any model. Review it, then run: {there}coe check")
         return
     say(f"wrote {', '.join(write_starter(folder, llm=llm))}")
     if not models_in(folder, folder):
         agree_to_folder(folder)
     elif not llm:
-        say("this folder has models but no table, so coe.yaml is an example: put them and their labelled data into it")
-    say(f"next: {there}coe gateway   (and beside it: python play.py)" if llm else f"next: {there}coe check")
+        say(
+            "this folder has models but no data file, so coe.yaml is an example: add your models and labeled data to it"
+        )
+    say(f"next: {there}coe gateway   (and in another terminal: python play.py)" if llm else f"next: {there}coe check")
 
 
 def check(
     folder: Annotated[
         Path,
-        typer.Argument(metavar="[FOLDER|LOG]", help="With a coe.yaml; or a log of requests.", show_default=False),
+        typer.Argument(metavar="[FOLDER|LOG]", help="Project folder, or a request log.", show_default=False),
     ] = HERE,
     more: Annotated[
         list[Path] | None,
         typer.Argument(
-            metavar="[LOG...]", help="More files of a log, as a batch at OpenAI has two.", show_default=False
+            metavar="[LOG...]", help="More files of the same log; an OpenAI batch has two.", show_default=False
         ),
     ] = None,
     as_json: AsJson = False,
@@ -71,13 +75,13 @@ def check(
         float | None, typer.Option("--requests-per-month", help="Monthly volume, if the log has no timestamps.")
     ] = None,
     svg: Annotated[
-        Path | None, typer.Option("--svg", help="Write a plot of accuracy over cost to this file.", callback=place)
+        Path | None, typer.Option("--svg", help="Write a plot of accuracy versus cost to this file.", callback=place)
     ] = None,
 ) -> None:
-    """Does it pay? Dollars per month against one model alone, then why. Needs no cluster.
+    """Estimate the monthly cost and the savings over a single model. Needs no cluster.
 
-    Where coe.yaml has routes between language models, it says whom they ask, at which prices; with a log of requests, what the
-    first route would have saved. Without a coe.yaml it says what the log's models cost, and how much cheap ones could answer.
+    For an LLM gateway, list the routes, models and prices. Given a request log, estimate what the first route would
+    have saved, or, without a coe.yaml, what the logged requests cost and how many cheap models could answer.
 
     \b
     Example:
@@ -87,17 +91,17 @@ def check(
     """
     if folder.is_file():
         if as_json or svg is not None:
-            rule = "is for a project, not for a log of requests"
-            raise InvalidInput(Problem("--json" if as_json else "--svg", rule, str(folder), "leave it out"))
+            rule = "applies to a project, not to a request log"
+            raise InvalidInput(Problem("--json" if as_json else "--svg", rule, str(folder), "remove it"))
         _check_log(folder, more or [], yes=yes, per_month=per_month)
         return
     if more:
         raise InvalidInput(
-            Problem(str(more[0]), "is one too many: a verdict is on one folder, or on one log", str(folder))
+            Problem(str(more[0]), "is an extra argument: coe check takes one folder or one log", str(folder))
         )
     if per_month is not None:
-        rule = "is for a log of requests, not for a project"
-        raise InvalidInput(Problem("--requests-per-month", rule, str(folder), "name the log: coe check requests.jsonl"))
+        rule = "applies to a request log, not to a project"
+        raise InvalidInput(Problem("--requests-per-month", rule, str(folder), "pass the log: coe check requests.jsonl"))
     ask_first(folder, yes=yes)
     with _opened(folder, yes=yes) as kind:
         output = kind.check(svg=svg, as_json=as_json)
@@ -109,7 +113,7 @@ def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float |
     from coe.cli.judging import person_judge
     from coe.project.gateway.log_check import check_log, overview
 
-    reading = f"read {log.name}"
+    reading = f"reading {log.name}"
     if not (HERE / FILE).exists() or not isinstance(kind_of(ProjectFolder(HERE)), Gateway):
         with steps() as progress:
             progress(reading, 0, 1)
@@ -126,7 +130,7 @@ def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float |
             *more,
             go_on=lambda quote: _agrees(quote, yes),
             requests_per_month=per_month,
-            progress=lambda done, total: progress("ask the cheap models", done, total),
+            progress=lambda done, total: progress("querying the cheap models", done, total),
             person=person_judge(),
         )
     print(found)
@@ -135,15 +139,17 @@ def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float |
 def up(
     folder: Folder = HERE,
     local: Annotated[
-        bool, typer.Option("--local", help="Run every model on this machine; all dollars are estimates.")
+        bool, typer.Option("--local", help="Run every model on this machine; all costs are estimates.")
     ] = False,
-    address: Annotated[str | None, typer.Option("--address", help="Ray cluster; by default RAY_ADDRESS.")] = None,
+    address: Annotated[
+        str | None, typer.Option("--address", help="Ray cluster address; defaults to RAY_ADDRESS.")
+    ] = None,
     replace: Annotated[
-        bool, typer.Option("--replace", help="End what others serve on the cluster; without it that is refused.")
+        bool, typer.Option("--replace", help="Stop applications that conflict with this one, instead of failing.")
     ] = False,
     yes: Yes = False,
 ) -> None:
-    """Bring all up to date, deploy it on the Ray cluster there is, and print the address. Rents nothing.
+    """Update the plan, deploy it to a Ray cluster and print the URL. Launches no cloud instances.
 
     \b
     Example:
@@ -157,12 +163,12 @@ def up(
 
 
 def forget(
-    client: Annotated[str, typer.Argument(help="As `coe report` names it.")],
+    client: Annotated[str, typer.Argument(help="Client name, as shown by `coe report`.")],
     folder: Folder = HERE,
 ) -> None:
-    """Delete what a gateway keeps under a client's name, and under those of its teams. It may be running.
+    """Delete the data that a gateway stores for a client and its teams. The gateway may be running.
 
-    What its requests have cost stays in the sums, under "others". The access log, and what providers keep, are not touched.
+    The client's costs remain in the totals, under "others". The access log and data held by providers are not affected.
 
     \b
     Example:
@@ -172,12 +178,12 @@ def forget(
 
     forget_client(ProjectFolder(folder), client)
     say(
-        f"{client} is forgotten; its dollars stay in the sums, under others. Its token, if it has one: coe token revoke"
+        f"deleted the data of {client}; its costs remain in the totals, under others. To revoke its token: coe token revoke"
     )
 
 
 def down(folder: Folder = HERE) -> None:
-    """End what `up` began, and nothing else.
+    """Stop what `coe up` started, and nothing else.
 
     \b
     Example:
@@ -185,33 +191,34 @@ def down(folder: Folder = HERE) -> None:
     """
     from coe.project.shutdown import down as end
 
-    say("ended" if end(ProjectFolder(folder)) else "nothing was running")
+    say("stopped" if end(ProjectFolder(folder)) else "nothing was running")
 
 
 def report(
     folder: Folder = HERE,
     html: Annotated[
-        Path | None, typer.Option("--html", help="Write a page with pictures to this file.", callback=place)
+        Path | None, typer.Option("--html", help="Write an HTML report with plots to this file.", callback=place)
     ] = None,
     as_json: AsJson = False,
     benched: Annotated[
-        bool, typer.Option("--bench", help="Only the last `coe bench`, with the accuracy that its labels show.")
+        bool, typer.Option("--bench", help="Report only the last `coe bench`, with accuracy from its labels.")
     ] = False,
-    every: Annotated[bool, typer.Option("--all", help="Every plan served so far, a line each, and the sum.")] = False,
+    every: Annotated[bool, typer.Option("--all", help="List every plan served so far, with the total.")] = False,
     month: Annotated[
-        str | None, typer.Option("--month", metavar="YYYY-MM", help="The charges of all plans in this month (UTC).")
+        str | None,
+        typer.Option("--month", metavar="YYYY-MM", help="Report the charges of all plans in this month (UTC)."),
     ] = None,
     exports: Annotated[
         list[Path] | None,
         typer.Option(
-            "--cloud-export", metavar="PATH", help="Take what was paid from this export: AWS, Google Cloud, FOCUS."
+            "--cloud-export",
+            metavar="PATH",
+            help="Use the actual charges in this AWS, Google Cloud or FOCUS billing export.",
         ),
     ] = None,
-    focus: Annotated[
-        bool, typer.Option("--focus", help="Print the charges of all plans as CSV in the columns of FOCUS 1.2.")
-    ] = False,
+    focus: Annotated[bool, typer.Option("--focus", help="Print the charges of all plans as FOCUS 1.2 CSV.")] = False,
 ) -> None:
-    """Print the service's bill since its plan was deployed, and what it would have been otherwise.
+    """Report the service's cost since its plan was deployed, compared with the baseline.
 
     \b
     Example:
@@ -242,7 +249,7 @@ def _print_statement(folder: Path, month: str | None, exports: Sequence[Path], *
     from coe.report.text import render_statement
 
     with _opened(folder) as kind:
-        kind.project.progress("read the charges", 0, 1)
+        kind.project.progress("reading the charges", 0, 1)
         result = statement(kind, month=month, exports=exports)
     if focus:
         print(focus_csv(kind.project.name, kind.project.file.service.billing.tags, result.charges), end="")
@@ -253,43 +260,53 @@ def _print_statement(folder: Path, month: str | None, exports: Sequence[Path], *
 
 def plan(
     words: Annotated[
-        list[str] | None, typer.Argument(metavar="[FOLDER]", help="Folder with a coe.yaml.", show_default=False)
+        list[str] | None, typer.Argument(metavar="[FOLDER]", help="Project folder with a coe.yaml.", show_default=False)
     ] = None,
     what_if: Annotated[
         list[str] | None,
-        typer.Option("--what-if", metavar="KEY=VALUE ...", help="Compare with another load, promise or price."),
+        typer.Option(
+            "--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO, guarantee or price."
+        ),
     ] = None,
     against: Annotated[
-        Path | None, typer.Option("--against", metavar="PLAN", help="Compare with an older plan (.coe/plan.yaml).")
+        Path | None, typer.Option("--against", metavar="PLAN", help="Compare with an earlier plan (.coe/plan.yaml).")
     ] = None,
     at_most: Annotated[
-        str | None, typer.Option("--at-most", metavar="P%", help="With --against: exit 4 if it costs over P% more.")
+        str | None,
+        typer.Option(
+            "--at-most", metavar="P%", help="With --against: exit with code 4 if the cost rises by more than P%."
+        ),
     ] = None,
     write: Annotated[
-        Path | None, typer.Option("--write", metavar="DIR", help="Write cluster files for AWS, Google Cloud, KubeRay.")
+        Path | None,
+        typer.Option("--write", metavar="DIR", help="Write cluster files for AWS, Google Cloud and KubeRay."),
     ] = None,
     measure: Annotated[
         str | None,
         typer.Option(
-            "--measure", metavar="ADDRESS", help="Time the models on this Ray cluster first; servers also `here`."
+            "--measure",
+            metavar="ADDRESS",
+            help="Profile the models on this Ray cluster first; self-hosted LLMs also accept `here`.",
         ),
     ] = None,
     svg: Annotated[
         Path | None,
-        typer.Option("--svg", help="Draw the plan in this file: machines and dollars.", callback=place),
+        typer.Option("--svg", help="Write a plot of the placement and its cost to this file.", callback=place),
     ] = None,
     as_json: AsJson = False,
     as_yaml: Annotated[
-        bool, typer.Option("--yaml", help="Print the plan as the keys `cascade` and `placement` of coe.yaml.")
+        bool, typer.Option("--yaml", help="Print the plan as the `cascade` and `placement` keys of coe.yaml.")
     ] = False,
     regions: Annotated[
         str | None,
         typer.Option(
-            "--regions", metavar="A=60%,B=40%", help="A cluster in each region; without shares, the cheapest ones."
+            "--regions",
+            metavar="A=60%,B=40%",
+            help="Plan one cluster per region; without shares, use the cheapest regions.",
         ),
     ] = None,
 ) -> None:
-    """Print which model runs on which machine, why, and what it costs line by line.
+    """Show which model runs on which instance type, why, and the itemized cost.
 
     \b
     Example:
@@ -305,13 +322,11 @@ def plan(
     changes = settings([*(what_if or ()), *(word for word in words or () if "=" in word)])
     folders = [word for word in words or () if "=" not in word]
     if len(folders) > 1:
-        raise InvalidInput(Problem("", "one folder at a time", " ".join(folders)))
+        raise InvalidInput(Problem("", "expected one folder", " ".join(folders)))
     refuse_together(what_if=changes, against=against, write=write)
     refuse_together(json=as_json, yaml=as_yaml, against=against, write=write)
     if at_most is not None and against is None:
-        raise InvalidInput(
-            Problem("--at-most", "needs an older plan to compare with", remedy="name it: --against PLAN")
-        )
+        raise InvalidInput(Problem("--at-most", "needs an earlier plan to compare with", remedy="add --against PLAN"))
     allowed = None if at_most is None else _number("--at-most", at_most, increase)
     folder = Path(folders[0]) if folders else HERE
     if regions is not None:
@@ -324,24 +339,24 @@ def plan(
 
 def simulate(
     folder: Folder = HERE,
-    load: Annotated[str | None, typer.Option("--load", help="Another load than planned, such as 400/s.")] = None,
+    load: Annotated[str | None, typer.Option("--load", help="Override the planned load, such as 400/s.")] = None,
     trace: Annotated[
-        Path | None, typer.Option("--trace", help="CSV with the time of every request in the column t_s.")
+        Path | None, typer.Option("--trace", help="CSV file with request arrival times in column t_s.")
     ] = None,
     scenario: Annotated[
         Path | None,
-        typer.Option("--scenario", help="scenario.yaml: machines that fail or come late, replicas that follow."),
+        typer.Option("--scenario", help="YAML file with node failures, startup delays and autoscaling."),
     ] = None,
     seconds: Annotated[float | None, typer.Option("--seconds", min=1, help="Simulated duration in seconds.")] = None,
     page: Annotated[
-        bool, typer.Option("--page", help="Show the live page that the service will have, until Ctrl-C.")
+        bool, typer.Option("--page", help="Serve the dashboard of the simulated service until Ctrl-C.")
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """The plan on a simulated clock: latencies, answers in time, dollars.
+    """Simulate the plan and report latency, SLO attainment and cost.
 
-    Runs compiled queues that follow the router's rules, or the router's own code: with --scenario, and for hosted models. Exits
-    with 4 where the plan misses its latency promise.
+    Uses a compiled queueing model of the router, or the router's own code with --scenario and for hosted models. Exits
+    with code 4 if the plan misses its latency SLO.
 
     \b
     Example:
@@ -351,7 +366,9 @@ def simulate(
       coe simulate --page
     """
     if trace is not None and load is not None:
-        raise InvalidInput(Problem("--load", "a trace has its own load", remedy="leave one of them out"))
+        raise InvalidInput(
+            Problem("--load", "cannot be combined with --trace, which sets the load", remedy="remove one of them")
+        )
     for name, given in {"json": as_json, "trace": trace, "scenario": scenario, "seconds": seconds}.items():
         refuse_together(**{"page": page, name: given})
     asked_per_s = None if load is None else _number("--load", load, per_second)
@@ -359,7 +376,7 @@ def simulate(
     if page:
         with _opened(folder) as kind:
             serve = kind.dashboard(asked_per_s)
-        serve(lambda address: say(f"{address} shows the simulated service; Ctrl-C ends it."))
+        serve(lambda address: say(f"Dashboard of the simulated service: {address} (Ctrl-C to stop)"))
         return
     with _opened(folder) as kind:
         output = kind.simulate(SimulateOptions(asked_per_s, trace, scenario, seconds, as_json))
@@ -368,19 +385,20 @@ def simulate(
 
 def bench(
     folder: Folder = HERE,
-    load: Annotated[str | None, typer.Option("--load", help="Another load than planned, such as 400/s.")] = None,
+    load: Annotated[str | None, typer.Option("--load", help="Override the planned load, such as 400/s.")] = None,
     seconds: Annotated[
-        float | None, typer.Option("--seconds", min=0.1, help="How long; by default each test row is sent once.")
+        float | None, typer.Option("--seconds", min=0.1, help="Duration; by default, each test row is sent once.")
     ] = None,
-    url: Annotated[str | None, typer.Option("--url", help="A service that `coe up` did not start.")] = None,
+    url: Annotated[str | None, typer.Option("--url", help="URL of a service that `coe up` did not start.")] = None,
     token: Annotated[
-        str | None, typer.Option("--token", envvar="COE_TOKEN", help="Your token, if the service needs one.")
+        str | None, typer.Option("--token", envvar="COE_TOKEN", help="Bearer token, if the service requires one.")
     ] = None,
     requests: Annotated[
-        Path | None, typer.Option("--requests", help="For routes: a log whose requests are sent, not made-up ones.")
+        Path | None,
+        typer.Option("--requests", help="For a gateway: replay this request log instead of synthetic requests."),
     ] = None,
 ) -> None:
-    """Send the rows that nothing was chosen on to the running service, at the planned load.
+    """Load test the running service with held-out rows, at the planned load.
 
     \b
     Example:

@@ -29,9 +29,9 @@ def ask_first(folder: Path, *, yes: bool = False) -> None:
         return
     if not yes and not is_attended():
         if new.secrets_of_others:
-            rule = f"would send {' and '.join(new.secrets_of_others)}, which is no key of a model"
+            rule = f"would send {' and '.join(new.secrets_of_others)}, which is not a model's API key"
             raise InvalidInput(
-                Problem(str(folder / FILE), rule, remedy="name another variable, or agree with COE_AGREE=1")
+                Problem(str(folder / FILE), rule, remedy="use another variable, or approve with COE_AGREE=1")
             )
         say(f"{folder / FILE} {new}")
         return
@@ -41,13 +41,18 @@ def ask_first(folder: Path, *, yes: bool = False) -> None:
     elif answer in ("y", "yes"):
         agree(new)
     else:
-        remedy = "read its files, then answer yes, or set COE_AGREE=1"
-        raise InvalidInput(Problem(str(folder / FILE), "has run nothing and sent nothing", remedy=remedy))
+        remedy = "review the project's files, then answer yes or set COE_AGREE=1"
+        raise InvalidInput(Problem(str(folder / FILE), "was not approved, so nothing was run or sent", remedy=remedy))
 
 
 def _answer(found: str) -> str:
-    print(found, "Code can do here whatever you can. Did you write it, or read it?", sep="\n", file=sys.stderr)
-    print("Go on? [y]es, [a]lways in this folder, [N]o: ", end="", file=sys.stderr, flush=True)
+    print(
+        found,
+        "This code runs with your permissions. Continue only if you wrote or reviewed it.",
+        sep="\n",
+        file=sys.stderr,
+    )
+    print("Continue? [y]es, [a]lways in this folder, [N]o: ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower()
 
 

@@ -35,8 +35,8 @@ class CommandSettings:
 
 settings = CommandSettings()
 
-Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Only errors on stderr, no progress.")]
-NoColor = Annotated[bool, typer.Option("--no-color", help="No colours; NO_COLOR does the same.")]
+Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only errors on stderr, without progress.")]
+NoColor = Annotated[bool, typer.Option("--no-color", help="Disable colors, like NO_COLOR.")]
 
 
 def obey(quiet: bool, no_color: bool) -> None:
@@ -76,16 +76,16 @@ def refuse_together(**options: object) -> None:
     """Raise `InvalidInput` where more than one of these options is given, since only one would have an effect."""
     given = [f"--{name.replace('_', '-')}" for name, value in options.items() if value]
     if len(given) > 1:
-        raise InvalidInput(Problem(" and ".join(given), "cannot be combined", remedy="ask for one after the other"))
+        raise InvalidInput(Problem(" and ".join(given), "cannot be combined", remedy="run them separately"))
 
 
-Folder = Annotated[Path, typer.Argument(metavar="[FOLDER]", help="Folder with a coe.yaml.", show_default=False)]
+Folder = Annotated[Path, typer.Argument(metavar="[FOLDER]", help="Project folder with a coe.yaml.", show_default=False)]
 HERE = Path(".")
 Yes = Annotated[
     bool,
-    typer.Option("--yes", help="Agree beforehand to code, keys sent, and requests that cost money."),
+    typer.Option("--yes", help="Approve running project code, sending API keys and making paid requests."),
 ]
-Out = Annotated[Path, typer.Option("--out", "-o", help="File to write.", callback=place)]
+Out = Annotated[Path, typer.Option("--out", "-o", help="Output file.", callback=place)]
 
 
 def say(text: str) -> None:

@@ -12,12 +12,13 @@ import typer
 
 def doctor(
     address: Annotated[
-        str | None, typer.Option("--address", help="Ray cluster; else the project's, or RAY_ADDRESS.")
+        str | None,
+        typer.Option("--address", help="Ray cluster address; defaults to the project's cluster or RAY_ADDRESS."),
     ] = None,
 ) -> None:
-    """Tell what this machine, or a Ray cluster, offers and what is missing.
+    """Diagnose this machine or a Ray cluster, and list what is missing.
 
-    In a project's folder it looks at the running service and its cluster.
+    In a project folder, check the running service and its cluster.
 
     \b
     Example:

@@ -16,14 +16,14 @@ from coe.types.access import address
 def gateway(
     folder: Folder = HERE,
     processes: Annotated[
-        int, typer.Option("--processes", min=1, help="Processes that share the requests, about one for each core.")
+        int, typer.Option("--processes", min=1, help="Number of worker processes; use about one per core.")
     ] = 1,
     yes: Yes = False,
 ) -> None:
-    """Serve the routes between language models from this machine, without a cluster, until it is stopped.
+    """Run the LLM gateway in the foreground on this machine, without a cluster.
 
-    For containers and service managers: SIGTERM ends it once the requests in progress are answered, and SIGHUP has it read
-    coe.yaml again. `coe report` and the live page are the same as after `coe up`.
+    For containers and service managers: SIGTERM stops it after in-flight requests finish, and SIGHUP reloads coe.yaml.
+    `coe report` and the dashboard work as they do after `coe up`.
 
     \b
     Example:
@@ -43,7 +43,7 @@ def gateway(
     ask_first(folder, yes=yes)
     project = ProjectFolder(folder)
     if not isinstance(kind_of(project), Gateway):
-        rule, remedy = "has no routes between language models", "serve your own models with coe up"
+        rule, remedy = "defines no LLM routes", "serve classifiers with coe up"
         raise InvalidInput(Problem(str(Path(folder) / FILE), rule, remedy=remedy))
     project.cache.make_folder()
     config, settings = standalone_config(project), project.file.service
@@ -52,7 +52,7 @@ def gateway(
         for note in (who_gets_prompts(config), *access_notes(config)):
             say(note)
         most = processes * most_requests(config, allow_open_files())
-        say(f"It takes {most:,} requests at once, and answers further ones with a 503; --processes gives more.")
-        say(f"http://{address(settings.host, settings.port)}/v1 answers: give it to your applications as base_url.")
+        say(f"Accepting up to {most:,} concurrent requests; further ones get a 503. Raise the limit with --processes.")
+        say(f"http://{address(settings.host, settings.port)}/v1 is ready: use it as the base_url of your applications.")
 
     serve(lambda: standalone_config(ProjectFolder(folder)), settings.host, settings.port, ready, processes)

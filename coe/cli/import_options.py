@@ -9,11 +9,9 @@ import typer
 
 from coe.cli.console import say
 
-Day = Annotated[
-    str | None, typer.Option("--date", help="YYYY-MM-DD the figures were published, if the file does not say.")
-]
-Source = Annotated[str | None, typer.Option("--source", help="Where the figures were published, e.g. an address.")]
-Skip = Annotated[bool, typer.Option("--skip-unusable", help="Leave out rows that cannot be used, and say how many.")]
+Day = Annotated[str | None, typer.Option("--date", help="Publication date (YYYY-MM-DD), if the file has none.")]
+Source = Annotated[str | None, typer.Option("--source", help="Source of the figures, such as a URL.")]
+Skip = Annotated[bool, typer.Option("--skip-unusable", help="Skip unusable rows and report their number.")]
 Many = list[str] | None
 
 

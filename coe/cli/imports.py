@@ -19,7 +19,7 @@ from coe.types.tables import Sample
 
 app = typer.Typer(
     name="import",
-    help="Read what others recorded or published: predictions, prices, profiles, speeds, traces.\n\n"
+    help="Import predictions, prices, profiles, LLM benchmarks and request traces.\n\n"
     "\b\nExample:\n  coe import predictions plain answers.csv",
     no_args_is_help=True,
     **OPTIONS,
@@ -34,49 +34,50 @@ def profiles(
             help="timm, mlperf-log, batch-latency, perf-analyzer, vllm, yaml, or package.module:reader",
         ),
     ],
-    paths: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Files of that kind, plain or .gz.")],
+    paths: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Input files, plain or .gz.")],
     out: Out = Path("profiles.yaml"),
     day: Day = None,
     source: Source = None,
     accelerator: Annotated[
-        str | None, typer.Option("--accelerator", help="What it was measured on, where the file does not say.")
+        str | None, typer.Option("--accelerator", help="Accelerator that was measured, if the file names none.")
     ] = None,
     rename: Annotated[
-        Many, typer.Option("--rename", help="LABEL=NAME: what a device label of the file stands for.")
+        Many, typer.Option("--rename", help="LABEL=NAME: map a device label in the file to an accelerator.")
     ] = None,
     only: Annotated[Many, typer.Option("--only", help="Keep this accelerator.")] = None,
     member: Annotated[
-        Many, typer.Option("--member", help="Which model it is, or which to keep; resnet* keeps several.")
+        Many, typer.Option("--member", help="Name of the model, or models to keep; accepts patterns such as resnet*.")
     ] = None,
     where: Annotated[Many, typer.Option("--where", help="COLUMN=VALUE: keep rows with that value.")] = None,
     batch_size: Annotated[
-        list[int] | None, typer.Option("--batch-size", min=1, help="Of each file, where it does not say.")
+        list[int] | None, typer.Option("--batch-size", min=1, help="Batch size of each file, if the file has none.")
     ] = None,
     devices: Annotated[
-        int | None, typer.Option("--devices", min=1, help="Of the system measured, where it does not say.")
+        int | None, typer.Option("--devices", min=1, help="Number of devices measured, if the file has none.")
     ] = None,
     precision: Annotated[
-        Literal["fp32", "fp16", "int8"] | None, typer.Option("--precision", help="At which it ran, where not said.")
+        Literal["fp32", "fp16", "int8"] | None,
+        typer.Option("--precision", help="Precision of the run, if the file has none."),
     ] = None,
     p99_factor: Annotated[
-        float | None, typer.Option("--p99-factor", min=1, help="p99 / p50, where the file has no p99.")
+        float | None, typer.Option("--p99-factor", min=1, help="Ratio of p99 to p50, if the file has no p99.")
     ] = None,
     memory_gib: Annotated[
-        float | None, typer.Option("--memory-gib", min=0, help="What one replica takes, where not said.")
+        float | None, typer.Option("--memory-gib", min=0, help="Memory per replica, if the file has none.")
     ] = None,
     pick: Annotated[
-        Literal["median", "slowest", "fastest"] | None, typer.Option("--pick", help="Which of several rows counts.")
+        Literal["median", "slowest", "fastest"] | None, typer.Option("--pick", help="Row to use when several match.")
     ] = None,
     estimate: Annotated[
         Many,
-        typer.Option("--estimate", help="Also estimate members on this accelerator, labelled, with an error band."),
+        typer.Option("--estimate", help="Also estimate timings on this accelerator, with an error band."),
     ] = None,
     work: Annotated[
         Path | None, typer.Option("--work", help="CSV: member, flops_per_item, bytes_per_item, weight_bytes.")
     ] = None,
     skip_unusable: Skip = False,
 ) -> None:
-    """Read published measurements into profiles of ours, and estimate the devices that nobody measured.
+    """Import published benchmark results as profiles, and estimate unmeasured devices.
 
     \b
     Example:
@@ -115,16 +116,21 @@ def profiles(
 
 
 def speeds(
-    paths: Annotated[list[Path], typer.Argument(metavar="FILE...", help="JSON results of one server, plain or .gz.")],
-    accelerator: Annotated[str, typer.Option("--accelerator", help="Its card, such as L40S; or CPU-c7i.")],
-    devices: Annotated[int, typer.Option("--devices", min=1, help="Its cards, or its vCPUs.")] = 1,
-    model: Annotated[str | None, typer.Option("--model", help="Its name in coe.yaml; by default the file's.")] = None,
+    paths: Annotated[list[Path], typer.Argument(metavar="FILE...", help="JSON results for one server, plain or .gz.")],
+    accelerator: Annotated[
+        str, typer.Option("--accelerator", help="The server's GPU, such as L40S, or CPU, such as CPU-c7i.")
+    ],
+    devices: Annotated[int, typer.Option("--devices", min=1, help="The server's number of GPUs or vCPUs.")] = 1,
+    model: Annotated[
+        str | None, typer.Option("--model", help="Model name in coe.yaml; defaults to the name in the file.")
+    ] = None,
     out: Out = Path("speeds.yaml"),
     skip_unusable: Skip = False,
 ) -> None:
-    """Read a language-model server's speed from results of vllm bench serve, AIPerf, GenAI-Perf or GuideLLM.
+    """Import LLM server benchmarks from vllm bench serve, AIPerf, GenAI-Perf or GuideLLM.
 
-    Other models and cards in the written file are kept. Name it in coe.yaml: `timings: speeds.yaml`.
+    Entries for other models and GPUs in the output file are kept. To use the file, set `timings: speeds.yaml` in
+    coe.yaml.
 
     \b
     Example:
@@ -134,10 +140,11 @@ def speeds(
     from coe.types.servers import ServerSpeeds
 
     timed, skipped = imported_server(paths, model, accelerator, devices, today(), skip_unusable=skip_unusable)
-    tell([f"left out {problem}" for problem in skipped])
+    tell([f"skipped {problem}" for problem in skipped])
     files.write(out, (files.read(out, ServerSpeeds) if out.exists() else ServerSpeeds()).with_server(timed))
     wrote(
-        out, f"{len(timed.runs)} runs of {timed.model} on {devices} x {timed.accelerator}; in coe.yaml `timings: {out}`"
+        out,
+        f"{len(timed.runs)} runs of {timed.model} on {devices} x {timed.accelerator}; set `timings: {out}` in coe.yaml",
     )
 
 
@@ -155,24 +162,30 @@ def _pairs(option: str, given: Many) -> dict[str, str]:
 
 def predictions(
     kind: Annotated[str, typer.Argument(metavar="KIND", help="plain, or package.module:reader")],
-    path: Annotated[Path, typer.Argument(metavar="PATH", help="A folder or a file of that kind.")],
+    path: Annotated[Path, typer.Argument(metavar="PATH", help="Input file or folder.")],
     out: Out = Path("predictions.npz"),
     member: Annotated[Many, typer.Option("--member", help="Keep this model; repeat for more.")] = None,
     splits: Annotated[
-        str, typer.Option("--splits", help="Shares of the splits.")
+        str, typer.Option("--splits", help="Fraction of the rows in each split.")
     ] = "calibration=0.5,certification=0.25,test=0.25",
-    seed: Annotated[int, typer.Option("--seed", help="Of the draw of the splits.")] = 0,
+    seed: Annotated[int, typer.Option("--seed", help="Random seed for the splits.")] = 0,
     extract: Annotated[
-        str, typer.Option("--extract", help="Answer within a text: whole, letter, number, boxed, or a dotted path.")
+        str,
+        typer.Option(
+            "--extract", help="How to extract the answer from text: whole, letter, number, boxed, or a dotted path."
+        ),
     ] = "whole",
     normalise: Annotated[
-        str, typer.Option("--normalise", help="Spelling of an answer: none, number, words, or a dotted path.")
+        str, typer.Option("--normalise", help="How to normalize answers: none, number, words, or a dotted path.")
     ] = "none",
     sample: Annotated[
-        Sample, typer.Option("--sample", help="distinct: copies count once; traffic: rows drawn as requests come.")
+        Sample,
+        typer.Option(
+            "--sample", help="distinct: duplicate rows count once; traffic: rows are a sample of real traffic."
+        ),
     ] = "distinct",
 ) -> None:
-    """Read predictions that somebody recorded: a CSV, Parquet or NPZ file with a row per item.
+    """Import recorded predictions from a CSV, Parquet or NPZ file with one row per item.
 
     \b
     Example:
@@ -191,7 +204,7 @@ def predictions(
     found = import_predictions(kind, path, asked)
     tell(found.notes)
     files.write_predictions(out, found.table)
-    wrote(out, f"{len(found.table.members)} members on {len(found.table.items)} items")
+    wrote(out, f"{len(found.table.members)} models on {len(found.table.items)} items")
 
 
 def _shares(text: str) -> dict[str, float]:

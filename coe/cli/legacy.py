@@ -37,8 +37,8 @@ from coe.types.records import Bench
 from coe.types.tables import PredictionTable
 
 INSTEAD = {
-    "gears": "let replicas follow the load (coe.yaml: `service: {scaling: {policy: reach}}`), or plan for the load of the rush",
-    "rehearse": "write `machines: laptop` in coe.yaml, then: coe up",
+    "gears": "use autoscaling (in coe.yaml: `service: {scaling: {policy: reach}}`), or plan for the peak load",
+    "rehearse": "write `machines: laptop` in coe.yaml, then run: coe up",
 }
 """Verb that is gone -> its equivalent."""
 
@@ -64,13 +64,13 @@ def predict(
     data: Annotated[Path, typer.Option("--data")],
     out: Out = Path("predictions.npz"),
 ) -> None:
-    """Every member's answers on a data file. Today: coe check."""
+    """Run every model on a data file. Superseded by coe check."""
     from coe.data.dataset import read_data
     from coe.members.predict import predict as ask
 
     table = ask(files.read(pool, Pool), pool.resolve().parent, read_data(data))
     files.write_predictions(out, table)
-    wrote(out, f"{len(table.members)} members on {len(table)} items")
+    wrote(out, f"{len(table.members)} models on {len(table)} items")
 
 
 def profile(
@@ -83,7 +83,7 @@ def profile(
     max_seconds: Annotated[float, typer.Option("--max-seconds", min=0.01)] = 2.0,
     out: Out = Path("profiles.yaml"),
 ) -> None:
-    """Time members on the nodes of a cluster. Today: coe plan --measure ADDRESS."""
+    """Profile models on the nodes of a cluster. Superseded by coe plan --measure ADDRESS."""
     from coe.data.dataset import read_data
     from coe.deploy.local_cluster import current
     from coe.deploy.profile import profile_members
@@ -91,7 +91,9 @@ def profile(
     if address is None and (cluster := current()) is not None:
         address = cluster.address
     if address is None:
-        raise InvalidInput(Problem("--address", "no Ray cluster is known", remedy="start one: coe cluster up FLEET"))
+        raise InvalidInput(
+            Problem("--address", "no Ray cluster is specified", remedy="start one: coe cluster up FLEET")
+        )
     found = profile_members(
         files.read(pool, Pool),
         pool.resolve().parent,
@@ -128,7 +130,7 @@ def search(
     first: Annotated[int, typer.Option("--first", min=1, max=5)] = 3,
     last: Annotated[int, typer.Option("--last", min=1, max=3)] = 2,
 ) -> None:
-    """The front of accuracy and cost. Today: coe check --svg."""
+    """Search the Pareto front of accuracy and cost. Superseded by coe check --svg."""
     from coe.cascade.search import search as find
     from coe.cascade.space import Space
     from coe.planner.call_prices import call_prices
@@ -137,7 +139,7 @@ def search(
     if costs is not None:
         unit: Any = files.read(costs, Costs)
     elif profiles is None or prices is None or work is None:
-        raise InvalidInput(Problem("search", "give --profiles, --prices and --workload, or --costs"))
+        raise InvalidInput(Problem("search", "pass --profiles, --prices and --workload, or --costs"))
     else:
         models = None if pool is None else files.read(pool, Pool)
         batch = max(1.0, 1 + work.rate_per_s * work.batch_wait_s)
@@ -168,7 +170,7 @@ def calibrate(
     claim: ClaimName = "excess",
     out: Out = Path("cascade.calibrated.yaml"),
 ) -> None:
-    """Thresholds and a certificate. Today: coe check."""
+    """Calibrate thresholds and certify a cascade. Superseded by coe check."""
     from coe.cascade.calibrate import calibrate as choose
     from coe.cascade.certify import certify
     from coe.cascade.search import search as find
@@ -199,7 +201,7 @@ def _promise(
         epsilon = work.max_accuracy_loss if epsilon is None else epsilon
         delta = work.delta if delta is None else delta
     if reference is None or epsilon is None:
-        raise InvalidInput(Problem("promise", "give --workload, or --reference and --epsilon"))
+        raise InvalidInput(Problem("promise", "pass --workload, or --reference and --epsilon"))
     return reference, epsilon, 0.05 if delta is None else delta
 
 
@@ -214,14 +216,14 @@ def train_gate(
     costs: Annotated[str | None, typer.Option("--costs", help="small=1,large=12.5")] = None,
     split: Annotated[Literal["train", "calibration"], typer.Option("--split")] = "train",
 ) -> None:
-    """A trained gate for every tier but the last. Today: coe.methods, see docs/papers.md."""
+    """Train a gate for every tier but the last. Superseded by coe.methods; see docs/papers.md."""
     from coe.methods.idk_cascades import neural_gates
     from coe.methods.learned_selection import policy
     from coe.methods.stages import cascade_of, stages_of
 
     cascade, part = files.read(shape, Cascade), files.read_predictions(predictions).split(split)
     if costs is None and method != "idk-cross-entropy":
-        raise InvalidInput(Problem("--costs", f"method {method} needs them", remedy="--costs small=1,large=12.5"))
+        raise InvalidInput(Problem("--costs", f"is required by method {method}", remedy="--costs small=1,large=12.5"))
     pairs = [pair.partition("=") for pair in (costs or ",".join(f"{m}=1" for m in cascade.members)).split(",")]
     stages = stages_of(cascade, part, {name.strip(): float(number) for name, _, number in pairs})
     if method == "idk-cost-aware":
@@ -250,7 +252,7 @@ def plan(
     rates: Annotated[str | None, typer.Option("--rates")] = None,
     out: Annotated[Path, typer.Option("--out", "-o", callback=place)] = Path("plan.yaml"),
 ) -> None:
-    """The cheapest placement. Today: coe plan, in a folder with a coe.yaml."""
+    """Find the cheapest placement. Superseded by coe plan in a folder with a coe.yaml."""
     from coe.planner.diff import as_text, diff
     from coe.planner.what_if import changed
     from coe.simulator.planning import plan as place_models
@@ -276,9 +278,9 @@ def plan(
     now = found(offers, work)
     if what_if:
         settings = dict(setting.split("=", 1) for setting in what_if)
-        print(as_text(diff(now, found(*changed(settings, offers, work)), ("as it is", ", ".join(what_if)))), end="")
+        print(as_text(diff(now, found(*changed(settings, offers, work)), ("current", ", ".join(what_if)))), end="")
         return
-    files.write(out, now, f"Found on {today()}.")
+    files.write(out, now, f"Planned on {today()}.")
     wrote(out, f"${now.cost.usd_per_hour_allocation:.3f} per hour, {sum(n.count for n in now.nodes)} nodes")
 
 
@@ -287,14 +289,14 @@ def explain(
     profiles: Annotated[FilePath, typer.Option("--profiles")] = None,
     plot: Picture = None,
 ) -> None:
-    """The bill of a plan, and why it was chosen. Today: coe plan."""
+    """Explain a plan and its cost. Superseded by coe plan."""
     found = files.read(plan, Plan)
     print(found.explain(None if profiles is None else files.read(profiles, Profiles), today()), end="")
     if plot is not None:
         from coe.report.plan_plot import plan_plot
 
         files.write_text(plot, plan_plot(found))
-        wrote(plot, "the plan as a picture")
+        wrote(plot, "a plot of the plan")
 
 
 def diff(
@@ -303,7 +305,7 @@ def diff(
     form: Annotated[Literal["text", "json", "markdown"], typer.Option("--format")] = "text",
     at_most: Annotated[str | None, typer.Option("--fail-if-cost-increases", metavar="P%")] = None,
 ) -> None:
-    """Two plans side by side. Today: coe plan --against OLD."""
+    """Compare two plans. Superseded by coe plan --against OLD."""
     import json
     from dataclasses import asdict
 
@@ -319,7 +321,9 @@ def diff(
     if at_most is not None:
         allowed = float(at_most.removesuffix("%")) / (100 if at_most.endswith("%") else 1)
         if found.cost_increase > allowed + 1e-12:
-            raise GateExceeded([f"a query costs {found.cost_increase:.1%} more, allowed are {allowed:.1%}"])
+            raise GateExceeded(
+                [f"the cost per query rose by {found.cost_increase:.1%}, more than the allowed {allowed:.1%}"]
+            )
 
 
 def simulate(
@@ -335,7 +339,7 @@ def simulate(
     ledger: Annotated[FilePath, typer.Option("--ledger", callback=place)] = None,
     gate: Annotated[bool, typer.Option("--gate")] = False,
 ) -> None:
-    """A plan on a simulated clock. Today: coe simulate, in a folder with a coe.yaml."""
+    """Simulate a plan. Superseded by coe simulate in a folder with a coe.yaml."""
     from coe.ledger import write_ledger
     from coe.simulator.arrivals import poisson, stream
     from coe.simulator.trial import Simulation, Trial
@@ -376,7 +380,7 @@ def build(
     grpc_port: Annotated[int | None, typer.Option("--grpc-port", min=1, max=65535)] = None,
     out: Annotated[Path, typer.Option("--out", "-o")] = Path("serve.yaml"),
 ) -> None:
-    """The serve.yaml of a plan, or a folder of cluster files. Today: coe up, coe plan --write DIR."""
+    """Write a plan's serve.yaml or cluster files. Superseded by coe up and coe plan --write DIR."""
     from coe.cascade.certify import verify_certificate
     from coe.deploy.build import header, live_config, serve_config, setup_here, write_folder
     from coe.router.audits import with_alarm
@@ -414,7 +418,7 @@ def build(
 
 def _needed(table: PredictionTable | None) -> PredictionTable:
     if table is None:
-        raise InvalidInput(Problem("--predictions", "are needed to say from which rate on audits alarm"))
+        raise InvalidInput(Problem("--predictions", "is required to set the alert threshold of audits"))
     return table
 
 
@@ -428,12 +432,12 @@ def bench(
     token: Annotated[str | None, typer.Option("--token", envvar="COE_TOKEN")] = None,
     out: Out = Path("bench.json"),
 ) -> None:
-    """A labelled split sent to a service. Today: coe bench, in a folder with a coe.yaml."""
+    """Send a labeled split to a service. Superseded by coe bench in a folder with a coe.yaml."""
     from coe.data.dataset import read_data
     from coe.project.classifiers.load_test import drive
 
     if rate is None and workload is None:
-        raise InvalidInput(Problem("--rate", "is missing", remedy="give it, or --workload"))
+        raise InvalidInput(Problem("--rate", "is missing", remedy="pass it, or --workload"))
     rate_per_s = files.read(workload, Workload).rate_per_s if rate is None and workload is not None else rate or 0.0
     source = f"{data.name}:{split}"
     found = drive(url, read_data(data).split(split), rate_per_s=rate_per_s, seed=seed, source=source, token=token)
@@ -450,7 +454,7 @@ def report(
     gate: Annotated[bool, typer.Option("--gate")] = False,
     out: Annotated[FilePath, typer.Option("--out", "-o", callback=place)] = None,
 ) -> None:
-    """The bill of a ledger. Today: coe report, in a folder with a coe.yaml."""
+    """Report the costs in a ledger. Superseded by coe report in a folder with a coe.yaml."""
     from coe.ledger import LedgerReader
     from coe.releases.files import plan_fingerprint
     from coe.report.summarise import gather, summarised
@@ -460,7 +464,7 @@ def report(
     own = (found.fingerprint(), plan_fingerprint(found, files.parsed(plan)))
     written = LedgerReader(ledger, own[1])
     if written.plan_fingerprint not in own:
-        rule, remedy = f"is the ledger of another plan than {plan}", "give the plan that was served"
+        rule, remedy = f"is the ledger of a different plan than {plan}", "pass the plan that was served"
         raise InvalidInput(Problem(str(ledger), rule, written.plan_fingerprint[:12], remedy))
     run = None if bench is None else files.read(bench, Bench)
     table = None if predictions is None else files.read_predictions(predictions)
@@ -488,7 +492,7 @@ def report(
 
 
 def validate(paths: Annotated[list[Path], typer.Argument(metavar="FILE...")]) -> None:
-    """Files of ours, each by itself. Today every verb checks coe.yaml."""
+    """Validate coe files individually. Every command now validates coe.yaml."""
     problems: list[Problem] = []
     for path in paths:
         try:
@@ -505,7 +509,7 @@ def prices(
     path: Annotated[Path, typer.Argument(metavar="PRICES")],
     sort: Annotated[Literal["price", "name"], typer.Option("--sort")] = "price",
 ) -> None:
-    """The offers of a price list or fleet. Today: coe.machines."""
+    """List the offers of a price list or fleet. Superseded by coe.machines."""
     offers = files.read_prices(path).offers
     for offer in sorted(offers, key=lambda o: (o.usd_per_hour if sort == "price" else 0.0, o.node_type)):
         what = (
@@ -515,7 +519,7 @@ def prices(
 
 
 def cluster_up(fleet: Annotated[Path, typer.Argument()], state: State = Path(".coe")) -> None:
-    """A local cluster that plays a fleet. Today: machines: laptop, and coe up."""
+    """Start a local cluster that simulates a fleet. Superseded by coe up with `machines: laptop`."""
     from coe.deploy import local_cluster
 
     running = local_cluster.up(files.read(fleet, Fleet), state)
@@ -526,15 +530,15 @@ def cluster_up(fleet: Annotated[Path, typer.Argument()], state: State = Path(".c
 
 
 def cluster_down(state: State = Path(".coe")) -> None:
-    """End the cluster that `up` started. Today: coe down."""
+    """Stop the cluster that `up` started. Superseded by coe down."""
     from coe.deploy import local_cluster
 
     count = local_cluster.down(state)
-    say(f"ended {count} nodes" if count else "no cluster was up")
+    say(f"stopped {count} nodes" if count else "no cluster was running")
 
 
 def _gone(verb: str) -> InvalidInput:
-    return InvalidInput(Problem(f"coe {verb}", "is gone with release 0.2.0", remedy=INSTEAD[verb]))
+    return InvalidInput(Problem(f"coe {verb}", "was removed in release 0.2.0", remedy=INSTEAD[verb]))
 
 
 OPTIONS: dict[str, Any] = {"rich_markup_mode": None, "pretty_exceptions_enable": False, "add_completion": False}
@@ -544,7 +548,7 @@ for verb in (
     train_gate,
 ):
     app.command()(with_common_flags(verb))
-cluster = typer.Typer(help="A local Ray cluster that plays a fleet.", **OPTIONS)
+cluster = typer.Typer(help="Manage a local Ray cluster that simulates a fleet.", **OPTIONS)
 cluster.command("up")(with_common_flags(cluster_up))
 cluster.command("down")(with_common_flags(cluster_down))
 app.add_typer(cluster, name="cluster")

@@ -22,19 +22,19 @@ from coe.errors import CoeError, InvalidInput
 from coe.releases import goes_by_files
 
 VERBS = {
-    "init": ("coe.cli.commands:init", "Write a coe.yaml that runs, with data and models to try."),
-    "check": ("coe.cli.commands:check", "Does it pay? Dollars per month, without a cluster."),
-    "up": ("coe.cli.commands:up", "Bring all up to date, deploy it, and print the address."),
-    "report": ("coe.cli.commands:report", "What it cost, and what it would have cost."),
-    "plan": ("coe.cli.commands:plan", "Which model runs on which machine, and why; what if things change."),
-    "simulate": ("coe.cli.commands:simulate", "The plan under a trace, a rush or failures."),
-    "bench": ("coe.cli.commands:bench", "Put load on a running service."),
-    "import": ("coe.cli.imports:app", "Read logs, recorded answers, prices and timings of others."),
-    "doctor": ("coe.cli.doctor:doctor", "What this machine or cluster has, and what it lacks."),
-    "gateway": ("coe.cli.gateway:gateway", "Serve routes between language models, without a cluster."),
-    "token": ("coe.cli.tokens:app", "Make, list and revoke the tokens of clients."),
-    "forget": ("coe.cli.commands:forget", "Delete what a gateway keeps under a client's name."),
-    "down": ("coe.cli.commands:down", "End what `up` began."),
+    "init": ("coe.cli.commands:init", "Create a coe.yaml or a starter project."),
+    "check": ("coe.cli.commands:check", "Estimate monthly cost and savings, without a cluster."),
+    "up": ("coe.cli.commands:up", "Update the plan, deploy it and print the URL."),
+    "report": ("coe.cli.commands:report", "Report the actual cost and savings."),
+    "plan": ("coe.cli.commands:plan", "Show the placement and its cost, or compare plans."),
+    "simulate": ("coe.cli.commands:simulate", "Simulate the plan under a load, a trace or failures."),
+    "bench": ("coe.cli.commands:bench", "Load test a running service."),
+    "import": ("coe.cli.imports:app", "Import predictions, prices, profiles and traces."),
+    "doctor": ("coe.cli.doctor:doctor", "Diagnose this machine or a cluster."),
+    "gateway": ("coe.cli.gateway:gateway", "Run the LLM gateway without a cluster."),
+    "token": ("coe.cli.tokens:app", "Create, list and revoke client tokens."),
+    "forget": ("coe.cli.commands:forget", "Delete the data that a gateway stores for a client."),
+    "down": ("coe.cli.commands:down", "Stop what `coe up` started."),
 }
 """Name -> module and function, and a one-line description."""
 
@@ -67,7 +67,7 @@ class _Verbs(TyperGroup):
         return typer.main.get_command(found)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ARG002
-        with formatter.section("Verbs"):
+        with formatter.section("Commands"):
             formatter.write_dl([(name, summary) for name, (_, summary) in VERBS.items()])
 
 
@@ -81,9 +81,9 @@ OPTIONS: dict[str, Any] = {
 app = typer.Typer(
     name="coe",
     cls=_Verbs,
-    help="Cut your inference bill: small models answer first, the large one only where they disagree.",
-    epilog="Start with `coe init`. Exit codes: 0 ok, 1 runtime error, "
-    "2 invalid file or usage, 3 infeasible, 4 promise missed, 5 cannot certify, 130 interrupted.",
+    help="Reduce inference cost with model cascades: cheap models answer first and escalate uncertain queries to a larger one.",
+    epilog="Start with `coe init`. Exit codes: 0 success, 1 runtime error, 2 invalid file or usage, 3 no feasible plan, 4 "
+    "SLO or limit violated, 5 not certified, 130 interrupted.",
     no_args_is_help=True,
     **OPTIONS,
 )
@@ -98,13 +98,15 @@ def _print_version(wanted: bool) -> None:
 
 @app.callback()
 def common(
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Only errors on stderr, no progress.")] = False,
-    no_color: Annotated[bool, typer.Option("--no-color", help="No colours; NO_COLOR does the same.")] = False,
+    quiet: Annotated[
+        bool, typer.Option("--quiet", "-q", help="Print only errors on stderr, without progress.")
+    ] = False,
+    no_color: Annotated[bool, typer.Option("--no-color", help="Disable colors, like NO_COLOR.")] = False,
     version: Annotated[  # noqa: ARG001  # its callback acts
         bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_print_version)
     ] = False,
 ) -> None:
-    """Flags before the verb."""
+    """Apply the global options."""
     from coe.cli.console import CommandSettings, obey, settings
 
     settings.quiet, settings.color = CommandSettings.quiet, CommandSettings.color
@@ -148,10 +150,16 @@ def run(arguments: list[str]) -> int:
             return 2
         _trace()
         if isinstance(error, ModuleNotFoundError) and error.name in LEFT_OUT:
-            print(f"error: {error.name} is not installed: this needs coe, not only coe-gateway", file=sys.stderr)
+            print(
+                f"error: {error.name} is not installed: this command needs the coe package, not just coe-gateway",
+                file=sys.stderr,
+            )
             return 1
         print(f"error: {type(error).__name__}: {error}", file=sys.stderr)
-        print("This is a fault in coe, not in your files. COE_TRACEBACK=1 shows where.", file=sys.stderr)
+        print(
+            "This is a bug in coe, not a problem with your files. Set COE_TRACEBACK=1 to see the traceback.",
+            file=sys.stderr,
+        )
         return 1
     return code if isinstance(code, int) else 0
 

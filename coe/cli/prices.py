@@ -37,35 +37,43 @@ def prices(
             help="latest; or skypilot, gpuhunt, fullstack, fullstack-serverless, litellm, owned, yaml, package.module:reader",
         ),
     ] = None,
-    paths: Annotated[
-        list[Path] | None, typer.Argument(metavar="FILE...", help="Files of that kind, plain or .gz.")
-    ] = None,
+    paths: Annotated[list[Path] | None, typer.Argument(metavar="FILE...", help="Input files, plain or .gz.")] = None,
     out: Annotated[
         Path | None,
         typer.Option(
-            "--out", "-o", help="File to write; by default prices.yaml, or for latest your own list.", callback=place
+            "--out",
+            "-o",
+            help="Output file; defaults to prices.yaml, or to your user price list for `latest`.",
+            callback=place,
         ),
     ] = None,
     day: Day = None,
     source: Source = None,
-    provider: Annotated[Many, typer.Option("--provider", help="Whose prices these are, or which to keep.")] = None,
-    region: Annotated[Many, typer.Option("--region", help="Keep this region; us-* keeps several.")] = None,
+    provider: Annotated[
+        Many, typer.Option("--provider", help="Provider of these prices, or providers to keep.")
+    ] = None,
+    region: Annotated[Many, typer.Option("--region", help="Keep this region; accepts patterns such as us-*.")] = None,
     accelerator: Annotated[
-        Many, typer.Option("--accelerator", help="Keep this accelerator, e.g. A100-80GB; CPU: none.")
+        Many,
+        typer.Option(
+            "--accelerator", help="Keep this accelerator, such as A100-80GB; CPU keeps instances without one."
+        ),
     ] = None,
     market: Annotated[
         Many, typer.Option("--market", help="Keep on_demand, spot, reserved, owned or serverless.")
     ] = None,
     instance: Annotated[
-        Many, typer.Option("--instance", help="Keep this instance type or hosted model; g5.* keeps several.")
+        Many, typer.Option("--instance", help="Keep this instance type or hosted model; accepts patterns such as g5.*.")
     ] = None,
-    quota: Annotated[int | None, typer.Option("--quota", min=0, help="At most so many nodes of each.")] = None,
+    quota: Annotated[
+        int | None, typer.Option("--quota", min=0, help="Maximum number of nodes of each instance type.")
+    ] = None,
     skip_unusable: Skip = False,
 ) -> None:
-    """Read a published price list into a price list of ours. Without a file, print the prices that plans use.
+    """Import a published price list, or print the prices in use if no file is given.
 
-    `latest` fetches today's prices of hosted models, and of machines at AWS and Google Cloud. From then on they count for all
-    projects of this user.
+    `latest` fetches current prices for hosted models and for AWS and Google Cloud instances. They then apply to all of
+    your projects.
 
     \b
     Example:
@@ -97,7 +105,7 @@ def prices(
         return
     out = out or Path("prices.yaml")
     if not paths:
-        raise InvalidInput(Problem("FILE", "is missing", remedy=f"name the files of kind {kind}"))
+        raise InvalidInput(Problem("FILE", "is missing", remedy=f"pass the {kind} files to import"))
     found, notes = import_prices(kind, paths, asked)
     tell(notes)
     files.write(out, found, f"Imported by coe import prices {kind} on {today()}. {_ages([*found.offers, *found.apis])}")
@@ -129,7 +137,17 @@ def _list_prices(asked: PriceOptions) -> None:
 
 def _offer_table(offers: list[Offer], sources: list[str]) -> Table:
     table = Table(
-        "node type", "accelerator", "GiB", "vCPUs", "$/h", "$/h each", "market", "region", "date", "days old", "from"
+        "instance type",
+        "accelerator",
+        "GiB",
+        "vCPUs",
+        "$/h",
+        "$/h each",
+        "market",
+        "region",
+        "date",
+        "days old",
+        "source",
     )
     for offer in offers:
         devices = f"{offer.accelerators_per_node} x {offer.accelerator}" if offer.accelerators_per_node else "none"
@@ -151,7 +169,7 @@ def _offer_table(offers: list[Offer], sources: list[str]) -> Table:
 
 def _api_table(apis: list[ApiPrice], sources: list[str]) -> Table:
     table = Table(
-        "hosted model", "provider", "$/M prompt", "$/M cached", "$/M completion", "$/call", "date", "days old", "from"
+        "hosted model", "provider", "$/M prompt", "$/M cached", "$/M completion", "$/call", "date", "days old", "source"
     )
     for api in apis:
         table.add_row(
@@ -187,8 +205,8 @@ def _renew(paths: list[Path], out: Path | None, day: str) -> None:
     found, place = price_list(), out or files.of_user(OWN_PRICES)
     named = {path.name: path for path in paths}
     if unknown := set(named) - {each.file for each in LISTS}:
-        remedy = f"keep their names: {', '.join(each.file for each in LISTS)}"
-        raise InvalidInput(Problem(", ".join(sorted(unknown)), "is none of the lists that are read", remedy=remedy))
+        remedy = f"keep the original file names: {', '.join(each.file for each in LISTS)}"
+        raise InvalidInput(Problem(", ".join(sorted(unknown)), "is not a supported price list", remedy=remedy))
     renewals = 0
     with tempfile.TemporaryDirectory() as folder:
         for published in LISTS:
@@ -198,18 +216,18 @@ def _renew(paths: list[Path], out: Path | None, day: str) -> None:
                     continue
                 found = renewed(found, path, published, day)
             except (InvalidInput, Unavailable) as error:
-                say(f"{published.name}: as before, since {error}")
+                say(f"{published.name}: not updated: {error}")
                 if named:
                     raise
                 continue
             renewals += 1
     if not renewals:
-        raise Unavailable("no list could be fetched, so all prices are as before")
+        raise Unavailable("no price list could be fetched, so prices are unchanged")
     if out is None:
         place.parent.mkdir(parents=True, exist_ok=True)
     files.write_text(place, as_json(found))
     new = sum(offer.date == day for offer in found.offers) + sum(api.date == day for api in found.apis)
-    wrote(place, f"{new} of {len(found.offers) + len(found.apis)} prices are of {day}")
+    wrote(place, f"{new} of {len(found.offers) + len(found.apis)} prices are dated {day}")
 
 
 def fetched(published: PublishedList, folder: Path) -> Path:

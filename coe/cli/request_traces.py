@@ -16,19 +16,22 @@ from coe.storage import files
 
 
 def lengths(
-    path: Annotated[Path, typer.Argument(metavar="FILE", help="CSV of requests, plain or .gz, one per row.")],
-    prompt: Annotated[str, typer.Option("--prompt-column", help="Column with the prompt's tokens.")] = "context_tokens",
+    path: Annotated[Path, typer.Argument(metavar="FILE", help="CSV file with one request per row, plain or .gz.")],
+    prompt: Annotated[
+        str, typer.Option("--prompt-column", help="Column with the number of prompt tokens.")
+    ] = "context_tokens",
     completion: Annotated[
-        str, typer.Option("--completion-column", help="Column with the completion's tokens.")
+        str, typer.Option("--completion-column", help="Column with the number of completion tokens.")
     ] = "generated_tokens",
     workload: Annotated[
-        Path | None, typer.Option("--workload", help="The workload that gets these lengths; else they are printed.")
+        Path | None,
+        typer.Option("--workload", help="Workload file to add the lengths to; by default they are printed."),
     ] = None,
     out: Annotated[
-        Path | None, typer.Option("--out", "-o", help="Workload to write [default: the one read].", callback=place)
+        Path | None, typer.Option("--out", "-o", help="Output workload file [default: the input file].", callback=place)
     ] = None,
 ) -> None:
-    """Count how long the requests of a trace are, for plans with language models.
+    """Summarize the prompt and completion lengths in a trace, for planning LLMs.
 
     \b
     Example:
@@ -54,26 +57,30 @@ def lengths(
         return
     work = files.read(workload, Workload).model_copy(update={"tokens": classes})
     files.write(out or workload, work, f"Lengths of {len(lines)} requests of {path.name}.")
-    wrote(out or workload, f"{len(classes)} classes of length, from {len(lines)} requests")
+    wrote(out or workload, f"{len(classes)} length buckets from {len(lines)} requests")
 
 
 def trace(
-    path: Annotated[Path, typer.Argument(metavar="FILE", help="CSV of requests, plain or .gz, one per row.")],
+    path: Annotated[Path, typer.Argument(metavar="FILE", help="CSV file with one request per row, plain or .gz.")],
     out: Out = Path("trace.csv"),
-    time_column: Annotated[str, typer.Option("--time-column", help="Column with the moment of each request.")] = "t_s",
-    time_unit: Annotated[Unit, typer.Option("--time-unit", help="Of that column; iso for dates with times.")] = Unit.s,
+    time_column: Annotated[
+        str, typer.Option("--time-column", help="Column with the arrival time of each request.")
+    ] = "t_s",
+    time_unit: Annotated[
+        Unit, typer.Option("--time-unit", help="Unit of the time column; iso for ISO timestamps.")
+    ] = Unit.s,
     item_column: Annotated[
-        str | None, typer.Option("--item-column", help="Column with the item that was asked about, to keep.")
+        str | None, typer.Option("--item-column", help="Column that identifies the queried item, to keep in the trace.")
     ] = None,
-    sort: Annotated[bool, typer.Option("--sort", help="Bring requests that are out of order into order.")] = False,
+    sort: Annotated[bool, typer.Option("--sort", help="Sort the requests by time.")] = False,
     workload: Annotated[
-        Path | None, typer.Option("--workload", help="A workload to set to this trace's rate.", exists=True)
+        Path | None, typer.Option("--workload", help="Workload file to update with this trace's rate.", exists=True)
     ] = None,
     peak_s: Annotated[
-        float, typer.Option("--peak", min=0.001, help="The workload gets the busiest stretch of so many seconds.")
+        float, typer.Option("--peak", min=0.001, help="Window, in seconds, for the peak rate written to the workload.")
     ] = 60.0,
 ) -> None:
-    """Read the arrival times of a log as a trace for `coe simulate --trace`, and say how bursty it is.
+    """Convert a log's arrival times to a trace for `coe simulate --trace`, and report its burstiness.
 
     \b
     Example:

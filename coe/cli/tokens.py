@@ -14,32 +14,32 @@ from coe.storage import files
 from coe.types import BearerTokens
 
 app = typer.Typer(
-    help="Make, list and revoke the bearer tokens of a service's clients.\n\n"
+    help="Create, list and revoke the bearer tokens of a service's clients.\n\n"
     "\b\nExample:\n  coe token new --name anna --add tokens.yaml\n  coe token revoke anna",
     no_args_is_help=True,
     **OPTIONS,
 )
 
 TokenFile = Annotated[
-    Path | None, typer.Option("--file", help="File of tokens; by default the one that coe.yaml names, or tokens.yaml.")
+    Path | None, typer.Option("--file", help="Token file; defaults to the one set in coe.yaml, or tokens.yaml.")
 ]
 
 
 @app.command()
 @with_common_flags
 def new(
-    name: Annotated[str, typer.Option("--name", help="Of the client, for the access log and the rate limit.")],
-    add: Annotated[Path | None, typer.Option("--add", help="File of tokens to add it to; made where missing.")] = None,
+    name: Annotated[str, typer.Option("--name", help="Client name, used in the access log and for rate limits.")],
+    add: Annotated[Path | None, typer.Option("--add", help="Token file to add it to; created if missing.")] = None,
     role: Annotated[
         Literal["operator"] | None,
-        typer.Option("--role", help="`operator` for those who run a gateway; without it, a team's."),
+        typer.Option("--role", help="`operator` grants gateway operator permissions; the default is a team token."),
     ] = None,
     only: Annotated[
         Literal["expensive"] | None,
         typer.Option("--only", help="`expensive`: a gateway never sends this client's requests to cheap models."),
     ] = None,
 ) -> None:
-    """Print a new token, which is shown this once, and the line by which a service knows it.
+    """Create a token and print it once, with its entry for the token file.
 
     \b
     Example:
@@ -59,7 +59,7 @@ def new(
         raise InvalidInput(Problem("--name", error.errors()[0]["msg"], name)) from None
     if add is None:
         print(token)
-        say("for the list `tokens` of the service's file of tokens:")
+        say("add this entry to `tokens` in the service's token file:")
         more = "".join(f", {key}: {value}" for key, value in (("role", role), ("only", only)) if value)
         print(f"- {{name: {entry.name}, sha256: {entry.sha256}{more}}}")
         return
@@ -68,16 +68,17 @@ def new(
     files.write(add, BearerTokens(tokens=(*known, entry)))
     print(token)
     wrote(
-        add, f"clients: {', '.join(token.name for token in (*known, entry))}; a running service takes this up by itself"
+        add,
+        f"clients: {', '.join(token.name for token in (*known, entry))}; a running service reloads this file automatically",
     )
     if not is_named:
-        say(f"{FILE} does not name this file yet; write there: service: {{access: {{tokens: {add}}}}}")
+        say(f"{FILE} does not use this file yet; add: service: {{access: {{tokens: {add}}}}}")
 
 
 @app.command("list")
 @with_common_flags
 def list_clients(file: TokenFile = None) -> None:
-    """Print the names of the clients that have a token. The tokens themselves are kept nowhere.
+    """List the clients that have a token. The tokens themselves are not stored.
 
     \b
     Example:
@@ -91,15 +92,15 @@ def list_clients(file: TokenFile = None) -> None:
     if operators := [token.name for token in tokens if token.role is not None]:
         say(f"operators: {', '.join(operators)}")
     if not tokens:
-        say(f"{path} holds no token: nobody is let in")
+        say(f"{path} has no tokens, so all requests are rejected")
 
 
 @app.command()
 @with_common_flags
 def revoke(
-    name: Annotated[str, typer.Argument(help="Of the client, as `coe token list` has it.")], file: TokenFile = None
+    name: Annotated[str, typer.Argument(help="Client name, as shown by `coe token list`.")], file: TokenFile = None
 ) -> None:
-    """Take away a client's tokens. A running service refuses them from the next request on.
+    """Revoke a client's tokens. A running service rejects them from the next request on.
 
     \b
     Example:
@@ -111,10 +112,10 @@ def revoke(
     left = tuple(token for token in known if token.name != name)
     if len(left) == len(known):
         names = ", ".join(dict.fromkeys(token.name for token in known)) or "nobody"
-        raise InvalidInput(Problem(str(path), "has no token of that client", name, f"tokens have: {names}"))
+        raise InvalidInput(Problem(str(path), "has no token for that client", name, f"clients with tokens: {names}"))
     files.write(path, BearerTokens(tokens=left))
-    clients = ", ".join(token.name for token in left) or "none, so nobody may ask"
-    wrote(path, f"clients: {clients}; a running service takes this up by itself")
+    clients = ", ".join(token.name for token in left) or "none, so all requests are rejected"
+    wrote(path, f"clients: {clients}; a running service reloads this file automatically")
 
 
 def _file_here() -> Path:

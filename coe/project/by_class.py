@@ -50,7 +50,7 @@ ClassLimits = Annotated[float | dict[str, float] | None, BeforeValidator(_limits
 def _shares(value: object) -> object:
     """Class -> its share of the queries."""
     if not isinstance(value, Mapping):
-        raise ValueError("must name classes with their shares of the queries: {fraud: 0.2%}")
+        raise ValueError("must map classes to their share of queries, such as {fraud: 0.2%}")
     return {str(name): share(part) for name, part in value.items()}
 
 
@@ -60,7 +60,9 @@ Prevalence = Annotated[dict[str, float], BeforeValidator(_shares)]
 def _prices(value: object) -> object:
     """True class -> answer -> dollars."""
     if not isinstance(value, Mapping) or not all(isinstance(answers, Mapping) for answers in value.values()):
-        raise ValueError("must name the true class, then the answer: {fraud: {none: 120 USD}}")
+        raise ValueError(
+            "must map the true class to the predicted class and its cost, such as {fraud: {none: 120 USD}}"
+        )
     return {
         str(true): {str(answer): usd(price) for answer, price in answers.items()} for true, answers in value.items()
     }
@@ -79,7 +81,7 @@ def named(where: str, given: Mapping[str, _T], classes: Sequence[str]) -> dict[s
             near = difflib.get_close_matches(name, classes, n=1)
             known = f"the classes are: {', '.join(classes[:8])}{'…' if len(classes) > 8 else ''}"
             remedy = f"did you mean '{near[0]}'?" if near else known
-            raise InvalidInput(Problem(where, "names no class of the data", f"'{name}'", remedy))
+            raise InvalidInput(Problem(where, "is not a class in the data", f"'{name}'", remedy))
     return {spelled[name]: value for name, value in given.items()}
 
 

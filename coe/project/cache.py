@@ -31,7 +31,7 @@ class ProjectCache:
         self._last: dict[str, tuple[object, Any]] = {}
         """File -> its state and inputs, and its content: one check needs most of them several times."""
         if self.folder.exists() and not self.folder.is_dir():
-            rule = "is a file, and the folder of what is made from coe.yaml is called so"
+            rule = "is a file, but coe needs this name for its cache folder"
             raise InvalidInput(Problem(str(self.folder), rule, remedy="rename it"))
         if self.folder.exists():
             private_folder(self.folder)
@@ -54,7 +54,7 @@ class ProjectCache:
         """
         before = self.inputs(name)
         if not before:
-            return "not made yet" if not self.path(name).is_file() else "not as it was written"
+            return "not built yet" if not self.path(name).is_file() else "modified since it was written"
         now = {**inputs, "coe": before.get("coe", "") if is_measured else release_id()}
         changed = [key for key in {**now, **before} if now.get(key) != before.get(key)]
         return f"{', '.join(changed)} changed" if changed else None

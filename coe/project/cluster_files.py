@@ -22,8 +22,8 @@ from coe.types.servers import ServerPlan
 def refuse_own_folder(project: ProjectFolder, folder: Path) -> None:
     """Raise `InvalidInput` where cluster files would be written into the project's own folder."""
     if folder.resolve() == project.folder.resolve():
-        remedy = "name another one: coe plan --write cluster"
-        raise InvalidInput(Problem(str(folder), "is the project's own folder", remedy=remedy))
+        remedy = "choose another folder: coe plan --write cluster"
+        raise InvalidInput(Problem(str(folder), "is the project folder", remedy=remedy))
 
 
 def write_files(

@@ -69,19 +69,20 @@ def as_tuple(value: object) -> object:
 
 
 class TierEntry(FrozenModel):
-    """One tier of a written cascade. Short: a model's name, or a list of names."""
+    """One tier of an explicit cascade. Short form: a model name or a list of names."""
 
     ask: Annotated[tuple[Name, ...], BeforeValidator(as_tuple), Field(min_length=1)]
-    """The models of the tier."""
+    """The tier's models."""
     answer_if: Annotated[str, AfterValidator(_checked)] | None = None
-    """When the tier answers instead of escalating: `all agree`, `2 agree`, `confidence >= 0.9`, `RULE >= THRESHOLD` for any other
-    rule, or `2 agree and confidence >= 0.9`. A missing number is searched; without the key, the rule is searched too."""
+    """Condition for answering instead of escalating: `all agree`, `2 agree`, `confidence >= 0.9`, `RULE >= THRESHOLD`,
+    or `2 agree and confidence >= 0.9`. An omitted threshold or rule is searched.
+    """
     combine: str | None = None
-    """For the last tier, which always answers: the rule that combines its models. By default `score`, or `vote` for one model."""
+    """Last tier only: the rule that combines its models. Defaults to `score`, or `vote` for one model."""
     carry: Count = 0
-    """The number of earlier tiers whose outputs count in this one too."""
+    """Number of preceding tiers whose outputs this tier reuses."""
     dispatch: Literal["parallel", "staged"] = "parallel"
-    """`staged` asks one model after another, until the outcome is settled."""
+    """`staged` calls the models one at a time until the outcome is decided."""
 
     @model_validator(mode="before")
     @classmethod
@@ -95,18 +96,18 @@ class TierEntry(FrozenModel):
 
 
 class Place(FrozenModel):
-    """The machines and replicas of one model. Short: a GPU type, an instance type, or a list to choose from."""
+    """The placement of one model. Short form: a GPU type, an instance type, or a list of them."""
 
     machine: Annotated[tuple[str, ...], BeforeValidator(as_tuple)] = ()
-    """A GPU type (`T4`), an instance type (`aws/g6.xlarge`), `CPU`, or a list of these. By default any of `machines`."""
+    """A GPU type (`T4`), an instance type (`aws/g6.xlarge`), `CPU`, or a list of these. Defaults to any of `machines`."""
     replicas: Annotated[int, Field(ge=1, le=MAX_REPLICAS)] | None = None
-    """The exact number of replicas. Each owns one GPU, or one vCPU of a node without GPUs, unless `share` is given."""
+    """Exact number of replicas. Each reserves one GPU, or one vCPU on a CPU node, unless `share` is set."""
     nodes: Annotated[int, Field(ge=1, le=MAX_REPLICAS)] | None = None
-    """Instead of `replicas`: the number of nodes of one instance type that the model fills."""
+    """Alternative to `replicas`: the number of nodes of one instance type to fill."""
     share: float | None = None
-    """The part of a GPU or vCPU that each replica owns: 1, 0.5, 0.25 or 0.125."""
+    """Fraction of a GPU or vCPU per replica: 1, 0.5, 0.25 or 0.125."""
     batch_size: PositiveCount | None = None
-    """The largest batch. All models of a tier have the same."""
+    """Maximum batch size, shared by all models of a tier."""
 
     @model_validator(mode="before")
     @classmethod
@@ -116,7 +117,7 @@ class Place(FrozenModel):
     @model_validator(mode="after")
     def _is_consistent(self) -> Self:
         if self.replicas and self.nodes:
-            raise ValueError("give replicas or nodes, not both")
+            raise ValueError("set replicas or nodes, not both")
         return self
 
 

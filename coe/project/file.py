@@ -56,12 +56,12 @@ _PLACE_OF_CODE = re.compile(r"(s3|gs)://[^/]+.*|local:///.+|/.+")
 
 
 class Accuracy(FrozenModel):
-    """The accuracy that a cascade may lose. Short: ``within 1% of large``."""
+    """The accuracy guarantee. Short form: ``within 1% of large``."""
 
     within: Share = 0.01
-    """The most it may be below the reference; 1% is one point of accuracy."""
+    """Maximum accuracy loss against the reference model; 1% is one percentage point."""
     of: Name = BEST
-    """The reference model; `best` is the most accurate one."""
+    """The reference model; `best` selects the most accurate one."""
 
 
 def _accuracy(value: object) -> object:
@@ -75,12 +75,12 @@ def _accuracy(value: object) -> object:
 
 
 class Differs(FrozenModel):
-    """The share of queries that a cascade may answer differently from a model. Short: ``at most 1% from large``."""
+    """A limit on disagreement with the reference model. Short form: ``at most 1% from large``."""
 
     at_most: Share
-    """The share of the queries."""
+    """Maximum share of queries with a different answer."""
     of: Name = BEST
-    """The reference model; needed only where there are several."""
+    """The reference model; required if there are several models."""
 
 
 def _differs(value: object) -> object:
@@ -94,36 +94,37 @@ def _differs(value: object) -> object:
 
 
 class Promise(FrozenModel):
-    """The promises that the service has to keep."""
+    """The accuracy guarantee, latency SLO and load."""
 
     accuracy: Annotated[Accuracy, BeforeValidator(_accuracy)] = Accuracy()
     differs: Annotated[Differs, BeforeValidator(_differs)] | None = None
-    """In place of `accuracy`, for data without labels: the most queries with another answer than the reference model's. Classes
-    in `each_class` are then the reference's answers."""
+    """Replaces `accuracy` for unlabeled data. `each_class` then uses the reference model's answers as labels."""
     each_class: ClassLimits = None
-    """The most by which the share that is found of each class may be below the reference's: `within 5 points`, or
-    `{fraud: within 2 points}` for some. Accuracy alone says little about a rare class."""
+    """Maximum loss of recall per class against the reference model: `within 5 points`, or `{fraud: within 2 points}`.
+    Use it with class imbalance.
+    """
     load: PerSecond
-    """Queries per time: 150/s, 40/min, 2M/day."""
+    """Planned load, such as 150/s, 40/min or 2M/day."""
     p50: Seconds | None = None
     p90: Seconds | None = None
     p95: Seconds | None = None
     p99: Seconds | None = None
-    """The time within which this percentage of the answers must come. Give one of them."""
+    """Latency SLO at this percentile. Set exactly one of `p50`, `p90`, `p95` and `p99`."""
     confidence: Share = 0.95
-    """The confidence of the certificate for the accuracy."""
+    """Confidence level of the certificate."""
     survive_node_loss: bool = False
-    """True: any one machine may fail, and the rest still carries the load. For the machine with Ray's head that takes
-    `service.redis`."""
+    """Plan enough capacity to lose any one node. Losing the Ray head node also requires `service.redis`."""
     spot: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """The part of the load that may run on spot machines, which can be taken away at short notice."""
+    """Share of the load that may run on spot instances."""
 
     @model_validator(mode="after")
     def _one_latency(self) -> Self:
         if len(self._latencies()) != 1:
-            raise ValueError("needs one latency, such as p99: 200 ms")
+            raise ValueError("needs exactly one latency SLO, such as p99: 200 ms")
         if self.differs is not None and "accuracy" in self.model_fields_set:
-            raise ValueError("has both accuracy and differs; remove accuracy, since differs limits its loss, too")
+            raise ValueError(
+                "has both accuracy and differs; remove accuracy, because differs also bounds the accuracy loss"
+            )
         return self
 
     def _latencies(self) -> list[tuple[float, float]]:
@@ -156,7 +157,7 @@ def _classes(value: object) -> object:
     ):
         raise ValueError('must be a list of names, with words such as yes and no in quotes: ["no", "yes"]')
     if len(value) == 1 or len(set(map(str, value))) < len(value):
-        raise ValueError("must be at least two names, each of them once")
+        raise ValueError("must list at least two names, without duplicates")
     return tuple(map(str, value))
 
 
@@ -170,78 +171,80 @@ def _students(value: object) -> bool | tuple[str, ...]:
 
 
 class Data(ExtendedModel):
-    """Rows that no model was trained on, with labels unless the promise is `differs`. Short: the file's name."""
+    """Held-out data, labeled unless `promise.differs` is set. Short form: the file name."""
 
     added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image")
     file: str
-    """CSV, Parquet, JSON, Excel, NPZ, a folder of a table's parts, or one with a folder of pictures for each class."""
+    """A CSV, Parquet, JSON, Excel or NPZ file, a folder of table parts, or a folder with one image folder per class."""
     label: str | None = None
-    """The column of the answers; needed only where no column has a usual name."""
+    """Label column; required if no column has a conventional name."""
     text: Annotated[tuple[str, ...], BeforeValidator(as_tuple), Field(max_length=2)] = ()
-    """The column of the texts, where it is not obvious; or two columns, for models of pairs of texts."""
+    """Text column, if ambiguous, or two columns for text pairs."""
     image: str | None = None
-    """The column with the paths of images; needed where only functions read them."""
+    """Column of image paths; required if only functions read the images."""
     sample: Literal["distinct", "traffic"] = "distinct"
-    """`traffic`: the rows were drawn as requests come, so copies count. Otherwise equal rows count once."""
+    """With `traffic`, the rows are a sample of real traffic, so duplicates count. Otherwise they count once."""
     trained_on: Annotated[tuple[str, ...], BeforeValidator(as_tuple)] = ()
-    """Files of rows that a model was trained on; these rows are left out."""
+    """Training data files; rows that appear in them are excluded."""
     group: str | None = None
-    """The column (in an NPZ file, the array) that says which rows belong together, such as `patient_id`. A group stays in one
-    split, and the certificate holds for new groups. Without it rows are taken for independent."""
+    """Column (or NPZ array) that groups dependent rows, such as `patient_id`. Each group stays in one split, and the
+    certificate holds for new groups. By default, rows are assumed independent.
+    """
     classes: Annotated[tuple[str, ...], BeforeValidator(_classes)] = ()
-    """With `differs`: the names of the classes, in the reference model's order. Needed where its file does not have them."""
+    """With `differs`: class names in the reference model's order, if its file has none."""
 
 
 def _code(place: str) -> str:
     """The place for code: a folder or URI that every machine can read."""
     if not _PLACE_OF_CODE.fullmatch(place):
         raise ValueError(
-            "must be a bucket (s3://bucket/folder, gs://bucket/folder), a folder that every machine has (/mnt/shared/coe), "
-            f"or one in your image (local:///home/ray/project), got '{place}'"
+            "must be a bucket (s3://bucket/folder, gs://bucket/folder), a shared folder (/mnt/shared/coe), or a "
+            f"folder in your container image (local:///home/ray/project), got '{place}'"
         )
     return place.rstrip("/")
 
 
 class ServiceSettings(FrozenModel):
-    """The service's address, and its options besides answering."""
+    """Deployment settings."""
 
     code: Annotated[str, AfterValidator(_code)] | None = None
-    """The place for code and weights, so that `.coe/serve.yaml` runs on every Ray cluster that can read it. Without one `coe up`
-    gives them only to the cluster that it deploys on."""
+    """Shared location for code and weights, so that `.coe/serve.yaml` runs on any Ray cluster that can read it. By
+    default, `coe up` uploads them only to its target cluster.
+    """
 
     machine_image: str | None = None
-    """The AMI, or Google Cloud's source image, that `ray up` boots; by default the cloud's current one with NVIDIA's driver."""
+    """AMI or Google Cloud image that `ray up` boots; defaults to the cloud's current NVIDIA driver image."""
 
     host: str = "127.0.0.1"
-    """The address to listen on; `0.0.0.0` for all of the machine's, which then need tokens.
-
-    That is the default where routers are on several machines."""
+    """Address to listen on. `0.0.0.0` requires tokens, and is the default if routers run on several nodes."""
     port: Annotated[int, Field(ge=1, le=65535)] = 8000
     route_prefix: Annotated[str, Field(pattern=r"^/([\w.~-]+(/[\w.~-]+)*)?$")] = "/"
-    """The path below which it answers, such as `/tickets`. Where others are served at the same port, each needs its own."""
+    """URL path prefix, such as `/tickets`; must be unique among the services on a port."""
     grpc_port: Annotated[int, Field(ge=1, le=65535)] | None = None
-    """The port for the Open Inference Protocol over gRPC; None opens none."""
+    """Port for the Open Inference Protocol over gRPC; off by default."""
     access: Access = Access()
-    """Tokens, limits and the access log."""
+    """Authentication, rate limits and the access log."""
     scaling: Scaling | None = None
-    """Rules by which replicas follow the load; without them their number is the plan's."""
+    """Autoscaling; off by default."""
     audits: Audits | None = None
-    """Shadow audits of early answers by the last tier. With `differs` they are on by default; `null` turns them off."""
+    """Audits of early answers by the last tier. On by default with `differs`; `null` turns them off."""
     ledger: LedgerLimits = LedgerLimits()
-    """Size and lifetime of the files in which every answer and call is recorded."""
+    """Rotation and retention of the ledger, which records every answer and call."""
     billing: BillingSettings = BillingSettings()
-    """Tags for cost allocation, and prices of what a cloud charges besides machines."""
+    """Cost allocation tags and prices of other cloud charges."""
     tracing: Tracing | None = None
-    """The destination of OpenTelemetry's spans; None sends none."""
+    """OpenTelemetry tracing; off by default."""
     logs: Literal["text", "json"] = "text"
-    """`json`: the service's log has one JSON object a line."""
+    """Log format; `json` writes one object per line."""
     redis: RedisAddress | None = None
-    """`host:port` of a Redis in which Ray's head keeps its state, so that the service survives the loss of that node. Gateways
-    share through it what their routes learn; they also take a URL, such as `rediss://user@host:6380/0` for TLS and a user name.
-    The password is in the environment variable `REDIS_PASSWORD`."""
+    """Redis (`host:port`) that stores the Ray head node's state for failover. Gateways use it to share routing
+    evidence, and also accept a URL with TLS and a user name, such as `rediss://user@host:6380/0`. The password is read
+    from `REDIS_PASSWORD`.
+    """
     router_time: Seconds | None = None
-    """The processor time of a router for a query with its calls, where you have measured it; routers are planned with it.
-    In `/metrics` that is the rate of `coe_router_cpu_seconds_total` over that of `coe_requests_total`."""
+    """Measured router CPU time per query, for planning routers: the rate of `coe_router_cpu_seconds_total` divided by
+    that of `coe_requests_total`.
+    """
 
 
 def _model(value: object) -> object:
@@ -250,7 +253,7 @@ def _model(value: object) -> object:
         return value
     if isinstance(value, list) and value and all(isinstance(piece, str) for piece in value):
         return {"sklearn": value}
-    raise ValueError("must be the name of a file, or keys such as {openai: gpt-5.5, key: OPENAI_API_KEY}")
+    raise ValueError("must be a file name, or a mapping such as {openai: gpt-5.5, key: OPENAI_API_KEY}")
 
 
 def _data(value: object) -> object:
@@ -263,58 +266,65 @@ def _timings(value: object) -> str | Timings:
         return value if isinstance(value, str) else TypeAdapter(Timings).validate_python(value)
     except ValidationError as error:
         wrong = ".".join(str(part) for part in error.errors()[0]["loc"] if part != "[key]")
-        rule = "must be a file, or times such as {large: {L4: {1: 8 ms, 32: 60 ms}}}"
-        raise ValueError(f"{rule}; look at {wrong}" if wrong else rule) from None
+        rule = "must be a file, or timings such as {large: {L4: {1: 8 ms, 32: 60 ms}}}"
+        raise ValueError(f"{rule}; check {wrong}" if wrong else rule) from None
 
 
 class ProjectFile(FrozenModel):
-    """The whole content of a `coe.yaml`. The short forms of models and routes are parsed by other modules."""
+    """The contents of a `coe.yaml`. Other modules parse the short forms of models and routes."""
 
     name: Name | None = None
-    """By default the folder's name."""
+    """Project name; defaults to the folder name."""
     models: Annotated[
         dict[Name, Annotated[str | dict[str, Any], BeforeValidator(_model)]],
         Field(min_length=1),
         AfterValidator(with_variants),
     ]
-    """Name -> the model: see below."""
+    """Models by name."""
     data: Annotated[Data, BeforeValidator(_data)] | None = None
-    """The labelled rows: a file's name, or the keys below. A project with routes needs none."""
+    """Held-out data; not needed for a gateway."""
     machines: Annotated[tuple[str | dict[str, Any], ...], BeforeValidator(as_tuple)] = ()
-    """Names from the price list in the package, such as aws/g6.xlarge; `laptop` or `here`; `cluster` for the nodes of a
-    running Ray cluster, or `{cluster: [aws/g6.xlarge, aws/m6i.large]}` to name their instance types."""
+    """Instance types from the bundled price list, such as `aws/g6.xlarge`; `laptop` or `here`; or `cluster` for the
+    nodes of a running Ray cluster (`{cluster: [aws/g6.xlarge, aws/m6i.large]}` names their types).
+    """
     timings: Annotated[str | Timings, PlainValidator(_timings, json_schema_input_type=str | Timings)] = Field(
         default_factory=dict
     )
-    """Times that you know, such as `{large: {L4: {1: 8 ms, 32: 60 ms}}}`: model, accelerator, size of the batch; or a file that
-    `coe import profiles` or `coe import speeds` has written. All others are measured with `coe plan --measure`, or estimated from
-    the time on one CPU core: `core` in place of an accelerator."""
+    """Known latencies by model, accelerator and batch size, such as `{large: {L4: {1: 8 ms, 32: 60 ms}}}`, or a file
+    from `coe import profiles` or `coe import speeds`. Others are measured by `coe plan --measure`, or estimated from
+    the latency on one CPU core (accelerator `core`).
+    """
     promise: Promise | None = None
-    """The accuracy, the latency and the load that the service has to keep."""
+    """Accuracy guarantee, latency SLO and load."""
     cascade: Annotated[tuple[TierEntry, ...], BeforeValidator(as_tuple)] = ()
-    """The tiers of a cascade of your own, such as `[{ask: [a, b], answer_if: all agree}, large]`. By default it is searched."""
+    """Explicit tiers, such as `[{ask: [a, b], answer_if: all agree}, large]`. By default, coe searches for a cascade."""
     students: (
         Annotated[bool | tuple[str, ...], PlainValidator(_students, json_schema_input_type=bool | list[str])] | None
     ) = None
-    """`true` trains cheap models on the reference model's answers; a list names their recipes. That is the default with
-    `differs` and one model."""
+    """`true`, or a list of recipes, distills cheap models from the reference model. On by default with `differs` and a
+    single model.
+    """
     escalate_on: Literal["uncertainty", "disagreement"] = "uncertainty"
-    """`disagreement` restricts the search to tiers that answer when their models agree, whatever their probabilities."""
+    """`disagreement` searches only tiers that answer when their models agree, ignoring probabilities."""
     placement: dict[Name, Places] = Field(default_factory=dict)
-    """Model -> where it runs, such as `{a: T4, large: {machine: aws/g6.xlarge, replicas: 2}}`. What is left out is optimised."""
+    """Placement by model, such as `{a: T4, large: {machine: aws/g6.xlarge, replicas: 2}}`. Anything omitted is
+    optimized.
+    """
     prevalence: Prevalence = Field(default_factory=dict)
-    """Class -> its share of the queries in service, such as `{fraud: 0.2%}`, where the data hold more or less of it. Classes that
-    are not named share the rest as they do in the data."""
+    """Class shares in production, if they differ from the data, such as `{fraud: 0.2%}`. Unlisted classes split the
+    rest in proportion to the data.
+    """
     mistakes: MistakePrices = Field(default_factory=dict)
-    """The price of a mistake: true class, then answer, as in `{fraud: {none: 120 USD}}`. Others cost nothing. The cheapest plan
-    is then the one that costs least with its mistakes."""
+    """Misclassification costs by true and predicted class, such as `{fraud: {none: 120 USD}}`; unlisted errors are
+    free. The planner minimizes the total cost including them.
+    """
     routes: dict[str, dict[str, Any]] = Field(default_factory=dict)
-    """Name that applications send -> the models that may answer for it."""
+    """Gateway routes, keyed by the model name that applications send."""
     traffic: Traffic = Traffic()
-    """The requests for which servers of your own are planned, where the gateway's records do not say."""
+    """Expected traffic for planning self-hosted LLMs."""
     service: ServiceSettings = ServiceSettings()
     most_tiers: Literal[2, 3] = 2
-    """The most tiers of the cascades that are searched."""
+    """Maximum number of tiers in the search."""
 
     @property
     def is_label_free(self) -> bool:
@@ -340,20 +350,22 @@ class ProjectFile(FrozenModel):
     @model_validator(mode="after")
     def _is_a_project(self) -> Self:
         if self.routes and (self.prevalence or self.mistakes):
-            raise ValueError("prevalence and mistakes are about classes, which routes of language models do not have")
+            raise ValueError("prevalence and mistakes apply to classifiers, not to an LLM gateway")
         if self.routes and (
             keys := sorted({"cascade", "escalate_on", "placement", "students"} & self.model_fields_set)
         ):
-            raise ValueError(f"{keys[0]}: is for classifiers, not for routes of language models; remove it")
+            raise ValueError(f"{keys[0]}: applies to classifiers, not to an LLM gateway; remove it")
         if self.is_label_free and (self.prevalence or self.mistakes):
             raise ValueError(
-                "prevalence and mistakes need labels: remove them, or promise accuracy in place of differs"
+                "prevalence and mistakes need labels: remove them, or use promise.accuracy instead of promise.differs"
             )
         if self.data is not None and self.data.classes and not self.is_label_free:
-            raise ValueError("data.classes: is for the promise differs; remove it, since the labels name the classes")
+            raise ValueError(
+                "data.classes: applies only with promise.differs; remove it, because the labels define the classes"
+            )
         if self.trains_students and (taken := [name for name in self.models if name.startswith(STUDENT)]):
             raise ValueError(
-                f"models.{taken[0]}: names that begin with {STUDENT} are those of students; choose another"
+                f"models.{taken[0]}: names that begin with {STUDENT} are reserved for students; choose another"
             )
         named = {f"timings.{name}": name for name in self.timings if isinstance(self.timings, dict)}
         named |= {f"placement.{name}": name for name in self.placement}
@@ -369,7 +381,7 @@ class ProjectFile(FrozenModel):
             if name not in self.models:
                 near = difflib.get_close_matches(name, self.models, n=1)
                 hint = f"did you mean '{near[0]}'?" if near else f"the models are: {', '.join(self.models)}"
-                raise ValueError(f"{where}: no model is called '{name}'; {hint}")
+                raise ValueError(f"{where}: no model is named '{name}'; {hint}")
         return self
 
 
@@ -377,8 +389,8 @@ def read_project(folder: Path) -> ProjectFile:
     """The `coe.yaml` of a folder. Raises `InvalidInput` with every mistake in it."""
     path = folder / FILE
     if not folder.is_dir():
-        raise InvalidInput(Problem(str(folder), "does not exist", remedy=f"name a folder with a {FILE}"))
+        raise InvalidInput(Problem(str(folder), "does not exist", remedy=f"pass a folder with a {FILE}"))
     if not path.is_file():
         where = folder if str(folder) != "." else "this folder"
-        raise InvalidInput(Problem(str(path), "does not exist", remedy=f"write one in {where}: coe init"))
+        raise InvalidInput(Problem(str(path), "does not exist", remedy=f"create one in {where}: coe init"))
     return files.read_plain(path, ProjectFile)

@@ -152,7 +152,7 @@ def json_text(value: object) -> str:
 def written_files(folder: Path) -> str:
     """The note on a folder of cluster files."""
     names = ", ".join(sorted(path.name for path in folder.iterdir() if path.is_file()))
-    return f"wrote {folder}: {names}; each says how to use it"
+    return f"wrote {folder}: {names}; each file includes usage instructions"
 
 
 def price_age(prices: Iterable[Offer | ApiPrice]) -> list[str]:
@@ -162,5 +162,5 @@ def price_age(prices: Iterable[Offer | ApiPrice]) -> list[str]:
         return []
     oldest = min(listed, key=lambda price: price.date)
     days = age_days(oldest, datetime.now(UTC).date().isoformat())
-    age = f", {days} days old" if days > 0 else ""
-    return [f"\nPrices: of {oldest.date}{age}. For newer ones: coe import prices latest"]
+    age = f" ({days} days old)" if days > 0 else ""
+    return [f"\nPrices as of {oldest.date}{age}. To update them: coe import prices latest"]

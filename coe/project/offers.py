@@ -26,8 +26,8 @@ def offers_of(file: ProjectFile, where: str) -> Prices:
             return machines.offers(entries, here=local_hardware.hardware, routers=routers)
     except InvalidInput as error:
         raise InvalidInput(replace(p, where=f"{where}: {p.where}") for p in error.problems) from None
-    remedy = "name some, such as `machines: [aws/c7i.xlarge, aws/g6.xlarge]`, or `machines: here`"
-    raise InvalidInput(Problem(f"{where}: machines", "are not named", remedy=remedy))
+    remedy = "list instance types, such as `machines: [aws/c7i.xlarge, aws/g6.xlarge]`, or write `machines: here`"
+    raise InvalidInput(Problem(f"{where}: machines", "is missing", remedy=remedy))
 
 
 def _cluster_types(entries: Sequence[machines.Entry]) -> Sequence[machines.Entry] | None:

@@ -79,7 +79,7 @@ def collect(project: ProjectFolder, *, every_line: bool = False) -> Found:
             return _from_cluster(project, address, None, every_line)
         except Unavailable as error:
             if address == os.environ.get("RAY_ADDRESS"):
-                log.warning("records that are only on the cluster are missing: %s", error)
+                log.warning("could not fetch the records that exist only on the cluster: %s", error)
     _from_this_machine(project)
     return Found()
 

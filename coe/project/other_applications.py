@@ -61,17 +61,17 @@ def _why_not(project: ProjectFolder, address: str, other: str, served: Served, w
     whose = _project_of(served)
     them = f"the project {whose}" if whose else f"the application {other}"
     if has_name:
-        line, what = f"name: {project.name}-2", f"it has the name {other}, too"
+        line, what = f"name: {project.name}-2", f"it is also named {other}"
     else:
         own = "/" + project.name.strip("/").replace("+", "-")
         line, what = (
             f"service: {{route_prefix: {own}}}",
-            f"it has the route {served.route_prefix}, which this one wants",
+            f"it already uses the route {served.route_prefix}",
         )
-    same = f" If {whose} is this project, too, write `name: {whose}` there." if whose else ""
+    same = f" If {whose} is this same project, write `name: {whose}` there instead." if whose else ""
     return (
-        f"the Ray cluster at {address} serves {them}, and {what}. For a place beside it, write in {FILE}: `{line}`.{same} To end "
-        f"{other} and take its place: coe up --replace {where}"
+        f"the Ray cluster at {address} serves {them}, and {what}. To run both, write in {FILE}: `{line}`.{same} To "
+        f"stop and replace {other}: coe up --replace {where}"
     )
 
 

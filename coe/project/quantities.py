@@ -51,7 +51,7 @@ def usd(value: object) -> float:
     text = re.sub(r"(?<=\d),(?=\d{3}(?!\d))", "", str(value).strip().lower())
     found = re.fullmatch(rf"(?P<sign>\$|usd)?\s*{_NUMBER}\s*(?P<unit>usd|\$|dollars?)?", text)
     if isinstance(value, bool) or found is None:
-        raise ValueError("must be dollars such as 120 USD")
+        raise ValueError("must be an amount such as 120 USD")
     return float(found["number"])
 
 
@@ -59,7 +59,7 @@ def share(value: object) -> float:
     """A part of a whole, between 0 and 1, ends excluded: ``1%``, ``1.5 points``, or a number such as 0.01."""
     part = float(value) if _is_number(value) else _percent(value)  # type: ignore[arg-type]
     if not 0 < part < 1:
-        raise ValueError("must be a share such as 1%, above 0% and below 100%")
+        raise ValueError("must be a percentage such as 1%, above 0% and below 100%")
     return part
 
 

@@ -32,8 +32,8 @@ from coe.utils.release import release_id
 CONFIG = "serve.yaml"
 CODE = "code"
 RENTS_NOTHING = (
-    "coe rents nothing: write files for them with `coe plan --write cluster`, or try everything on this machine with "
-    "`coe up --local`"
+    "coe does not launch cloud instances: generate cluster files with `coe plan --write cluster`, or run everything "
+    "on this machine with `coe up --local`"
 )
 
 
@@ -52,12 +52,12 @@ def cluster_here(project: ProjectFolder, fleet: Fleet, tell: Tell) -> Iterator[s
         yield state.address
         return
     if state is not None and not is_ours:
-        tell(f"the service is of another release of coe: starting it anew with {release_id()}")
+        tell(f"the service runs a different release of coe: restarting it with {release_id()}")
     state = _started(project, fleet, tell)
     try:
         yield state.address
     except BaseException:
-        tell("this failed: ending the Ray nodes that were started for it")
+        tell("deployment failed: stopping the Ray nodes that were started for it")
         tell(local_cluster.down_keeping_logs(project.cache.folder))
         project.cache.path(STATE).unlink(missing_ok=True)
         raise
@@ -112,14 +112,17 @@ def restart_serve(config: Mapping[str, Any], name: str, address: str, *, replace
         return
     if not replace and (others := applications.applications().keys() - {name, *applications.companions(name)}):
         if found == [ON_HEAD_ALONE]:
-            tell(f"Ray Serve {ON_HEAD_ALONE}, and others use it: without the head nobody reaches this service")
+            tell(
+                f"Ray Serve {ON_HEAD_ALONE}, and other applications use it: this service is unreachable if the head "
+                "node fails"
+            )
             return
         raise Unavailable(
-            f"Ray Serve {' and '.join(found)}, and would have to end to change that, with the application "
-            f"{', '.join(sorted(others))}. Write into `service` in {FILE} what it has, or end all: "
+            f"Ray Serve {' and '.join(found)}. Changing that requires a restart, which would stop the application "
+            f"{', '.join(sorted(others))}. Match its settings under `service` in {FILE}, or stop all applications: "
             f"coe up --replace --address {address}"
         )
-    tell(f"Ray Serve {' and '.join(found)}: starting it anew")
+    tell(f"Ray Serve {' and '.join(found)}: restarting it")
     applications.end_serve()
 
 
@@ -250,6 +253,6 @@ def no_cluster(nodes: Mapping[str, int]) -> str:
     """The message where no cluster is named. nodes: node type -> the machines of the plan."""
     wanted = ", ".join(f"{count} x {node_type}" for node_type, count in nodes.items())
     return (
-        f"no Ray cluster is named (RAY_ADDRESS). The plan needs {wanted}: write files for them with "
-        "`coe plan --write cluster`, or try everything on this machine with `coe up --local`"
+        f"no Ray cluster is specified (RAY_ADDRESS). The plan needs {wanted}: generate cluster files with `coe plan "
+        "--write cluster`, or run everything on this machine with `coe up --local`"
     )

@@ -41,23 +41,26 @@ class RunningService(FrozenModel):
 
     def __str__(self) -> str:
         if self.where == "gateway":
-            lines = [f"{self.url}/v1 answers: give it to your applications as base_url.", f"Live page: {self.url}/"]
-            then = "Later: coe report   End: coe down"
+            lines = [f"{self.url}/v1 is ready: use it as the base_url of your applications.", f"Dashboard: {self.url}/"]
+            then = "Costs: coe report      Stop: coe down"
         else:
-            lines = [f"{self.url} answers. Live page: {self.url}/"]
-            then = "Try: coe bench && coe report --bench    End: coe down"
+            lines = [f"{self.url} is ready. Dashboard: {self.url}/"]
+            then = "Try: coe bench && coe report --bench      Stop: coe down"
         if self.where == "local":
-            lines.append("Every model runs on this machine; dollars are estimates for the machines of the plan.")
+            lines.append("All models run on this machine; costs are estimates for the planned instance types.")
         if self.where == "simulated":
-            lines.append("The machines are simulated: read the dollars as an example.")
+            lines.append("The nodes are simulated, so the costs are only illustrative.")
         return "\n".join([*lines, *self._way_in(), then])
 
     def _way_in(self) -> Iterator[str]:
         """Commands to reach a service that only listens locally on another machine."""
         if self.head:
             port = urlsplit(self.url).port
-            yield f"That is on {self.head}, for itself alone. From here: ssh -N -L {port}:127.0.0.1:{port} {self.head}"
-            yield f"For all others, write in {FILE}: `service: {{host: 0.0.0.0, access: {{tokens: FILE}}}}`"
+            yield (
+                f"The service listens only on localhost of {self.head}. To reach it from here: ssh -N -L "
+                f"{port}:127.0.0.1:{port} {self.head}"
+            )
+            yield f"To accept remote clients, write in {FILE}: `service: {{host: 0.0.0.0, access: {{tokens: FILE}}}}`"
 
 
 def running(project: ProjectFolder) -> RunningService | None:

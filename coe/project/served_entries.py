@@ -66,8 +66,8 @@ def _unknown_keys(where: str, form: Mapping[str, Any]) -> Iterator[Problem]:
     for key in form:
         if key not in known:
             near = difflib.get_close_matches(key, known, n=1)
-            remedy = f"did you mean '{near[0]}'?" if near else f"leave it out; known: {', '.join(known)}"
-            yield Problem(f"{where}.{key}", "is no key of a server that coe starts", remedy=remedy)
+            remedy = f"did you mean '{near[0]}'?" if near else f"remove it; valid keys: {', '.join(known)}"
+            yield Problem(f"{where}.{key}", "is not a key of a self-hosted LLM", remedy=remedy)
 
 
 def _model_id(model: ServedModel) -> str:
@@ -124,7 +124,7 @@ def through_gateway(project: ProjectFolder, config: GatewayConfig, needed: Colle
     state, path = running(project), project.cache.path(SERVED_PLAN)
     plan = files.read(path, ServerPlan) if path.exists() else None
     if state is None or plan is None or not all(map(plan.of, served)):
-        raise Unavailable(f"{', '.join(served)} must run to be asked; first: coe up --local")
+        raise Unavailable(f"{', '.join(served)} must be running to be queried; first run: coe up --local")
     there = {"at": (f"{state.url}/v1",), "key": TOKEN_ENV if config.access.tokens else None, "server": None}
     changes = {name: there | {"openai": name, "usd_per_hour": rent_usd_per_hour(plan, name)} for name in served}
     models = {name: model.model_copy(update=changes.get(name)) for name, model in config.models.items()}

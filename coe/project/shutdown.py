@@ -38,7 +38,9 @@ def _stopped(project: ProjectFolder, state: RunningService) -> bool:
     except Exception as error:
         if not state.owns_cluster:
             raise
-        log.warning("the service did not end in order, so its last second may be missing in the bill: %s", error)
+        log.warning(
+            "the service did not shut down cleanly, so its last second may be missing from the cost report: %s", error
+        )
         return False
 
 

@@ -23,7 +23,7 @@ POINTS = 3000
 def write_proposal(folder: Path) -> str | None:
     """Write a `coe.yaml` for the models and the table in a folder, and return its text; None where it has no such files."""
     if (folder / FILE).exists():
-        raise InvalidInput(Problem(str(folder / FILE), "is there already", remedy="choose another folder"))
+        raise InvalidInput(Problem(str(folder / FILE), "already exists", remedy="choose another folder"))
     if (text := proposal(folder)) is not None:
         files.write_text(folder / FILE, text)
     return text
@@ -40,7 +40,7 @@ def write_starter(folder: Path, *, llm: bool = False) -> tuple[str, ...]:
     else:
         texts = {FILE: _stored(FILE), "models.py": _stored("models.py.txt"), "points.csv": _points()}
     if there := [name for name in texts if (folder / name).exists()]:
-        raise InvalidInput(Problem(str(folder / there[0]), "is there already", remedy="choose another folder"))
+        raise InvalidInput(Problem(str(folder / there[0]), "already exists", remedy="choose another folder"))
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():
         files.write_text(folder / name, text)

@@ -24,8 +24,6 @@ def statement(kind: ProjectKind, *, month: str | None = None, exports: Sequence[
     paid = read_export(exports, tags, settings.usd_per_currency) if exports else Statement(())
     found = kind.charges(paid.charges, within)
     if not found.charges:
-        rule, remedy = (
-            (f"has no charges in {month}", "leave out --month") if month else ("has no charges", "run: coe up")
-        )
+        rule, remedy = (f"has no charges in {month}", "remove --month") if month else ("has no charges", "run: coe up")
         raise InvalidInput(Problem(str(project.folder), rule, remedy=remedy))
     return Statement(found.charges, tuple(dict.fromkeys((*paid.notes, *found.notes))))

@@ -50,6 +50,6 @@ def _moment(text: str, where: str, problems: list[Problem]) -> float:
     try:
         moment = datetime.datetime.fromisoformat(text)
     except ValueError:
-        problems.append(Problem(where, "must be a date with a time, such as 2026-11-01T12:00:00.25Z", f"'{text}'"))
+        problems.append(Problem(where, "must be an ISO timestamp such as 2026-11-01T12:00:00.25Z", f"'{text}'"))
         return np.nan
     return (moment if moment.tzinfo else moment.replace(tzinfo=datetime.UTC)).timestamp()

@@ -220,32 +220,32 @@ def _when(record: Auditing | Answer | Audit) -> tuple[float, int]:
 
 
 def _sentences(a: Audited, cascade: Cascade) -> Iterable[str]:
-    sure = f"with {formatting.percent(1 - a.delta, 0)} confidence at all times"
+    sure = f"with {formatting.percent(1 - a.delta, 0)} confidence (anytime-valid)"
     if not a.observed:
-        yield "No early answer has been compared with the last tier's so far"
+        yield "No early answers have been audited yet"
     elif a.verdict == "drift":
-        seen = "" if a.rate is None else f", {formatting.percent(a.rate, 2)} as seen"
+        seen = "" if a.rate is None else f"; the observed rate is {formatting.percent(a.rate, 2)}"
         yield (
-            f"The last tier answers at least {formatting.percent(a.low, 2)} of all queries differently {sure}{seen}; the alarm "
-            f"is set to {formatting.percent(a.alarm_above, 2)}"
+            f"The last tier disagrees on at least {formatting.percent(a.low, 2)} of all queries, {sure}{seen}; the "
+            f"alert threshold is {formatting.percent(a.alarm_above, 2)}"
         )
     elif a.verdict == "kept":
-        yield f"The last tier answers at most {formatting.percent(a.high, 2)} of all queries differently {sure}; {_line(a)}"
+        yield f"The last tier disagrees on at most {formatting.percent(a.high, 2)} of all queries, {sure}; {_line(a)}"
     else:
         yield (
-            f"The last tier answers between {formatting.percent(a.low, 2)} and {formatting.percent(a.high, 2)} of all queries "
-            f"differently {sure}; {_line(a)}"
+            f"The last tier disagrees on {formatting.percent(a.low, 2)} to {formatting.percent(a.high, 2)} of all "
+            f"queries, {sure}; {_line(a)}"
         )
     if a.is_broken and a.promised is not None and cascade.certificate is not None:
-        yield f"The certificate claims at most {formatting.percent(a.promised, 2)}: it does not hold for these queries"
+        yield f"The certified limit of {formatting.percent(a.promised, 2)} does not hold for these queries"
     if a.strictness:
-        yield f"Made stricter because of drift: {tightened(cascade, a.strictness).says}"
+        yield f"Tightened because of drift: {tightened(cascade, a.strictness).says}"
 
 
 def _line(a: Audited) -> str:
     """The limit that the bounds are compared with."""
     if a.promised is None:
-        return f"the alarm is set to {formatting.percent(a.alarm_above, 2)}"
+        return f"the alert threshold is {formatting.percent(a.alarm_above, 2)}"
     return f"the certificate allows {formatting.percent(a.promised, 2)}"
 
 

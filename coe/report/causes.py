@@ -39,22 +39,22 @@ def likely_cause(arriving_per_s: float, planned_per_s: float, calls: Iterable[Ca
         (r for r in rows if r.raised and r.lost > LOST * r.calls), key=lambda r: r.lost / r.calls, default=None
     )
     if broken is not None:  # the load cannot be the cause of that
-        return _told(f"{broken.member} on {broken.node_type} raised {broken.raised}", "mend the model, then coe up")
+        return _told(f"{broken.member} on {broken.node_type} raised {broken.raised}", "fix the model, then run coe up")
     if arriving_per_s > MORE * planned_per_s:
-        why = f"{significant(arriving_per_s)} queries per second arrive, and {significant(planned_per_s)} are planned"
+        why = f"the load is {significant(arriving_per_s)} queries/s (planned for {significant(planned_per_s)})"
         return _told(why, f"coe plan --what-if load={math.ceil(arriving_per_s)}/s")
     lossy = max(rows, key=lambda r: r.lost / r.calls if r.calls else 0.0, default=None)
     if lossy is not None and lossy.lost > LOST * lossy.calls:
         share = formatting.percent(lossy.lost / lossy.calls, 0)
-        why = f"{share} of the calls of {lossy.member} on {lossy.node_type} failed or were late"
+        why = f"{share} of the calls to {lossy.member} on {lossy.node_type} failed or were late"
         return _told(why, "coe doctor")
     timed = [(r.item_s / r.item_planned_s, r) for r in rows if r.item_s and r.item_planned_s]
     slower, slow = max(timed, key=lambda pair: pair[0], default=(0.0, None))
     if slow is not None and slower > SLOWER:
         took, planned = formatting.seconds(slow.item_s), formatting.seconds(slow.item_planned_s)
-        why = f"{slow.member} on {slow.node_type} takes {took} for an item, and {planned} were planned"
+        why = f"{slow.member} on {slow.node_type} takes {took} per item (planned: {planned})"
         return _told(why, "coe report")
-    return _told("queries that come in bursts, or a busy machine; models and load are as planned", "coe simulate")
+    return _told("bursty traffic or an overloaded node; model speed and mean load match the plan", "coe simulate")
 
 
 def _told(why: str, command: str) -> str:

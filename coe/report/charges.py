@@ -128,17 +128,19 @@ def as_paid(metered: Sequence[Charge], paid: Sequence[Charge]) -> Statement:
     if left := [each for each in charges if each.kind == "machines" and each.source != "export" and each.usd]:
         names = ", ".join(sorted({each.machine for each in left}))
         time = formatting.span(min(each.start_s for each in left), max(each.end_s for each in left))
-        notes.append(f"The export lacks hours of {names} within {time}: {_usd(left)} are at the plan's prices.")
+        notes.append(
+            f"The export is missing hours of {names} within {time}: {_usd(left)} is billed at the plan's prices."
+        )
     if more := [each for each in charges if each.description.startswith(_UNMETERED)]:
-        notes.append(f"{_usd(more)} were paid for machines of which the ledger has nothing on that day.")
+        notes.append(f"{_usd(more)} was paid for nodes that have no ledger records on that day.")
     listed = grouped((each for each in charges if each.kind == "machines"), lambda each: each.machine)
     for machine, own in grouped(
         (each for each in metered if each.kind == "machines"), lambda each: each.machine
     ).items():
         if (usd := sum(each.costs[2] for each in listed[machine])) < MIN_EXPORTED_SHARE * sum(each.usd for each in own):
             notes.append(
-                f"{machine} costs {formatting.usd(usd)} before discounts, and {_usd(own)} by the ledger. "
-                "Is the export complete, and does every machine have the tag?"
+                f"{machine} costs {formatting.usd(usd)} before discounts in the export, but {_usd(own)} in the "
+                "ledger. Check that the export is complete and that every node is tagged."
             )
     return Statement(tuple(charges), tuple(notes))
 

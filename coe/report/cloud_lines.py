@@ -48,12 +48,12 @@ def cloud_lines(
     for kind, used in hours.items():
         if kind in usd_per_month:
             used = used or cluster_hours
-            usd, source = used * usd_per_month[kind] / HOURS_PER_MONTH, "your own price"
+            usd, source = used * usd_per_month[kind] / HOURS_PER_MONTH, "custom price"
         elif not rented or not used:
             continue
         elif kind in USD_PER_HOUR.get(provider, {}):
             usd, source = used * USD_PER_HOUR[provider][kind], f"list price in {LISTED_IN[provider]}"
         else:
-            usd, source = None, "only the cloud's export has it"
+            usd, source = None, "available only in the cloud's billing export"
         lines.append(CloudLine(kind=kind, hours=used, usd=usd, source=source))
     return tuple(lines)

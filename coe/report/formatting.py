@@ -113,6 +113,6 @@ def span(start_s: float, end_s: float) -> str:
 def unpriced(member: str, requests: float) -> str:
     """A note on calls that the dollars leave out, with the reason."""
     return (
-        f"{number(requests)} requests to {member} timed out or were cut off. Their provider may have billed them; that is not in "
-        "these dollars."
+        f"{number(requests)} requests to {member} timed out or were interrupted. The provider may have billed them, "
+        "but this report does not include them."
     )

@@ -25,7 +25,7 @@ def _front(front: Front) -> Any:
     if points:
         x, y = _places(points)
         axis.step(x, y, where="post", color=ink("tier1"), linewidth=1.8, alpha=0.6)
-        axis.plot(x, y, "o", markersize=5, color=ink("tier1"), label="front of cascades and single models")
+        axis.plot(x, y, "o", markersize=5, color=ink("tier1"), label="Pareto front")
     x, y = _places(singles)
     axis.plot(x, y, "D", markersize=7, color=ink("tier2"), linestyle="none", label="single model")
     for point, across, up in zip(singles, x, y, strict=True):
@@ -37,7 +37,7 @@ def _front(front: Front) -> Any:
     if reference is not None:
         floor = 100 * (reference.stats.accuracy - front.epsilon)
         axis.axhline(floor, color=ink("good"), linewidth=1.2, linestyle=(0, (5, 3)))
-        text = f"{front.reference} less {formatting.points(front.epsilon)}"
+        text = f"{front.reference} minus {formatting.points(front.epsilon)}"
         axis.text(
             0.995,
             floor,
@@ -76,7 +76,7 @@ def _front(front: Front) -> Any:
     if costs and max(costs) > 8 * min(costs) and len(costs) == len(points) + len(singles):
         axis.set_xscale("log")
         _plain_log_ticks(axis, min(costs), max(costs))
-    unit = "usage dollars" if front.cost_unit == "usd" else front.cost_unit
+    unit = "usage cost (USD)" if front.cost_unit == "usd" else front.cost_unit
     axis.set_xlabel(f"{unit} per 1,000 queries", color=ink("soft"), fontsize=9.5)
     prices = textwrap.fill(f"Prices: {front.cost_source}", 115)
     axis.text(0, -0.2, prices, transform=axis.transAxes, color=ink("soft"), fontsize=7.5, va="top", linespacing=1.4)

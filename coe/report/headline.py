@@ -34,10 +34,10 @@ def headline(plan: Plan, month: Monthly, rate_per_s: float) -> Headline:
         return _at_the_planned_load(month)
     paid = f"{dollars(month.usd)} a month"
     if not rate_per_s:
-        return Headline("No queries come", f", and the machines cost {paid}.")
+        return Headline("No traffic", f", but the nodes cost {paid}.")
     alone_usd = single_usd_at(plan, month, rate_per_s)
     if alone_usd is None or plan.baseline is None:
-        return Headline(f"{paid} paid", ". What one model alone would cost at this load is not known.")
+        return Headline(f"{paid} paid", ". The cost of a single model at this load is unknown.")
     name, at_this_load = month.single_in_words, month.model_copy(update={"single_usd": alone_usd})
     if at_this_load.is_same:
         return Headline("Nothing saved at this load", f": {paid} either way.")
@@ -71,7 +71,8 @@ def below_headline(plan: Plan, month: Monthly, rate_per_s: float) -> tuple[str, 
         usd = HOURS_PER_MONTH * enough.cascade_usd_per_hour + (month.mistakes_usd or 0.0)
         if usd < (1 - SAME) * month.usd:
             smaller = (
-                f"Machines for up to {significant(enough.rate_per_s, 4)} would cost {dollars(usd)} (load in coe.yaml)."
+                f"A plan for {significant(enough.rate_per_s, 4)} queries/s would cost {dollars(usd)} (set `load` in "
+                "coe.yaml)."
             )
     return tuple(filter(None, (planned, smaller, month.basis)))
 
@@ -82,7 +83,10 @@ def verdict(plan: Plan, month: Monthly, rate_per_s: float, *, is_bench: bool) ->
     if not is_bench or rate_per_s >= planned_per_s / 2 or month.is_single:
         return headline(plan, month, rate_per_s).sentence, *below_headline(plan, month, rate_per_s)
     planned, alone_usd = monthly(plan).sentence, single_usd_at(plan, month, rate_per_s)
-    bench = f"This bench ran at {significant(rate_per_s)}/s. At that load a month costs {dollars(month.usd)}"
+    bench = (
+        f"This benchmark ran at {significant(rate_per_s)} queries/s. At that load the service costs "
+        f"{dollars(month.usd)} a month"
+    )
     if alone_usd is not None:
         bench += f", and {month.single_in_words} would cost {dollars(alone_usd)}"
     first = f"At the planned load of {significant(planned_per_s, 4)}/s: {planned[:1].lower()}{planned[1:]}"

@@ -12,7 +12,7 @@ from coe.report.types import Latency, NodeRow, ServedQueries, TimeWindow
 from coe.types import Plan
 from coe.types.sums import ACCURACY, HOUR_S, CallSums, HourSums
 
-BUCKETED = f"Response times come from hourly sums, and are within {ACCURACY:.0%}."
+BUCKETED = f"Latencies come from hourly aggregates and are accurate to within {ACCURACY:.0%}."
 CONFIDENT = 1.96
 """Standard deviations on either side of an estimate, for a 95% interval."""
 
@@ -87,6 +87,12 @@ def sampling_notes(calls: Iterable[CallSums], usd_per_device_s: Mapping[str, flo
         f"{formatting.usd(usd)} ± {formatting.usd(error)} ({formatting.percent(error / usd, 2)}, with 95% confidence)"
     )
     if variance[True]:
-        yield f"Hourly sums are missing, so usage is estimated from a sample of the lines: {interval}. Rent is exact."
+        yield (
+            f"Hourly aggregates are missing, so usage is estimated from the sampled records: {interval}. Node costs "
+            "are exact."
+        )
     else:
-        yield f"The ledger's lines are a sample; this bill counts every call. Usage from the lines alone would be {interval}."
+        yield (
+            "The ledger's records are sampled, but this report counts every call. Usage estimated from the sample "
+            f"alone would be {interval}."
+        )

@@ -56,7 +56,7 @@ ul{margin:12px 0 0;padding-left:18px;color:var(--soft);font-size:13.5px}
 li{margin:3px 0;overflow-wrap:anywhere}
 .pill{display:inline-block;border-radius:99px;padding:0 10px;font-size:12px;font-weight:600;border:1px solid var(--router);
  color:var(--soft)}
-.pill.kept{color:var(--good);border-color:var(--good)}
+.pill.met,.pill.kept{color:var(--good);border-color:var(--good)}
 .pill.missed{color:var(--paper);background:var(--bad);border-color:var(--bad)}
 footer{color:var(--soft);font-size:12px;text-align:center;padding-top:4px}
 @media (max-width:1000px){th,td,td.l{white-space:normal;min-width:0;padding:6px 5px}}
@@ -80,7 +80,7 @@ def render_html(report: Report, plots: Mapping[str, str] | None = None) -> str:
         answer,
         " ".join([*more, f"{cascade(report)}. {traffic(report)}"]),
         sections(report),
-        f"plan {report.plan}, {report.plan_fingerprint[:12]} · every figure here is in the JSON report too",
+        f"plan {report.plan}, {report.plan_fingerprint[:12]} · the JSON report contains the same figures",
         cards=_cards(report),
         drawn=report_plots(report) if plots is None else plots,
     )
@@ -124,19 +124,19 @@ def _each_card(report: Report) -> Iterator[str]:
     """The cards for the price and for its benefits."""
     if report.month is not None:
         per_1k = formatting.usd(report.cost("allocation").usd_per_1k)
-        yield _card("paid a month", dollars(report.month.usd), f"{per_1k} per 1,000 queries", "")
+        yield _card("monthly cost", dollars(report.month.usd), f"{per_1k} per 1,000 queries", "")
     tone = {p.name: {True: "good", False: "bad", None: ""}[p.kept] for p in report.promises}
     cascade = next((a for a in report.accuracy if a.role == "cascade"), None)
     for promise in report.promises:
         if cascade is not None and promise.name in ("accuracy", "differs"):
             share = formatting.percent(cascade.accuracy if promise.name == "accuracy" else 1 - cascade.accuracy, 2)
-            yield _card(promise.name, share, f"promised {promise.promised}", tone[promise.name])
+            yield _card(promise.name, share, f"target: {promise.promised}", tone[promise.name])
     latency = report.latency
     if latency is not None:
         share = f"{100 * latency.quantile:.4g}%"
         value = "never" if latency.observed_s is None else formatting.seconds(latency.observed_s)
         yield _card(
-            f"{share} answered within", value, f"promised {formatting.seconds(latency.promised_s)}", tone["latency"]
+            f"{share} answered within", value, f"SLO: {formatting.seconds(latency.promised_s)}", tone["latency"]
         )
 
 
@@ -175,6 +175,6 @@ def _row(row: TableRow, table: Table) -> str:
 
 def _cell(text: str) -> str:
     """A cell; verdict words are highlighted."""
-    if text in ("kept", "MISSED", "unknown"):
+    if text in ("met", "kept", "MISSED", "unknown"):
         return f'<span class="pill {text.lower()}">{text.lower()}</span>'
     return escape(text)

@@ -22,7 +22,7 @@ from coe.types.records import Answer, BatchRun, Bench, NodeSpan, Record
 from coe.types.sums import CallSums, HourSums, LedgerSums, Period, cut, overlap_s
 from coe.types.tables import PredictionTable
 
-REMEDY = "give the plan that the service ran"
+REMEDY = "pass the plan that the service ran"
 
 
 @runtime_checkable
@@ -127,8 +127,8 @@ class LedgerTotals:
         if run.node_type not in self._billed:
             self._strange_runs[run.node_type] = _strange_node(run.node_type)
         if self._tier_of.get(run.member) != run.tier:
-            found = f"member '{run.member}' in tier {run.tier + 1}"
-            self._strange_runs[found] = Problem("ledger", "the plan has no such member in that tier", found, REMEDY)
+            found = f"model '{run.member}' in tier {run.tier + 1}"
+            self._strange_runs[found] = Problem("ledger", "the plan has no such model in that tier", found, REMEDY)
         key = run.tier, run.member, run.node_type
         totals = self.made.get(key)
         if totals is None:
@@ -155,8 +155,10 @@ def gather(
     if bench is None and table is None and records.needs_sums:
         totals = LedgerTotals.of_sums(plan, records.sums())
     elif records.is_sampled:
-        rule = "leaves most queries without a line, so those of a bench cannot be found"
-        raise InvalidInput(Problem("service.ledger.sample", rule, remedy="bench with `sample: 1`, or run: coe report"))
+        rule = "records only a sample of the queries, so those of a benchmark cannot be identified"
+        raise InvalidInput(
+            Problem("service.ledger.sample", rule, remedy="run the benchmark with `sample: 1`, or run: coe report")
+        )
     else:
         totals = _of_lines(plan, records, bench, table)
     totals.clusters, totals.unnamed_routers = records.clusters, records.unnamed_routers
@@ -194,15 +196,15 @@ def window_of(gathered: LedgerTotals, bench: Bench | None, paused_s: float = 0.0
 def _whole_ledger(gathered: LedgerTotals, paused_s: float) -> TimeWindow:
     start_s, end_s = gathered.extent_s
     if start_s > end_s:
-        remedy = "is it the folder of the service's ledger, and was the service asked anything?"
+        remedy = "check that this is the service's ledger folder and that the service has received queries"
         raise InvalidInput(Problem("ledger", "has no records", remedy=remedy))
     return TimeWindow(start_s=start_s, end_s=end_s, source="ledger", paused_s=paused_s)
 
 
 def strange_tier(tier: int) -> Problem:
     """The problem of an answer from a tier that the plan does not have."""
-    return Problem("ledger or bench", "the plan has no such tier", f"an answer of tier {tier + 1}", REMEDY)
+    return Problem("ledger or bench", "the plan has no such tier", f"an answer from tier {tier + 1}", REMEDY)
 
 
 def _strange_node(node_type: str) -> Problem:
-    return Problem("ledger", "the plan rents no such node type", node_type, REMEDY)
+    return Problem("ledger", "the plan has no such instance type", node_type, REMEDY)

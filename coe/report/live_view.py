@@ -28,7 +28,7 @@ from coe.report.types import Basis, Latency, Report, ServedQueries, TimeWindow
 from coe.types import Plan
 from coe.types.base import significant
 
-PERIODS = {"minute": "in the last minute", "hour": "in the last hour", "all": "since the start"}
+PERIODS = {"minute": "in the last minute", "hour": "in the last hour", "all": "since startup"}
 SHORTEST_S = 15.0
 """The shortest part of a minute that has a rate."""
 FEWEST_ANSWERS = 100
@@ -177,10 +177,14 @@ def _least_accuracy(plan: Plan) -> float | None:
 
 def accuracy_in_words(plan: Plan) -> str:
     """``98.9% right; at most 1.50 points less accurate than large, 95% sure``."""
-    right, claim = f"{formatting.percent(plan.stats.accuracy)} right on labelled rows", plan.cascade.certificate
+    right, claim = f"{formatting.percent(plan.stats.accuracy)} accuracy on labeled rows", plan.cascade.certificate
     if plan.workload.is_label_free and claim is not None:
         right = f"{claim.losses:,} of {claim.items:,} held-out answers differed"
-    return f"{right}; {claimed(claim)}, {1 - claim.delta:.0%} sure" if claim is not None else f"{right}; not certified"
+    return (
+        f"{right}; {claimed(claim)}, with {1 - claim.delta:.0%} confidence"
+        if claim is not None
+        else f"{right}; not certified"
+    )
 
 
 def _calls(running: RunningTotals, tally: PeriodTotals, seconds: float) -> Iterable[LiveCalls]:
@@ -257,29 +261,29 @@ def _alarms(running: RunningTotals, view: LiveView, raised: Mapping[str, str]) -
     if view.audits is not None and view.audits.verdict == "drift":
         since = "" if view.audits.drift_since_s is None else f", since {formatting.moment(view.audits.drift_since_s)}"
         yield (
-            f"Drift: {view.audits.says}{since}. Likely cause: queries are no longer like the data. "
-            "Next: add new labelled rows to the data, then coe check"
+            f"Drift: {view.audits.says}{since}. Likely cause: the queries no longer match the calibration data. "
+            "Next: add new labeled rows to the data, then run coe check"
         )
     hour, minute = view.window("hour"), view.window("minute")
     cause = _cause(running, hour, minute, raised)
     if hour.failed:
         since = _since(running.broken_since_s(lambda minute: minute.failed > 0))
         share = formatting.percent(hour.failed / hour.requests)
-        yield f"{hour.failed} of {hour.requests} queries of the last hour got no answer ({share}){since}. {cause}"
+        yield f"{hour.failed} of {hour.requests} queries in the last hour failed ({share}){since}. {cause}"
     disputed = sum(tier.fallback for tier in hour.tiers)
     if disputed > 0.01 * hour.requests:
         since = _since(running.broken_since_s(lambda minute: sum(minute.fallback) > 0))
         yield (
-            f"{disputed} of {hour.requests} answers of the last hour came from models that disagreed, as the next tier was "
-            f"late or failed: the certificate does not cover them{since}. {cause}"
+            f"{disputed} of {hour.requests} answers in the last hour came from models that disagreed, because the "
+            f"next tier was late or failed; the certificate does not cover them{since}. {cause}"
         )
     enough = hour.requests >= FEWEST_ANSWERS
     promised_s = plan.workload.latency_s
     # where over 1% had no answer there is no such time, and the first alarm says how many
     if enough and hour.p99_s is not None and hour.p99_s > promised_s and plan.workload.latency_quantile >= 0.99:
         observed = (
-            f"99% of the last hour's queries were answered within {formatting.seconds(hour.p99_s)}, "
-            f"{formatting.seconds(hour.p99_s - promised_s)} more than promised"
+            f"The p99 latency in the last hour was {formatting.seconds(hour.p99_s)}, "
+            f"{formatting.seconds(hour.p99_s - promised_s)} above the SLO"
         )
 
         def is_late(minute: PeriodTotals) -> bool:
@@ -289,14 +293,14 @@ def _alarms(running: RunningTotals, view: LiveView, raised: Mapping[str, str]) -
         yield f"{observed}{_since(running.broken_since_s(is_late))}. {cause}"
     if minute.requests >= FEWEST_ANSWERS and minute.rate_per_s > 1.2 * view.planned_rate_per_s:
         planned = significant(view.planned_rate_per_s)
-        yield f"{significant(minute.rate_per_s)} answers per second in the last minute, and {planned} planned."
+        yield f"Throughput in the last minute: {significant(minute.rate_per_s)} queries/s (planned for {planned})."
     yield from (formatting.unpriced(row.member, row.unpriced) for row in view.window("all").calls if row.unpriced)
     for row in hour.calls:
         if row.calls and row.failed + row.late > 0.01 * row.calls:
             lost = formatting.number(row.failed + row.late)
-            why = f"; the last exception: {raised[row.member]}" if row.member in raised else ""
+            why = f"; last exception: {raised[row.member]}" if row.member in raised else ""
             yield (
-                f"{lost} of {formatting.number(row.calls)} calls of {row.member} on {row.node_type} failed or were late{why}."
+                f"{lost} of {formatting.number(row.calls)} calls to {row.member} on {row.node_type} failed or were late{why}."
             )
 
 
@@ -338,11 +342,11 @@ def report_so_far(running: RunningTotals, notes: Sequence[str] = ()) -> Report:
     if running.routers > 1:
         remedy = "run `coe report`, which reads all ledgers"
         raise InvalidInput(
-            Problem("report", f"needs the answers of all {running.routers} routers of the service", remedy=remedy)
+            Problem("report", f"needs the records of all {running.routers} routers of the service", remedy=remedy)
         )
     window = TimeWindow(start_s=running.started_s, end_s=running.end_s, source="ledger")
     if window.seconds <= 0:
-        raise InvalidInput(Problem("report", "needs a record at least, and nothing has happened so far"))
+        raise InvalidInput(Problem("report", "needs at least one record, but there are none yet"))
     served = ServedQueries(
         requests=total.answers + total.failed,
         answered=total.answers,
@@ -356,7 +360,7 @@ def report_so_far(running: RunningTotals, notes: Sequence[str] = ()) -> Report:
     bill = bill_of(plan, running.rented(window.end_s), total.calls, total.answers, window)
     audits = running.audits.figures(sum(row.usd_audits for row in bill[1]))
     result = assembled(plan, window, served, _latency(running, total), bill, total.answered, Quality(audits=audits))
-    off = f"Response times are counted in buckets, so quantiles are within {100 * ACCURACY:g}%."
+    off = f"Latencies are counted in histogram buckets, so quantiles are accurate to within {100 * ACCURACY:g}%."
     return result.model_copy(update={"notes": (*result.notes, *notes, off)})
 
 

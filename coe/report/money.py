@@ -72,8 +72,8 @@ class Monthly(ExtendedModel):
         if self.mistakes_usd is None:
             return ""
         alone = self.single is not None and self.single_mistakes_usd is not None and not self.is_single
-        theirs = f", those of {self.single} {dollars(self.single_mistakes_usd or 0.0)}" if alone else ""
-        return f"Of that, mistakes cost {dollars(self.mistakes_usd)}{theirs}, if they are as frequent as on your rows."
+        theirs = f" ({self.single}: {dollars(self.single_mistakes_usd or 0.0)})" if alone else ""
+        return f"This includes {dollars(self.mistakes_usd)} for misclassifications{theirs}, at the error rates on your data."
 
     @property
     def title(self) -> str:
@@ -94,7 +94,7 @@ class Monthly(ExtendedModel):
         if self.is_single:
             return f"One model is enough: {self.single} alone costs {costs}."
         if self.single_usd is None or self.saved is None:
-            return f"{_capital(costs)}. No single model keeps these promises on these machines."
+            return f"{_capital(costs)}. No single model meets the requirements on these instance types."
         alone = f"{dollars(self.single_usd)} for {self.single_in_words}"
         if self.is_same:
             return f"Nothing saved: {self.what} costs {costs}, as does {self.single_in_words}."
@@ -215,7 +215,7 @@ def usd_range(plan: Plan) -> tuple[float, float] | None:
 def _basis(plan: Plan, *, is_planned: bool) -> str:
     """is_planned: the dollars are the plan's, and not those of a bill."""
     if any(offer.market == "simulated" for offer in plan.offers):
-        return "The machines are simulated: read the dollars as an example."
+        return "The nodes are simulated, so the costs are only illustrative."
     estimates = [origin for origin in plan.profile_origins.values() if origin.startswith("estimated")]
     if not estimates:
         return ""
@@ -224,11 +224,11 @@ def _basis(plan: Plan, *, is_planned: bool) -> str:
         low, high = map(dollars, ends)
         start = "Estimated from the timings in coe.yaml" if is_given else "Estimated timings"
         if low == high:
-            return f"{start}; {low} holds within their error. To measure them: coe plan --measure ADDRESS"
-        return f"{start}: {low} to {high} a month. To narrow that: coe plan --measure ADDRESS"
+            return f"{start}; the cost stays at {low} within their margin of error. To measure them: coe plan --measure ADDRESS"
+        return f"{start}: {low} to {high} a month. To narrow the range: coe plan --measure ADDRESS"
     if is_given:
         return "Estimated from the timings in coe.yaml."
-    return "Estimated: the models were timed on this machine, not on those to rent."
+    return "Estimated: the models were timed on this machine, not on the planned instance types."
 
 
 def _capital(text: str) -> str:

@@ -27,48 +27,48 @@ def notes_on(
     """Notes that a reader needs to judge the figures."""
     if against is not None:
         planned = significant(served.planned_rate_per_s, 4)
-        yield f"The dollars of {against.member} alone are planned, for {planned}/s; it was not run."
+        yield f"The cost of {against.member} alone comes from the plan, at {planned}/s; that model was not run alone."
         if against.is_uncertified:
-            yield f"{against.member} alone has no certificate: it was only accurate enough on the sample."
+            yield f"{against.member} alone is not certified: it only met the accuracy target on the sample."
     if served.failed:
         failed = f"{served.failed} of {served.requests} requests failed"
-        yield f"{failed}. The response times count them as never answered; the accuracy leaves them out."
+        yield f"{failed}. They count as unanswered in the latency figures and are excluded from the accuracy."
     if served.degraded:
         yield (
-            f"{served.degraded} answers lacked a vote, or came from models that disagreed since the next tier was late: "
-            "the certificate does not cover them."
+            f"{served.degraded} answers were degraded (a vote was missing, or the models disagreed and the next tier "
+            "was late); the certificate does not cover them."
         )
     if served.unaccounted:
         yield f"{served.unaccounted} answers or records are missing from the ledger, so their calls are not billed here."
     if served.other:
-        yield f"{served.other} answers in the window went to other clients; dollars per query count them."
+        yield f"{served.other} answers in this period went to other clients; the cost per query includes them."
     yield from _load_notes(served, latency)
     yield from _node_notes(plan, nodes, window)
     wasted = sum(row.usd_wasted for row in calls)
     if wasted > 0:
         count = formatting.number(sum(row.late + row.failed + row.cancelled for row in calls))
-        yield f"Calls that were late, failed or cancelled ({count}) are billed: {formatting.usd(wasted)}."
+        yield f"The cost includes {formatting.usd(wasted)} for late, failed or canceled calls ({count})."
     yield from (formatting.unpriced(row.member, row.unpriced) for row in calls if row.unpriced)
     if saved := sum(row.saved_items for row in calls):
         usd = sum(row.saved_items * (row.usd + row.usd_fees) / row.items for row in calls if row.items)
         what = "busy time and fees" if any(row.usd_fees for row in calls) else "busy time"
-        yield f"Early decisions saved {formatting.number(saved)} questions to members, about {formatting.usd(usd)} of {what}."
+        yield f"Early decisions saved {formatting.number(saved)} model calls, about {formatting.usd(usd)} of {what}."
 
 
 def _load_notes(served: ServedQueries, latency: Latency | None) -> Iterable[str]:
     ratio = served.rate_per_s / served.planned_rate_per_s
     if served.requests and not 0.8 <= ratio <= 1.2:
         answered, planned = significant(served.rate_per_s, 4), significant(served.planned_rate_per_s, 4)
-        rates = f"{answered} queries per second were answered, and {planned} planned"
-        yield f"{rates}. The machines cost the same, so each query paid for {'more' if ratio < 1 else 'less'} of them."
+        rates = f"Throughput was {answered} queries/s (planned for {planned})"
+        yield f"{rates}. Node costs are fixed, so the cost per query is {'higher' if ratio < 1 else 'lower'} than planned."
     if latency is not None and latency.observed_s is not None and latency.observed_s > 1.01 * latency.bound_s:
         times = (
-            f"{formatting.seconds(latency.observed_s)} and the plan's upper bound {formatting.seconds(latency.bound_s)}"
+            f"{formatting.seconds(latency.observed_s)}, above the plan's bound of {formatting.seconds(latency.bound_s)}"
         )
         yield f"The observed {100 * latency.quantile:.4g}% latency was {times}: the service was slower than its profiles."
     if latency is not None and latency.requests * (1 - latency.quantile) < 5:
         share = f"{100 * latency.quantile:.4g}%"
-        yield f"With {latency.requests} requests the {share} quantile rests on fewer than five slow ones."
+        yield f"With {latency.requests} requests, the {share} quantile is based on fewer than five slow requests."
 
 
 def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Iterable[str]:
@@ -76,30 +76,33 @@ def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Ite
     old = [n for n in nodes if n.age_days > OLD_PRICE_DAYS]
     if old:
         which = ", ".join(n.node_type for n in old)
-        yield f"Prices are up to {max(n.age_days for n in old)} days old ({which}); a newer list may change every dollar."
+        yield f"Prices are up to {max(n.age_days for n in old)} days old ({which}); a newer price list may change all costs."
     for node in nodes:
         mean = node.node_hours / window.hours / window.clusters if window.hours > 0 else node.planned
         if abs(mean - node.planned) > UNMETERED * node.planned:
             count = formatting.number(mean, 2)
-            yield f"{count} nodes of {node.node_type} were rented and {node.planned} planned: replicas ran on that many."
+            yield f"Replicas ran on {count} nodes of {node.node_type} ({node.planned} planned), and all of them are billed."
         if node.node_hours and node.unmetered_node_hours > UNMETERED * node.node_hours:
             share = formatting.percent(node.unmetered_node_hours / node.node_hours)
-            yield f"{share} of the time of {node.node_type} is not in the ledger and billed as planned ({node.planned})."
+            yield (
+                f"{share} of the node time of {node.node_type} is missing from the ledger and is billed at the "
+                f"planned node count ({node.planned})."
+            )
         if not math.isclose(node.usd_per_hour, planned[node.node_type], rel_tol=1e-9, abs_tol=1e-12):
             prices = (
-                f"{formatting.usd(node.usd_per_hour)} per hour and planned at {formatting.usd(planned[node.node_type])}"
+                f"{formatting.usd(node.usd_per_hour)} per hour (planned: {formatting.usd(planned[node.node_type])})"
             )
             yield f"{node.node_type} was billed at {prices}."
         if node.usd_idle < -1e-9 * max(node.usd, 1e-12):
-            yield f"{node.node_type} was busy for longer than it was rented, so its idle line is negative."
+            yield f"The busy time of {node.node_type} exceeds its billed time, so its idle cost is negative."
         if node.age_days < 0:
-            yield f"The price of {node.node_type} dates from after the window ({node.date})."
+            yield f"The price of {node.node_type} is dated after the reporting period ({node.date})."
 
 
 def cluster_notes(plan: Plan, unnamed_routers: float) -> Iterable[str]:
     """A note where more routers wrote at once than a cluster has, and their ledgers do not say which cluster is theirs."""
     if unnamed_routers > (1 + UNMETERED) * plan.router.replicas:
         yield (
-            "More routers wrote at once than the plan has, and their ledgers name no cluster: the rent is that of one. "
-            "If there were several, move the files of each into a subfolder of its own."
+            "More routers ran concurrently than the plan has, and their ledgers name no cluster, so only one cluster "
+            "is billed. If there were several clusters, move the files of each into a separate subfolder."
         )

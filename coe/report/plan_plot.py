@@ -29,12 +29,12 @@ def _plan(plan: Plan) -> Any:
         _node(plan, nodes, y, node, count)
     left_out = len(rows) - MAX_ROWS
     if left_out > 0:
-        beside(nodes, 0, MAX_ROWS, f"and {left_out} more kinds of nodes", 9, "soft")
+        beside(nodes, 0, MAX_ROWS, f"and {left_out} more node layouts", 9, "soft")
     nodes.set_yticks(range(min(len(rows), MAX_ROWS)), [_name(n, c) for n, c in rows[:MAX_ROWS]])
     nodes.invert_yaxis()
     nodes.set_xticks([])
     nodes.set_title(
-        f"{plan.cascade.in_words} at {plan.workload.rate_per_s:g} queries/s: who runs where (a box is a device's share)",
+        f"{plan.cascade.in_words} at {plan.workload.rate_per_s:g} queries/s: placement (each box is a share of a device)",
         loc="left",
         fontsize=10,
         color=ink("ink"),
@@ -47,7 +47,7 @@ def _plan(plan: Plan) -> Any:
     bill.margins(x=0.15)
     bare(bill)
     total = formatting.usd(sum(line.usd for line in lines))
-    bill.set_title(f"what is rented, {total} per hour", loc="left", fontsize=10, color=ink("ink"))
+    bill.set_title(f"node cost, {total} per hour", loc="left", fontsize=10, color=ink("ink"))
     return figure
 
 

@@ -108,7 +108,7 @@ def _savings(report: Report) -> str:
     if saving is not None and report.against is not None:
         alone = Part(report.against.in_words, "single", 0.0, single_usd / widest if widest else 0.0)
         rows.append(bar(f"{report.against.in_words}, planned", [alone], texts[1]))
-    return bars(rows, ((name, colour) for name, colour, usd in parts if usd > 0), "Dollars for 1,000 queries.")
+    return bars(rows, ((name, colour) for name, colour, usd in parts if usd > 0), "Cost per 1,000 queries.")
 
 
 def _nodes(report: Report) -> str:
@@ -139,7 +139,7 @@ def _members(report: Report) -> str:
         )
         for c, worth in zip(calls, formatting.usd_column([c.usd_per_1k for c in calls]), strict=True)
     ]
-    return bars(rows, note="Dollars of use for 1,000 queries. The upright line is the plan.")
+    return bars(rows, note="Usage cost per 1,000 queries. The vertical line marks the planned value.")
 
 
 # --- Queries ------------------------------------------------------------------------------------------------------------
@@ -152,12 +152,16 @@ def _tiers(report: Report) -> str:
         reach, accepted = tier.reach or 0.0, tier.accepted or 0.0
         parts = [
             Part("answered here", _colour(tier.tier), 1 - reach, accepted),
-            Part("passed on", "idle", 1 - reach + accepted, reach - accepted),
+            Part("escalated", "idle", 1 - reach + accepted, reach - accepted),
         ]
-        planned = [("passed on, as planned", min(0.998, 1 - tier.reach_predicted + tier.accepted_predicted))]
+        planned = [("planned escalation", min(0.998, 1 - tier.reach_predicted + tier.accepted_predicted))]
         name = f"{'first' if tier.tier == 0 else 'then'} {' + '.join(tier.members)}"
         rows.append(bar(name, parts, formatting.percent(accepted), planned if tier is not tiers[-1] else ()))
-    return bars(rows, note="Share of all queries that each tier answers. The upright line is the plan.") if rows else ""
+    return (
+        bars(rows, note="Share of all queries that each tier answers. The vertical line marks the planned value.")
+        if rows
+        else ""
+    )
 
 
 def _accuracy(report: Report) -> str:
@@ -183,12 +187,15 @@ def _accuracy(report: Report) -> str:
         )
         dot = f'<b style="left:{100 * at(row.accuracy):.2f}%;background:var(--{colour})"></b>'
         name = row.role if row.role == "cascade" else f"{row.role}: {row.name}"
-        marks = [] if floor is None or floor < left else [("promised: at least this", at(floor))]
+        marks = [] if floor is None or floor < left else [("guaranteed minimum", at(floor))]
         found.append(bar(name, parts, formatting.percent(row.accuracy, 2), marks, dot))
-    promised = "" if floor is None else f" The upright line is promised: {formatting.percent(floor, 2)}."
+    promised = (
+        "" if floor is None else f" The vertical line marks the guaranteed minimum: {formatting.percent(floor, 2)}."
+    )
     return bars(
         found,
-        note=f"{report.measure.title()} on the same queries, with 95% intervals, from {formatting.percent(left, 0)}.{promised}",
+        note=f"{report.measure.title()} on the same queries, with 95% confidence intervals. The axis starts at "
+        f"{formatting.percent(left, 0)}.{promised}",
     )
 
 
@@ -206,14 +213,14 @@ def _latency(report: Report) -> str:
     kept = latency.observed_s is not None and latency.observed_s <= latency.promised_s
     promise, colour = 100 * latency.promised_s / right, "good" if kept else "bad"
     thin = 'vector-effect="non-scaling-stroke"'
-    said = f"{100 * latency.quantile:.4g}% are promised within {formatting.seconds(latency.promised_s)}"
+    said = f"{100 * latency.quantile:.4g}% within {formatting.seconds(latency.promised_s)}"
     return (
         f'<figure><svg class=curve viewBox="0 0 100 100" preserveAspectRatio="none" role="img" aria-label="{escape(said)}">'
         f'<path d="{path}L100 {height:.2f}L100 100Z" fill="var(--tier1)" fill-opacity=".15"/>'
         f'<path d="{path}L100 {height:.2f}" fill="none" stroke="var(--tier1)" stroke-width="2.2" {thin}/>'
         f'<line x1="{promise:.2f}" x2="{promise:.2f}" y1="0" y2="100" stroke="var(--{colour})" stroke-width="2.2" {thin}/></svg>'
         f"<div class=ends><span>0 s</span><span>{escape(formatting.seconds(right))}</span></div>"
-        f"<figcaption>Share of requests answered within a time. The upright line is the promise: {escape(said)}.</figcaption>"
+        f"<figcaption>Cumulative distribution of latency. The vertical line marks the SLO: {escape(said)}.</figcaption>"
         "</figure>\n"
     )
 

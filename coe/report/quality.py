@@ -154,11 +154,12 @@ def _rate_interval(claim: Claim, lost: int, gained: int, n: int) -> tuple[float,
     return -excess_upper_bound(gained, lost, n, tail), excess_upper_bound(lost, gained, n, tail)
 
 
-def claimed(certificate: Certificate) -> str:
-    """The claim of a certificate, without its confidence."""
+def claimed(certificate: Certificate, *, is_stable: bool = False) -> str:
+    """The claim of a certificate, without its confidence. is_stable: worded as in earlier releases' JSON reports."""
     reference, epsilon = certificate.reference, certificate.epsilon
     if certificate.claim == "excess":
-        by_class = f", and finds {certificate.of_classes}" if certificate.classes else ""
+        limits = f"finds {certificate.of_classes}" if is_stable else certificate.recall_limits
+        by_class = f", and {limits}" if certificate.classes else ""
         return f"at most {formatting.points(epsilon)} less accurate than {reference}{by_class}"
     if certificate.claim == "disagreement":
         return f"differs from {reference} on at most {formatting.percent(epsilon)}"
@@ -177,13 +178,14 @@ def claim_in_words(plan: Plan) -> str:
     """The claim of the plan's certificate and its evidence, in words."""
     claim = plan.cascade.certificate
     if claim is None:
-        return "none: no certified claim about accuracy is made"
+        return "none; the accuracy is not certified"
     counts = f"{claim.losses} of {claim.items} {claim.split} items"
     if claim.claim == "excess":
         counts = f"{claim.losses} lost and {claim.gains} gained of {claim.items} {claim.split} items"
     of_queries = "" if claim.claim == "excess" else " of queries"
     return (
-        f"with {formatting.percent(1 - claim.delta, 0)} confidence, {claimed(claim)}{of_queries} ({counts}, upper bound "
+        f"with {formatting.percent(1 - claim.delta, 0)} confidence, {claimed(claim, is_stable=True)}{of_queries} "
+        f"({counts}, upper bound "
         f"{formatting.percent(claim.upper_bound, 2)}; {claim.method})"
     )
 

@@ -261,14 +261,14 @@ def _refuse_other_labels(bench: Bench, asked: CompactQueries) -> None:
         first = int(np.flatnonzero(differ)[0])
         item, label = bench.answers[first].item, bench.answers[first].label
         found = f"item '{item}' is {label} for the client and {recorded[first]} in the predictions"
-        remedy = "give the predictions of the data that was sent"
+        remedy = "pass the predictions for the data that was sent"
         raise InvalidInput(Problem("bench and predictions", "must agree on every label", found, remedy))
 
 
 def refuse_other_classes(plan: Plan, table: PredictionTable | None) -> None:
     """Raise `InvalidInput` for predictions of another task."""
     if table is not None and table.classes != plan.pool.classes:
-        remedy = "give the predictions that the plan was made from"
+        remedy = "pass the predictions that the plan was made from"
         raise InvalidInput(Problem("predictions", "must have the classes of the plan's pool", remedy=remedy))
 
 

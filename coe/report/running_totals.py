@@ -221,7 +221,7 @@ class RunningTotals:
             self._move_on(now_s)
         if isinstance(record, Answer):
             if record.answer != MISSING_VOTE and not 0 <= record.tier < self._tiers:
-                raise _stranger(f"an answer of tier {record.tier + 1}")
+                raise _stranger(f"an answer from tier {record.tier + 1}")
             self._answers.append(record)
             if self.audits.settings is not None:
                 self.audits.add(record)
@@ -232,7 +232,7 @@ class RunningTotals:
             self._fresh.end_s = max(self._fresh.end_s, record.start_s + record.busy_s)
         elif isinstance(record, NodeSpan):
             if record.node_type not in self._nodes:
-                raise _stranger(f"node type '{record.node_type}'")
+                raise _stranger(f"instance type '{record.node_type}'")
             self._add_span(record)
         else:
             self.audits.add(record)
@@ -355,4 +355,4 @@ class RunningTotals:
 
 
 def _stranger(found: str) -> InvalidInput:
-    return InvalidInput(Problem("record", "must be of the plan that is served", found))
+    return InvalidInput(Problem("record", "must belong to the plan being served", found))

@@ -97,7 +97,7 @@ def _savings(report: Report) -> Section:
             None if saving is None else saving.baseline_usd_per_1k,
         ),
         (
-            "1,000 right answers" if report.measure == "accuracy" else "1,000 agreeing answers",
+            "1,000 correct answers" if report.measure == "accuracy" else "1,000 agreeing answers",
             bill.usd_per_1k_correct,
             bill.usd_per_1k_correct_predicted,
             None if saving is None else saving.baseline_usd_per_1k_correct,
@@ -105,24 +105,24 @@ def _savings(report: Report) -> Section:
     ):
         money = formatting.usd_column([paid, planned, single])
         rows.append(TableRow((what, *money[:2], money[2] if single is not None else "-")))
-    name = "one model alone" if against is None else against.in_words
-    return Section("savings", "What it costs", Table(("", "paid", "planned for this load", name), "lrrr", tuple(rows)))
+    name = "single model" if against is None else against.in_words
+    return Section("savings", "Cost", Table(("", "actual", "planned", name), "lrrr", tuple(rows)))
 
 
 def _promises(report: Report) -> Section:
     verdicts: dict[bool | None, tuple[str, Tone]] = {
-        True: ("kept", "good"),
+        True: ("met", "good"),
         False: ("MISSED", "bad"),
         None: ("unknown", "plain"),
     }
     rows = tuple(
         TableRow((p.name, verdicts[p.kept][0], p.promised, p.observed), verdicts[p.kept][1]) for p in report.promises
     )
-    table = Table(("promise", "verdict", "promised", "observed"), "llll", rows)
+    table = Table(("objective", "status", "target", "observed"), "llll", rows)
     sentences = [f"Certificate: {report.certificate}."]
     if any(p.kept is False and p.name in ("latency", "answers") for p in report.promises):
         sentences.insert(0, _cause(report))
-    return Section("promises", "Promises", table, tuple(sentences))
+    return Section("promises", "Guarantees and SLOs", table, tuple(sentences))
 
 
 def _cause(report: Report) -> str:
@@ -159,10 +159,10 @@ def _bill(report: Report) -> Section:
         *(row(i, line) for i, line in enumerate(report.usage_lines)),
         total(len(lines), "= usage", usage.usd),
         *(row(n + i, line) for i, line in enumerate(report.other_lines)),
-        total(len(lines) + 1, "= allocation, the bill", bill.usd),
+        total(len(lines) + 1, "= total (allocation)", bill.usd),
     )
-    titles = ("line", "quantity", "unit", "unit price", "dollars", "per 1,000", "part")
-    return Section("bill", "Where the dollars went", Table(titles, "lrlrrrr", rows, essential=(0, 4, 5, 6)))
+    titles = ("item", "quantity", "unit", "unit price", "cost", "per 1,000", "share")
+    return Section("bill", "Cost breakdown", Table(titles, "lrlrrrr", rows, essential=(0, 4, 5, 6)))
 
 
 def _cloud(report: Report) -> Section:
@@ -171,13 +171,15 @@ def _cloud(report: Report) -> Section:
     total = report.cost("allocation").usd + sum(line.usd or 0.0 for line in lines)
     *amounts, in_all = formatting.usd_column([*(line.usd for line in lines), total])
     rows = [TableRow((KINDS[line.kind], usd, line.source)) for line, usd in zip(lines, amounts, strict=True)]
-    rows += [TableRow(("= with the bill", in_all, "as paid: --cloud-export PATH"), "sum")] if lines else []
-    return Section("cloud", "Besides machines, estimated", Table(("line", "dollars", "source"), "lrl", tuple(rows)))
+    rows += (
+        [TableRow(("= total with nodes", in_all, "for actual charges: --cloud-export PATH"), "sum")] if lines else []
+    )
+    return Section("cloud", "Other cloud charges (estimated)", Table(("item", "cost", "source"), "lrl", tuple(rows)))
 
 
 def _tiers(report: Report) -> Section:
     rows = tuple(TableRow((str(t.tier + 1), " + ".join(t.members), t.rule, *_tier_figures(t))) for t in report.tiers)
-    titles = ("tier", "members", "answers if", "reach", "planned", "passes on", "planned", report.measure, "planned")
+    titles = ("tier", "models", "answers if", "reach", "planned", "escalated", "planned", report.measure, "planned")
     return Section("tiers", "Tiers", Table(titles, "lllrrrrrr", rows, essential=(0, 1, 2, 3, 4, 7)))
 
 
@@ -200,13 +202,11 @@ MAX_CLASSES = 12
 
 def _classes(report: Report) -> Section:
     """The rows found of each class, since accuracy and bill do not show a rare one."""
-    title = "What is found of each class"
+    title = "Recall by class"
     if not report.classes:
         if len(report.tiers) == 1:  # nothing to lose against the one model
             return Section("classes", title)
-        says = (
-            "Unknown: these queries have no labels, and none was audited. Next: coe bench, or `service: {audits: ...}`."
-        )
+        says = "Unknown: these queries have no labels, and none were audited. Run coe bench, or set `service: {audits: ...}`."
         return Section("classes", title, sentences=(says,))
     is_labelled, shown = report.classes[0].known_by == "labels", report.classes[:MAX_CLASSES]
     rows = tuple(
@@ -222,15 +222,18 @@ def _classes(report: Report) -> Section:
         for each in shown
     )
     last = " + ".join(report.tiers[-1].members)
-    says = f"Of queries that were answered early and audited: the class is what {last} says, since they have no labels."
+    says = f"Based on audited early answers. These have no labels, so the answer of {last} is used as the true class."
     more = len(report.classes) - len(shown)
-    sentences = (*(() if is_labelled else (says,)), *((f"And {more} more classes, which lose less.",) if more else ()))
+    sentences = (
+        *(() if is_labelled else (says,)),
+        *((f"{more} more classes with smaller losses are not shown.",) if more else ()),
+    )
     titles = (
         "class",
-        "audited" if not is_labelled else "labelled" if report.measure == "accuracy" else "queries",
-        "found",
-        "share",
-        "by the reference" if is_labelled else last,
+        "audited" if not is_labelled else "labeled" if report.measure == "accuracy" else "queries",
+        "correct",
+        "recall",
+        "reference recall" if is_labelled else last,
     )
     return Section("classes", title, Table(titles, "lrrrr", rows), sentences)
 
@@ -255,8 +258,8 @@ def _members(report: Report) -> Section:
             formatting.number(bad, 1),
         )
         rows.append(TableRow(cells))
-    titles = ("member", "calls", "items", "batch", "plan", "busy/item", "plan", "per 1,000", "plan", "not ok")
-    return Section("members", "Members", Table(titles, "lrrrrrrrrr", tuple(rows)))
+    titles = ("model", "calls", "items", "batch", "plan", "busy/item", "plan", "per 1,000", "plan", "errors")
+    return Section("members", "Models", Table(titles, "lrrrrrrrrr", tuple(rows)))
 
 
 def _predicted(report: Report) -> Section:
@@ -267,11 +270,11 @@ def _predicted(report: Report) -> Section:
     if report.mismatch is not None:
         m = report.mismatch
         same = m.answers == m.tiers == 0
-        verdict = "all agree in answer and tier" if same else f"{m.answers} answers and {m.tiers} tiers differ"
+        verdict = "all have the same answer and tier" if same else f"{m.answers} answers and {m.tiers} tiers differ"
         example = "" if same else f" (first: {', '.join(m.examples)})"
         sentences.append(f"{m.compared:,} live answers compared with the offline cascade: {verdict}{example}.")
-    table = Table(("figure", "predicted", "metered", "off by"), "lrrr", rows)
-    return Section("predicted", "Predicted and metered", table, tuple(sentences))
+    table = Table(("metric", "predicted", "measured", "difference"), "lrrr", rows)
+    return Section("predicted", "Predicted and measured", table, tuple(sentences))
 
 
 def _pair(c: PlannedAndMetered) -> tuple[str, str]:
@@ -297,7 +300,7 @@ def _accuracy(report: Report) -> Section:
     return Section(
         "accuracy",
         report.measure.capitalize(),
-        Table(("who", report.measure, "95% interval", "queries", "from"), "lrrrl", rows),
+        Table(("model", report.measure, "95% interval", "queries", "source"), "lrrrl", rows),
     )
 
 
@@ -319,20 +322,20 @@ def _audits(report: Report) -> Section:
         f"{a.failed} + {a.skipped}",
     )
     titles = (
-        "compared",
+        "audited",
         "differing",
-        "of all",
-        "bounds at all times",
+        "rate",
+        "anytime-valid bounds",
         "allowed",
-        "alarm",
-        "verdict",
-        "dollars",
+        "alert above",
+        "status",
+        "cost",
         "failed + skipped",
     )
     says = (
         (f"{a.says}.",)
         if a.drift_since_s is None
-        else (f"{a.says}.", f"First shown at {formatting.moment(a.drift_since_s)}.")
+        else (f"{a.says}.", f"First detected at {formatting.moment(a.drift_since_s)}.")
     )
     return Section("audits", "Shadow audits", Table(titles, "rrrrrrlrr", (TableRow(cells, tones[a.verdict]),)), says)
 
@@ -352,8 +355,8 @@ def _latency(report: Report) -> Section:
         )
     )
     share = f"{100 * latency.quantile:.4g}%"
-    titles = ("p50", "p95", "p99", "max", f"promised for {share}", "plan's bound", "in time")
-    return Section("latency", f"Latency, seen by the {latency.source}", Table(titles, "rrrrrrr", (row,)))
+    titles = ("p50", "p95", "p99", "max", f"SLO for {share}", "planned bound", "within SLO")
+    return Section("latency", f"Latency, measured at the {latency.source}", Table(titles, "rrrrrrr", (row,)))
 
 
 def _nodes(report: Report) -> Section:
@@ -380,25 +383,25 @@ def _nodes(report: Report) -> Section:
         for i, n in enumerate(report.nodes)
     )
     titles = (
-        "node type",
+        "instance type",
         "accelerator",
         "market",
         "region",
         "nodes",
         "node-h",
         "$/node-h",
-        "dollars",
+        "cost",
         "idle",
-        "price of",
+        "price date",
     )
     cited = tuple(f"{marks[s]} {s[0]}, {_age(s[1], s[2])}." for s in sources)
-    declared = "Accelerators are named and priced as the price list declares them; nothing here detects the hardware."
+    declared = "Accelerator names and prices come from the price list; the report does not detect hardware."
     return Section("nodes", "Nodes and prices", Table(titles, "llllrrrrrl", rows), (*cited, declared))
 
 
 def _age(day: str, age_days: int) -> str:
     when = (
-        "of the same day"
+        "current"
         if age_days == 0
         else f"{abs(age_days)} day{'' if abs(age_days) == 1 else 's'} {'old' if age_days > 0 else 'ahead'}"
     )

@@ -58,7 +58,7 @@ from coe.types.tables import PredictionTable
 __all__ = ["Report", "gather", "summarise", "summarised"]
 
 BASES: tuple[Basis, Basis] = ("usage", "allocation")
-NOTHING_ANSWERED = "Nothing was answered in this window, so there is no saving to state."
+NOTHING_ANSWERED = "No queries were answered in this period, so savings cannot be computed."
 SAME = 0.005
 """Savings below this share are called none."""
 
@@ -141,7 +141,10 @@ def _client_notes(bench: Bench | None) -> tuple[str, ...]:
     """Notes on the reliability of a client's own latencies."""
     if bench is None or bench.has_kept_up:
         return ()
-    return (f"The client could not keep up: queries left up to {bench.late_p99_s:.3f} s late. Latencies are too high.",)
+    return (
+        f"The client could not keep up and sent queries up to {bench.late_p99_s:.3f} s late, so the latencies are "
+        "overestimated.",
+    )
 
 
 def _asked(
@@ -413,7 +416,7 @@ def _promises(plan: Plan, served: ServedQueries, latency: Latency | None, qualit
             kept=None if quality.on_balance is None else _KEPT[quality.on_balance.verdict],
         )
     claim, loss = plan.cascade.certificate, quality.loss
-    unknown = "see the audits, or after a bench: coe report --bench" if work.is_label_free else UNLABELLED
+    unknown = "see the audits, or run coe bench, then coe report --bench" if work.is_label_free else UNLABELLED
     if claim is not None:
         yield PromiseResult(
             name="differs" if work.is_label_free else "certificate",
@@ -437,13 +440,13 @@ def _promises(plan: Plan, served: ServedQueries, latency: Latency | None, qualit
 
 def _latency_observed(latency: Latency | None, quantile: str) -> str:
     if latency is None:
-        return "nothing was asked"
+        return "no queries"
     if latency.observed_s is None:
-        return f"fewer than {quantile} were answered at all"
+        return f"fewer than {quantile} were answered"
     return f"{quantile} within {formatting.seconds(latency.observed_s)}"
 
 
-UNLABELLED = "no labels; after a bench: coe report --bench"
+UNLABELLED = "no labels; run coe bench, then coe report --bench"
 
 _KEPT = {"held": True, "contradicted": False, "not contradicted": None}
 """A loss above the promised one breaks the promise only where it is too large for chance."""
@@ -455,4 +458,4 @@ def _lost_in_words(loss: AccuracyLoss | None) -> str:
     if not loss.rate:
         return "equal"
     found = f"{formatting.points(abs(loss.rate))} {'below' if loss.rate > 0 else 'above'}"
-    return f"{found}, which may be chance" if loss.verdict == "not contradicted" else found
+    return f"{found} (not significant)" if loss.verdict == "not contradicted" else found

@@ -19,7 +19,7 @@ WIDTH = 80
 GAP = 2
 ON_ONE_SCREEN = ("savings", "promises", "bill", "cloud", "tiers", "classes", "audits", "notes")
 """Keys of the sections that a terminal gets."""
-MORE = "Models, latency, {measure} and prices in detail: coe report --html report.html"
+MORE = "For details on models, latency, {measure} and prices: coe report --html report.html"
 
 
 def render_text(report: Report) -> str:
@@ -35,10 +35,10 @@ def render_history(bills: Sequence[Report]) -> str:
     """A line for each bill, and their sum, as plain text; then what the sum lacks, and the basis of the dollars."""
     notes = [note for bill in bills for note in bill.ledger_notes if note != BUCKETED]
     if besides := sum(line.usd or 0.0 for bill in bills for line in bill.cloud_lines):
-        notes.append(f"The cloud charges about {formatting.usd(besides)} besides machines: coe report --month YYYY-MM")
+        notes.append(f"Other cloud charges add about {formatting.usd(besides)}; see coe report --month YYYY-MM")
     bases = [bill.month.basis for bill in bills if bill.month is not None and bill.month.basis]
     unpriced = sum(row.unpriced for bill in bills for row in bill.calls)
-    unknown = [f"The price of {unpriced:,} requests is unknown: they are not in the sum."] if unpriced else []
+    unknown = [f"The total excludes {unpriced:,} requests whose price is unknown."] if unpriced else []
     paid = [bill.cost("allocation").usd for bill in bills]
     answers = [bill.served.answered + bill.served.other for bill in bills]
     money = formatting.usd_column([*paid, sum(paid)])
@@ -46,22 +46,24 @@ def render_history(bills: Sequence[Report]) -> str:
         TableRow((formatting.moment(bill.window.start_s), f"{count:,}", usd, cascade(bill)))
         for bill, count, usd in zip(bills, answers, money, strict=False)
     ]
-    total = TableRow(("= all", f"{sum(answers):,}", money[-1], ""), "sum")
-    table = Table(("since", "answers", "paid", "asked"), "lrrl", (*rows, total))
+    total = TableRow(("= total", f"{sum(answers):,}", money[-1], ""), "sum")
+    table = Table(("since", "answers", "cost", "cascade"), "lrrl", (*rows, total))
     said = tuple(dict.fromkeys([*notes, *bases, *unknown]))
-    return in_text([], [Section("history", "Every plan that was served", table, said)])
+    return in_text([], [Section("history", "All deployed plans", table, said)])
 
 
 def render_statement(statement: Statement) -> str:
     """A statement as plain text: its sum, and its dollars by kind, by model and by team."""
     spent = sorted((c for c in statement.charges if c.kind != "savings"), key=lambda c: list(KINDS).index(c.kind))
     time = formatting.span(min(c.start_s for c in statement.charges), max(c.end_s for c in statement.charges))
-    head = [f"{formatting.usd(sum(c.usd for c in spent))} in all, {time}."]
+    head = [f"{formatting.usd(sum(c.usd for c in spent))} in total, {time}."]
     if saved := [c.saved_usd for c in statement.charges if c.saved_usd is not None]:
         verb = "saved" if sum(saved) >= 0 else "lost"
-        head.append(f"About {formatting.usd(abs(sum(saved)))} {verb} against one model alone, at the plan's prices.")
+        head.append(
+            f"About {formatting.usd(abs(sum(saved)))} {verb} compared with a single model, at the plan's prices."
+        )
     kinds = grouped(spent, lambda c: (f"machines, {c.pricing}" if c.kind == "machines" else KINDS[c.kind], c.source))
-    parts = [Section("kinds", "By kind", _sums(("line", "source"), kinds))]
+    parts = [Section("kinds", "By category", _sums(("item", "source"), kinds))]
     for name in ("model", "team", "region"):
         if len(groups := grouped(spent, attrgetter(name))) > 1:
             parts.append(

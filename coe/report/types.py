@@ -373,10 +373,8 @@ class Report(ExtendedModel):
     @property
     def missed(self) -> tuple[str, ...]:
         """Every promise that was broken, in words; empty where all were kept or could not be observed."""
-        return tuple(
-            f"{p.name}: promised {p.promised}, observed {p.observed}" for p in self.promises if p.kept is False
-        )
+        return tuple(f"{p.name}: target {p.promised}, observed {p.observed}" for p in self.promises if p.kept is False)
 
     def __str__(self) -> str:
-        words = {True: "kept", False: "MISSED", None: "unknown"}
+        words = {True: "met", False: "MISSED", None: "unknown"}
         return "\n".join([*self.verdict, *(f"{words[p.kept]}: {p.promised}; {p.observed}" for p in self.promises)])

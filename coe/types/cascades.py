@@ -72,13 +72,13 @@ class Tier(FrozenModel):
 
     @model_validator(mode="after")
     def _is_a_real_gate(self) -> Self:
-        refuse_repeats(list(self.members), "members", "asking a model twice gives the same answer twice")
+        refuse_repeats(list(self.members), "members", "calling a model twice gives the same answer")
         k = len(self.members)
         if self.rule == "both":
             if (self.quorum is None) != (self.threshold is None):
-                raise ValueError("rule 'both' takes a quorum (votes) and a threshold (score), and here is only one")
+                raise ValueError("rule 'both' needs a quorum (votes) and a threshold (score), but only one is set")
         elif self.quorum is not None and self.threshold is not None:
-            raise ValueError("give quorum (votes) or threshold (score), not both; rule 'both' asks for the two")
+            raise ValueError("set quorum (votes) or threshold (score), not both; only rule 'both' takes both")
         elif self.rule == "vote" and self.threshold is not None:
             raise ValueError(f"rule 'vote' takes an integer quorum (1..{k}), got threshold {self.threshold}")
         elif self.rule != "vote" and self.quorum is not None:
@@ -86,9 +86,13 @@ class Tier(FrozenModel):
                 f"rule '{self.rule}' takes a threshold, got quorum {self.quorum}; only 'vote' and 'both' have a quorum"
             )
         if self.quorum is not None and self.quorum > k and self.carry == 0:
-            raise ValueError(f"quorum {self.quorum} is more than the {k} members: it could never accept; use 1..{k}")
+            raise ValueError(
+                f"quorum {self.quorum} exceeds the tier's {k} models, so it could never accept; use 1..{k}"
+            )
         if self.quorum == 1:
-            raise ValueError("quorum 1 always accepts, so no query would reach the next tier; use 2 or more members")
+            raise ValueError(
+                "quorum 1 always accepts, so no query would reach the next tier; use a quorum of 2 or more"
+            )
         if self.rule_in_words in FRACTION_RULES and self.threshold is not None and not 0 < self.threshold <= 1:
             verdict = "always" if self.threshold <= 0 else "never"
             raise ValueError(f"threshold must be in (0, 1], got {self.threshold}: it would {verdict} accept")
@@ -222,25 +226,37 @@ class Certificate(ExtendedModel):
     def explain(self) -> str:
         """The claim in one sentence."""
         if self.claim == "disagreement":
-            what = f"Gives another answer than {self.reference} on at most {self.epsilon:.2%} of the queries"
+            what = f"Differs from {self.reference} on at most {self.epsilon:.2%} of queries"
             seen = f"{self.losses:,} of {self.items:,} items{self.in_groups} differed"
         else:
             what = f"At most {self.epsilon:.2%} less accurate than {self.reference}"
             gains = f" and {self.gains:,} only by the cascade" if self.claim == "excess" else ""
-            seen = f"of {self.items:,} items{self.in_groups} {self.losses:,} were answered right only by {self.reference}{gains}"
-        by_class = f", and finds {self.of_classes}" if self.classes else ""
+            seen = (
+                f"{self.losses:,} of {self.items:,} items{self.in_groups} were answered correctly only by "
+                f"{self.reference}{gains}"
+            )
+        by_class = f", and {self.recall_limits}" if self.classes else ""
         holds = "" if self.groups is None else f" It holds {self._for_whom}."
         return f"{what}{by_class}, with {100 * (1 - self.delta):.4g}% confidence: {seen}.{holds}"
 
-    @property
-    def of_classes(self) -> str:
-        """The promise for each class in words, without the reference; empty where there is none."""
+    def _class_limits(self) -> list[tuple[str, str]]:
+        """Each limit on recall in words, with the classes that it applies to."""
         limits = dict.fromkeys(each.epsilon for each in self.classes)
         named = {limit: [f"'{each.name}'" for each in self.classes if each.epsilon == limit] for limit in limits}
-        return ", ".join(
-            f"at most {points(limit)} less of {'each class' if len(names) > MAX_NAMED else ' and '.join(names)}"
+        return [
+            (points(limit), "each class" if len(names) > MAX_NAMED else " and ".join(names))
             for limit, names in named.items()
-        )
+        ]
+
+    @property
+    def recall_limits(self) -> str:
+        """The per-class recall guarantees in words; empty if there are none."""
+        return ", ".join(f"recall of {names} at most {limit} lower" for limit, names in self._class_limits())
+
+    @property
+    def of_classes(self) -> str:
+        """`recall_limits` as worded in the `certificate` field of JSON reports, which programs compare."""
+        return ", ".join(f"at most {limit} less of {names}" for limit, names in self._class_limits())
 
     def __str__(self) -> str:
         return self.explain()
@@ -268,11 +284,10 @@ class ScarceClass(FrozenModel):
     """About how many rows the data needs for that, over all splits."""
 
     def __str__(self) -> str:
-        rows = "No row" if not self.rows else f"{self.rows:,} row{'' if self.rows == 1 else 's'}"
-        proves = "prove" if self.rows > 1 else "proves"
         return (
-            f"{rows} of class '{self.name}' {proves} nothing about {points(self.epsilon)}; {self.enough:,} without a "
-            f"loss would: some {self.in_data:,} in the data, of which a part is held out."
+            f"Class '{self.name}' has {self.rows:,} certification row{'' if self.rows == 1 else 's'}, too few to "
+            f"certify its recall within {points(self.epsilon)}. That takes {self.enough:,} rows with no losses, or "
+            f"about {self.in_data:,} in the whole data set."
         )
 
 
@@ -293,15 +308,15 @@ class FewGroups(FrozenModel):
     """The mean size of a group, and the largest that counts. The number that is needed grows with their ratio."""
 
     def __str__(self) -> str:
-        of_class = "" if self.of_class is None else f" of recall of class '{self.of_class}'"
+        of_class = "" if self.of_class is None else f" for the recall of class '{self.of_class}'"
         text = (
-            f"{_groups(self.groups)} {'proves' if self.groups == 1 else 'prove'} nothing about {points(self.epsilon)}"
-            f"{of_class}; {self.enough:,} without a loss would: some {self.in_data:,} in the data, of which a part is held out."
+            f"Too few groups ({self.groups:,}) to certify a limit of {points(self.epsilon)}{of_class}. That takes "
+            f"{self.enough:,} groups with no losses, or about {self.in_data:,} in the whole data set."
         )
         if self.max_rows < 2 * self.mean_rows:
             return text
-        sizes = f"a group has {self.mean_rows:,.1f} rows on average, and up to {self.max_rows:,}"
-        return f"{text} Unequal sizes raise that number: {sizes}."
+        sizes = f"groups have {self.mean_rows:,.1f} rows on average and up to {self.max_rows:,}"
+        return f"{text} Unequal group sizes raise that number: {sizes}."
 
 
 class PassedOver(FrozenModel):
@@ -319,10 +334,12 @@ class PassedOver(FrozenModel):
 
     def __str__(self) -> str:
         missed = self.missed
-        which = self.cascade if self.is_single else f"one setting of {self.cascade}"  # another one may be proposed
+        which = (
+            self.cascade if self.is_single else f"one configuration of {self.cascade}"
+        )  # another one may be proposed
         return (
-            f"Passed over: {which}. Its calls cost less, but it finds {missed.found:,} of the {missed.rows:,} rows of "
-            f"class '{missed.name}', where {self.reference} finds {missed.by_reference:,}."
+            f"Rejected: {which}. It is cheaper per call, but correctly classifies only {missed.found:,} of the "
+            f"{missed.rows:,} rows of class '{missed.name}' ({self.reference}: {missed.by_reference:,})."
         )
 
 
@@ -356,21 +373,22 @@ class ReferenceComparison(ExtendedModel):
         """The reason for the reference alone, and a remedy."""
         if self.scarce:
             more = len(self.scarce) - 1
-            others = f" So it is with {more} more class{'' if more == 1 else 'es'}." if more else ""
+            others = f" The same applies to {more} more class{'' if more == 1 else 'es'}." if more else ""
             return f"nothing cheaper could be certified. {self.scarce[0]}{others}"
         if self.few_groups is not None:
             return f"nothing cheaper could be certified. {self.few_groups}"
         if self.new_labels is None:
-            allow = (
-                "Allow a larger loss" if self.accuracy is not None else "Allow more differing answers, give more rows"
-            )
+            allow = "Allow a larger loss" if self.accuracy is not None else "Allow more differing answers, add rows"
             remedy = f"{allow}, or add models that are stronger or cheaper."
         elif self.new_groups is not None:
             remedy = f"About {self.new_groups:,} new groups in the certification split would probably be enough."
         else:
             what = "rows" if self.accuracy is None else "labels"
             remedy = f"About {self.new_labels:,} new certification {what} would probably be enough."
-        return f"nothing cheaper {'that finds every class ' if self.passed_over else ''}could be certified. {remedy}"
+        return (
+            f"nothing cheaper {'that preserves the recall of every class ' if self.passed_over else ''}could be "
+            f"certified. {remedy}"
+        )
 
     def explain(self, cascade: str) -> str:
         """The cost and accuracy of `cascade`, which is given in words."""
@@ -390,7 +408,7 @@ def saving_in_words(
     """The cost of a cascade beside the reference's, and the share of queries that it answers before its last tier."""
     saved = 1 - cost_per_1k / reference_cost_per_1k
     less = f"{saved:.0%}" if saved < 0.985 else f"{100 * saved:.4g}%"
-    early = f" and answers {answered_early:.0%} of them early" if answered_early else ""
+    early = f", with {answered_early:.0%} answered before the last tier" if answered_early else ""
     return (
         f"{cascade}: {cost_in_words(cost_per_1k, unit)} per 1,000 queries instead of "
         f"{cost_in_words(reference_cost_per_1k, unit)} for {reference} alone ({less} less){early}."
@@ -435,16 +453,16 @@ class Cascade(FrozenModel):
                 )
         if not self.tiers[-1].always_answers:
             last = len(self.tiers) - 1
-            raise ValueError(f"tiers[{last}] is the last and must always answer; remove its quorum or threshold")
-        refuse_repeats(list(self.members), "tiers", "a model asked in two tiers gives the same answer twice")
+            raise ValueError(f"tiers[{last}] is the last tier and must always answer; remove its quorum or threshold")
+        refuse_repeats(list(self.members), "tiers", "calling a model in two tiers gives the same answer")
         for i, tier in enumerate(self.tiers):
             if tier.carry > i:
-                raise ValueError(f"tiers[{i}]: carry {tier.carry} is more than the {i} tiers before it")
+                raise ValueError(f"tiers[{i}]: carry {tier.carry} exceeds the {i} preceding tiers")
             if tier.quorum is not None and tier.quorum > (k := len(self.voters(i))):
-                raise ValueError(f"tiers[{i}]: quorum {tier.quorum} is more than the {k} votes that it counts")
+                raise ValueError(f"tiers[{i}]: quorum {tier.quorum} exceeds the {k} available votes")
         strangers = sorted(set(self.temperatures) - set(self.members))
         if strangers:
-            raise ValueError(f"temperatures: '{strangers[0]}' is a member of no tier")
+            raise ValueError(f"temperatures: '{strangers[0]}' is not in any tier")
         return self
 
     @property

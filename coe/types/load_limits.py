@@ -20,7 +20,7 @@ class LoadLimit(NamedTuple):
     remedy: str
 
     def __str__(self) -> str:
-        return f"at some {significant(self.rate_per_s, 2)}/s {self.what}; {self.remedy}"
+        return f"at about {significant(self.rate_per_s, 2)}/s, {self.what}; {self.remedy}"
 
 
 def load_limits(plan: PlanFields, connections: int | None = None) -> list[LoadLimit]:
@@ -28,8 +28,8 @@ def load_limits(plan: PlanFields, connections: int | None = None) -> list[LoadLi
     found = [*_of_members(plan), *_of_routers(plan), _of_machines(plan)]
     if connections is not None:
         count = connections * plan.router.replicas
-        what = f"answers that take {plan.latency_bound_s:.2g} s hold all {count:,} connections"
-        remedy = "raise RAY_SERVE_HAPROXY_MAXCONN and the open files before `ray start`"
+        what = f"queries that take {plan.latency_bound_s:.2g} s occupy all {count:,} connections"
+        remedy = "raise RAY_SERVE_HAPROXY_MAXCONN and the open file limit before `ray start`"
         found.append(LoadLimit(count / plan.latency_bound_s, what, remedy))
     return sorted(found)
 
@@ -41,17 +41,19 @@ def _planned_anew(rate_per_s: float, what: str) -> LoadLimit:
 def _of_members(plan: PlanFields) -> Iterator[LoadLimit]:
     busiest = max(plan.placements, key=lambda p: p.utilisation)
     if busiest.utilisation:
-        what = f"the calls that {busiest.api} allows are used up" if busiest.api else f"{busiest.deployment} is full"
+        what = f"the request limit of {busiest.api} is reached" if busiest.api else f"{busiest.deployment} is saturated"
         yield _planned_anew(plan.workload.rate_per_s / busiest.utilisation, what)
 
 
 def _of_routers(plan: PlanFields) -> Iterator[LoadLimit]:
     router, rate_per_s = plan.router, plan.workload.rate_per_s
     if router.utilisation:
-        what = "the router is full" if router.replicas == 1 else f"the {router.replicas} routers are full"
+        what = "the router is saturated" if router.replicas == 1 else f"the {router.replicas} routers are saturated"
         yield _planned_anew(router.capacity_per_s or rate_per_s / router.utilisation, what)
     if (most_per_s := proxy_per_s(plan)) is not None and most_per_s >= rate_per_s:
-        yield LoadLimit(most_per_s, "one machine's proxy is full", "put a load balancer in front of several routers")
+        yield LoadLimit(
+            most_per_s, "a single node's proxy is saturated", "put a load balancer in front of several routers"
+        )
 
 
 def proxy_per_s(plan: PlanFields) -> float | None:
@@ -72,14 +74,18 @@ def _of_machines(plan: PlanFields) -> LoadLimit:
     ends = [
         (
             MAX_NODES / sum(busy.values()),
-            f"it takes the {MAX_NODES:,} machines that Ray is tested with",
+            f"the cluster reaches the {MAX_NODES:,} nodes that Ray is tested with",
             "run several clusters",
         )
     ]
     for node_type, machines in busy.items():
         if machines and (quota := plan.offer(node_type).quota) is not None:
             ends.append(
-                (quota / machines, f"the quota of {quota} {node_type} is used up", "raise it, or name more machines")
+                (
+                    quota / machines,
+                    f"the quota of {quota} {node_type} is exhausted",
+                    "raise it, or add instance types to `machines`",
+                )
             )
     times, what, remedy = min(ends)
     return LoadLimit(work.rate_per_s * times, what, remedy)

@@ -28,12 +28,12 @@ class Plan(PlanFields):
         sections = [
             _headline(self),
             "Tiers\n" + "\n".join(_tier_lines(self)),
-            "Rented, per hour\n" + _bill(self.allocation_lines),
-            "Used, per hour\n" + _bill(self.usage_lines) + "\n" + _idle(self),
+            "Allocation cost per hour (all nodes)\n" + _bill(self.allocation_lines),
+            "Usage cost per hour (busy time only)\n" + _bill(self.usage_lines) + "\n" + _idle(self),
             *_mistakes(self),
-            "Promises\n" + "\n".join(_promise_lines(self)),
-            "Next limits, computed\n" + "\n".join(f"  {limit}" for limit in load_limits(self)[:3]),
-            "Why this one\n" + "\n".join(f"  {line}" for line in _why(self)),
+            "Guarantees and SLOs\n" + "\n".join(_promise_lines(self)),
+            "Scaling limits (computed)\n" + "\n".join(f"  {limit}" for limit in load_limits(self)[:3]),
+            "Why this plan\n" + "\n".join(f"  {line}" for line in _why(self)),
             *_what_would_change_it(self),
             f"Prices: {provenance(self.offers, today)}",
         ]
@@ -53,9 +53,9 @@ class Plan(PlanFields):
 def _headline(plan: Plan) -> str:
     cost, load = plan.cost, significant(plan.workload.rate_per_s, 6)
     return (
-        f"{plan.cascade.in_words}: ${cost.usd_per_hour_allocation:.3f} per hour rented "
-        f"(${significant(1000 * cost.usd_per_1k_allocation)} per million queries at {load}/s), "
-        f"of which used ${cost.usd_per_hour_usage:.3f} (${significant(1000 * cost.usd_per_1k_usage)} per million)"
+        f"{plan.cascade.in_words}: ${cost.usd_per_hour_allocation:.3f} per hour "
+        f"(${significant(1000 * cost.usd_per_1k_allocation)} per million queries at {load}/s), of which "
+        f"${cost.usd_per_hour_usage:.3f} is usage (${significant(1000 * cost.usd_per_1k_usage)} per million)"
     )
 
 
@@ -65,10 +65,10 @@ def _tier_lines(plan: Plan) -> list[str]:
         gate = "always answers" if tier.always_answers else f"{tier.rule_in_words} >= {tier.bar:g}"
         lines.append(f"  {number + 1}. {' + '.join(tier.members)}  {gate}, reached by {plan.stats.reach[number]:.1%}")
         lines += [
-            f"     {p.member} from the API of {p.api}, at most {p.batch_size} requests in flight"
+            f"     {p.member} through the API of {p.api}, at most {p.batch_size} requests in flight"
             if p.api
-            else f"     {p.replicas} x {p.deployment} on {p.share:g} of a {plan.offer(p.node_type).accelerator}, "
-            f"batch <= {p.batch_size} (expected {p.expected_batch:.1f}), capacity used {p.utilisation:.0%}"
+            else f"     {p.replicas} x {p.deployment} on {p.share:g} {plan.offer(p.node_type).accelerator} each, batch "
+            f"size <= {p.batch_size} (expected {p.expected_batch:.1f}), utilization {p.utilisation:.0%}"
             for p in plan.placements
             if p.member in tier.members
         ]
@@ -90,7 +90,7 @@ def _idle(plan: Plan) -> str:
     """The idle part of the rent, which reconciles the two cost bases."""
     rented, used = plan.cost.usd_per_hour_allocation, plan.cost.usd_per_hour_usage
     router = plan.router.replicas * plan.offer(plan.router.node_type).usd_per_hour
-    return f"  rented ${rented:.4f} = used ${used:.4f} + router ${router:.4f} + idle ${rented - used - router:.4f}"
+    return f"  allocation ${rented:.4f} = usage ${used:.4f} + router ${router:.4f} + idle ${rented - used - router:.4f}"
 
 
 def _mistakes(plan: Plan) -> list[str]:
@@ -105,10 +105,10 @@ def _mistakes(plan: Plan) -> list[str]:
         f"  {name}: {thousands:,.4g} thousand queries x ${1000 * usd:,.4g} = ${1000 * thousands * usd:,.2f}"
         for name, usd in dict(costs).items()
     ]
-    return ["Mistakes, per hour\n" + "\n".join(lines)]
+    return ["Misclassification cost per hour\n" + "\n".join(lines)]
 
 
-SURVIVES = "any one machine may be lost; for that with Ray's head, `service.redis` has to name a Redis"
+SURVIVES = "tolerates the loss of any one node; losing the Ray head node also requires `service.redis`"
 
 
 def _promise_lines(plan: Plan) -> list[str]:
@@ -118,15 +118,14 @@ def _promise_lines(plan: Plan) -> list[str]:
     busiest = max(plan.placements, key=lambda p: p.utilisation)
     quotas = [(n.count, plan.offer(n.node_type).quota, n.node_type) for n in plan.nodes]
     lines = [
-        f"  latency: {work.latency_quantile:.0%} within {work.latency_s:g} s; bound {plan.latency_bound_s:.3f} s, "
-        f"{slack:.3f} s to spare",
+        f"  latency: {work.latency_quantile:.0%} within {work.latency_s:g} s; predicted bound "
+        f"{plan.latency_bound_s:.3f} s, headroom {slack:.3f} s",
         f"  {plan.simulated or 'not simulated: queues and bursts may take longer than the bound'}",
-        f"  load: {busiest.deployment} is the busiest at {busiest.utilisation:.0%} of its capacity, "
-        f"allowed are {work.target_utilisation:.0%}",
+        f"  utilization: at most {busiest.utilisation:.0%} ({busiest.deployment}); the limit is {work.target_utilisation:.0%}",
         *_router_lines(plan),
         *([f"  failures: {SURVIVES}"] if work.survive_node_loss else []),
         *(
-            f"  quota: {count} of {quota} {node_type}" + (" (all)" if count == quota else "")
+            f"  quota: {count} of {quota} {node_type}" + (" (exhausted)" if count == quota else "")
             for count, quota, node_type in quotas
             if quota is not None
         ),
@@ -139,18 +138,17 @@ def _promise_lines(plan: Plan) -> list[str]:
         promised, lost = f"differs: at most {work.max_accuracy_loss:.2%} from {work.reference}", "differences"
     return [
         *lines,
-        f"  {promised}, with {1 - certificate.delta:.0%} "
-        f"confidence: {certificate.losses} {lost}{gains} in {certificate.items} rows{certificate.in_groups} "
-        f"show at most {certificate.upper_bound:.2%}",
+        f"  {promised}, with {1 - certificate.delta:.0%} confidence; {certificate.losses} {lost}{gains} in "
+        f"{certificate.items} rows{certificate.in_groups} give an upper bound of {certificate.upper_bound:.2%}",
         *(
-            f"  in service {each.share:.3g} of the queries are {' or '.join(map(repr, each.classes[:2]))}"
-            f"{' or others' if len(each.classes) > 2 else ''}: {each.losses} losses, {each.gains} gains in {each.items} rows, "
-            f"at most {each.epsilon or 0:.2%} allowed"
+            f"  stratum {' or '.join(map(repr, each.classes[:2]))}{' or others' if len(each.classes) > 2 else ''} "
+            f"(prevalence {each.share:.3g}): {each.losses} losses, {each.gains} gains in {each.items} rows, at most "
+            f"{each.epsilon or 0:.2%} allowed"
             for each in certificate.strata
         ),
         *(
-            f"  class '{each.name}': at most {each.epsilon:.2%} less found: {each.losses} losses, {each.gains} gains in "
-            f"{each.items} rows show at most {each.upper_bound or 0:.2%}"
+            f"  recall of class '{each.name}': at most {each.epsilon:.2%} lower; {each.losses} losses, {each.gains} "
+            f"gains in {each.items} rows give an upper bound of {each.upper_bound or 0:.2%}"
             for each in certificate.classes
         ),
     ]
@@ -165,8 +163,8 @@ def _router_lines(plan: Plan) -> list[str]:
     if (most_per_s := proxy_per_s(plan)) is not None and most_per_s < plan.workload.rate_per_s:
         most = significant(most_per_s, 2)
         lines.append(
-            f"  TOO MUCH FOR ONE PROXY, that of one {router.node_type}, which carries some {most}/s; "
-            f"put a load balancer in front of the routers' machines, each of which has one"
+            f"  PROXY OVERLOADED: the proxy on one {router.node_type} handles about {most}/s; each router node has "
+            "its own proxy, so put a load balancer in front of them"
         )
     return lines
 
@@ -177,9 +175,10 @@ def _what_would_change_it(plan: Plan) -> list[str]:
     if plan.sensitivities:
         paid = plan.solver.usd_per_hour
         lines = [
-            f"  {s.change} would save ${paid - s.usd_per_hour:.3f}/h ({s.promise} binds)" for s in plan.sensitivities
+            f"  {s.change} would save ${paid - s.usd_per_hour:.3f}/h (binding constraint: {s.promise})"
+            for s in plan.sensitivities
         ]
-        sections.append("What giving way a little would save\n" + "\n".join(lines))
+        sections.append("Savings from relaxing a constraint\n" + "\n".join(lines))
     if plan.loads and len(plan.cascade.members) > 1:
         rows = [
             f"  {significant(rate_per_s, 4):>9}/s  {_usd(cascade):>12}  {_usd(single):>12}"
@@ -209,15 +208,18 @@ def break_even(plan: Plan) -> str:
     ]
     wins = [single is None or cascade < single - 1e-6 for _, cascade, single in known]
     if not known or not any(wins):
-        return "At none of these loads is the cascade cheaper than one model alone."
+        return "The cascade is not cheaper than a single model at any of these loads."
     if all(wins):
-        return "At all of these loads the cascade is cheaper than one model alone."
+        return "The cascade is cheaper than a single model at all of these loads."
     last_loss = max(i for i, win in enumerate(wins) if not win)
     if last_loss == len(known) - 1:
         first = next(i for i, win in enumerate(wins) if win)
-        return f"The cascade is cheaper at {significant(known[first][0], 4)}/s, and not at every higher load: see the table."
+        return f"The cascade is cheaper at {significant(known[first][0], 4)}/s, but not at every higher load; see the table."
     low, high = known[last_loss][0], known[last_loss + 1][0]
-    return f"Break-even is between {significant(low, 4)}/s and {significant(high, 4)}/s; below, one model is no dearer."
+    return (
+        f"Break-even is between {significant(low, 4)}/s and {significant(high, 4)}/s; below that, a single model "
+        "costs no more."
+    )
 
 
 def _usd(value: float | None) -> str:
@@ -226,11 +228,15 @@ def _usd(value: float | None) -> str:
 
 def _why(plan: Plan) -> list[str]:
     solver = plan.solver
-    gap = "proved cheapest" if solver.status == "proved" else f"best found, at least ${solver.bound_usd_per_hour:.3f}"
+    gap = (
+        "Proven optimal"
+        if solver.status == "proved"
+        else f"Best plan found (lower bound ${solver.bound_usd_per_hour:.3f})"
+    )
     cascades = "cascade" if solver.candidates == 1 else "cascades"
     lines = [f"{gap} among {solver.candidates} candidate {cascades}. {solver.message}".strip()]
     if plan.cascade.compared is not None and plan.cascade.compared.passed_over is not None:
         lines.append(str(plan.cascade.compared.passed_over))
     if plan.baseline is None:
-        return [*lines, "No single model keeps the promises on this hardware.", *plan.rejected]
+        return [*lines, "No single model meets the requirements on this hardware.", *plan.rejected]
     return [*lines, plan.baseline.note, *plan.rejected]

@@ -34,7 +34,7 @@ def application(project: ProjectResults, *, is_local: bool, needs_nodes: bool, t
     tell(in_a_line(plan, None))
     matching = service.matching(plan, other_offers(project, plan))
     if is_local:
-        tell("Every model runs on this machine; dollars are estimates for the machines of the plan.")
+        tell("All models run on this machine; costs are estimates for the planned instance types.")
     elif needs_nodes and matching.missing():
         raise Unavailable(f"{matching.shortage()} Add them, or pass local=true to run every model on one machine.")
     for note in () if is_local else matching.assumptions():
@@ -56,11 +56,13 @@ def _refuse_unsupported(project: ProjectResults) -> None:
     """Raise `InvalidInput` for what an application builder cannot do."""
     where, scaling = project.folder / FILE, project.file.service.scaling
     if scaling is not None and scaling.policy != "ongoing":
-        rule = "needs an application-level policy, which Ray Serve takes from no builder"
+        rule = "needs an application-level autoscaling policy, which Ray Serve does not accept from a builder"
         remedy = "write `policy: ongoing`, or deploy with coe up, or with the serve.yaml of coe plan --write"
         raise InvalidInput(Problem(f"{where}: service.scaling.policy", rule, scaling.policy, remedy))
     if project.file.name is None and project.name.startswith("_ray_pkg_"):
-        rule = "must be given where `working_dir` brings the project, since that folder has another name each time"
+        rule = (
+            "is required when `working_dir` supplies the project, because that folder's name changes with each upload"
+        )
         raise InvalidInput(Problem(f"{FILE}: name", rule, remedy="add `name: shop`"))
 
 
@@ -68,8 +70,8 @@ def _refuse_open_host(project: ProjectResults, wanted: str) -> None:
     """Raise `InvalidInput` where Ray Serve listens for other machines without a token, or cannot reach the routers."""
     host = applications.serve_details()["http_options"]["host"]
     if host not in LOOPBACKS:
-        reach = f"Ray Serve listens on {host} (`http_options: {{host: 127.0.0.1}}` keeps it to the head)"
+        reach = f"Ray Serve listens on {host} (`http_options: {{host: 127.0.0.1}}` restricts it to the head node)"
         check_guarded(project.file.service.access, "serve.yaml: http_options.host", reach)
     elif wanted not in LOOPBACKS:
-        rule, remedy = f"must be {wanted}, as {FILE} needs it", "change it, and run `serve shutdown` before you deploy"
+        rule, remedy = f"must be {wanted}, as {FILE} requires", "change it, and run `serve shutdown` before you deploy"
         raise InvalidInput(Problem("serve.yaml: http_options.host", rule, host, remedy))

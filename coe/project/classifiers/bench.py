@@ -34,7 +34,7 @@ def bench(
     """
     state = running(project)
     if not (url := url or (collect(project).url if state is None else state.url)):
-        raise Unavailable("no service is known here; run `coe up`, or give --url")
+        raise Unavailable("no running service was found; run `coe up`, or pass --url")
     plan = project.plan()
     rate = plan.workload.rate_per_s if load is None else per_second(load)
     split = "test" if (project.data.splits == "test").any() else "certification"
@@ -51,14 +51,14 @@ def bench(
     quality = (
         f"{1 - right:.1%} differ from {plan.workload.reference}"
         if plan.workload.is_label_free
-        else f"{right:.1%} right"
+        else f"accuracy {right:.1%}"
     )
     late = (
         ""
         if run.has_kept_up
-        else f"\nThis client was too slow: its queries left up to {run.late_p99_s:.3f} s late, which adds to the latencies."
+        else f"\nThe client could not keep up and sent queries up to {run.late_p99_s:.3f} s late, which inflates the latencies."
     )
     return (
-        f"{len(answered):,} of {len(run.answers):,} queries answered at {rate:g}/s, {quality}; "
-        f"half within {1000 * p50:.0f} ms, 99% within {1000 * p99:.0f} ms{late}"
+        f"{len(answered):,} of {len(run.answers):,} queries answered at {rate:g}/s, {quality}; latency p50 "
+        f"{1000 * p50:.0f} ms, p99 {1000 * p99:.0f} ms{late}"
     )

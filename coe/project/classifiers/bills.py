@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 MODELS_HERE = "this-machine"
 """The node type where every model runs on this machine."""
 BENCH = "bench.json"
-ESTIMATED = "Every model ran on one machine: the dollars are those of the planned machines, as an estimate."
+ESTIMATED = "All models ran on one machine; costs are estimates for the planned instance types."
 
 
 def report(project: ProjectResults, *, benched: bool = False) -> Report:
@@ -36,18 +36,22 @@ def report(project: ProjectResults, *, benched: bool = False) -> Report:
     if not path.exists():
         if not benched and (plans := _plans_with_records(project)):  # by clusters whose ledgers are in a store
             return _bill(project, max(plans, key=lambda each: each[1].started_s)[0])
-        raise InvalidInput(Problem(str(project.folder), "has served nothing yet", remedy="run: coe up"))
+        raise InvalidInput(Problem(str(project.folder), "has not been deployed yet", remedy="run: coe up"))
     try:
         plan = files.read(path, Plan)
     except InvalidInput:
-        rule = "cannot be read, so that nobody knows what was served"
+        rule = "cannot be read, so the deployed plan is unknown"
         raise InvalidInput(Problem(str(path), rule, remedy="run: coe up")) from None
     if not benched:
         fetch_from_store(project, project.cache.path(LEDGER))
         return _bill(project, plan, notes=notes)
     run = files.read(project.cache.path(BENCH), Bench)
     if run.plan_fingerprint != plan.fingerprint():
-        raise InvalidInput(Problem("the last bench", "was of another plan than is served now", remedy="run: coe bench"))
+        raise InvalidInput(
+            Problem(
+                "the last benchmark", "ran against a different plan than the one now served", remedy="run: coe bench"
+            )
+        )
     return _bill(project, plan, run, project.stored_predictions(), notes=notes)
 
 
@@ -67,7 +71,7 @@ def _bill(
     gathered = gather(plan, written, bench=run, table=table)
     notes = [*written.notes, *([ESTIMATED] if is_local(plan) else notes)]
     if is_alone and written.has_other_clusters:
-        notes.append("Other clusters served other plans at the same time. The sum of all: coe report --all")
+        notes.append("Other clusters served different plans during this period. For the total: coe report --all")
     found = summarised(
         plan,
         gathered,
@@ -110,7 +114,7 @@ def _plans_with_records(project: ProjectResults) -> list[tuple[Plan, LedgerReade
     for fingerprint in sorted(plans_in(folder)):
         places = (project.cache.path(f"{PAST}/{fingerprint}.yaml"), *folder.rglob(fingerprint + PLAN))
         if (path := next((each for each in places if each.exists()), None)) is None:
-            rule = f"has a ledger of plan {fingerprint[:12]}, and no longer that plan, so its bill is unknown"
+            rule = f"has a ledger for plan {fingerprint[:12]}, but that plan is missing, so its cost cannot be computed"
             raise InvalidInput(Problem(str(folder), rule, remedy="move that ledger elsewhere"))
         if (written := LedgerReader(folder, fingerprint)).has_records:  # else it has just been deployed
             found.append((files.read(path, Plan), written))
@@ -124,5 +128,5 @@ def past_bills(project: ProjectResults) -> tuple[Report, ...]:
     """
     found = [_bill(project, plan, is_alone=False) for plan, _ in served_plans(project)]
     if not found:
-        raise InvalidInput(Problem(str(project.folder), "has answered nothing yet", remedy="run: coe up"))
+        raise InvalidInput(Problem(str(project.folder), "has not answered any queries yet", remedy="run: coe up"))
     return tuple(sorted(found, key=lambda report: report.window.start_s))

@@ -51,11 +51,11 @@ def _last_tier(entry: TierEntry, voters: int, rule: str) -> WrittenTier:
 
 def _gated_tier(entry: TierEntry, voters: int, rules: Sequence[str]) -> WrittenTier:
     if entry.combine is not None:
-        raise ValueError(f"combine is for the last tier; write `answer_if: {entry.combine}`")
+        raise ValueError(f"combine applies only to the last tier; write `answer_if: {entry.combine}`")
     wanted = [Condition(rule) for rule in rules] if entry.answer_if is None else [condition(entry.answer_if)]
     wanted = [each for each in wanted if voters > 1 or each.rule not in ("vote", "both")]
     if not wanted:
-        raise ValueError("one model cannot disagree with itself; ask two or more, or write `answer_if: confidence`")
+        raise ValueError("one model cannot disagree with itself; list two or more, or write `answer_if: confidence`")
     choices = []
     for each in wanted:
         if each.of not in (None, voters):

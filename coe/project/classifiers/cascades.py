@@ -95,9 +95,10 @@ class ProjectCascades(ProjectTimings):
         if not self.file.prevalence and is_balanced(self.predictions()):
             true = next(iter(prices))
             share = f"{100 * (self.predictions().labels == classes.index(true)).mean():.3g}%"
-            rule = f"must say how many of the queries are of class '{true}': the data hold all classes equally often"
+            rule = f"must give the share of queries in class '{true}', because the classes are balanced in the data"
             remedy = (
-                f"add `prevalence: {{{in_yaml([true])[1:-1]}: 0.5%}}` with the right share, or {share} if they come so"
+                f"add `prevalence: {{{in_yaml([true])[1:-1]}: 0.5%}}` with the true share, or {share} if production "
+                "traffic is balanced too"
             )
             raise InvalidInput(Problem(f"{self._where}: prevalence", rule, "", remedy))
         return prices
@@ -123,7 +124,7 @@ class ProjectCascades(ProjectTimings):
                 Space(rules=self._rules, tiers=self.file.most_tiers, most_cost=float(alone)),
                 max_class_loss=workload.max_class_loss,
                 claim=workload.claim,
-                progress=lambda done, total: self.progress("search cascades", done, total),
+                progress=lambda done, total: self.progress("searching cascades", done, total),
             )
             return found if self._rules is None else found.model_copy(update={"path": ()})  # it pools probabilities
 
@@ -217,15 +218,16 @@ class ProjectCascades(ProjectTimings):
         answer = route(cascade, sample).answer
         counts = PairedCounts.of(answer, sample, name, front.claim, front.strata_limits)
         bound = counts.upper_bound(parts_of(front, reference.certificate.tested_at)[0], front.epsilon)
-        confidence = f"with {100 * (1 - front.delta):.4g}% confidence, and the guarantee allows"
+        confidence = f"with {100 * (1 - front.delta):.4g}% confidence, but the guarantee allows only"
         if self.file.is_label_free:
             found = (
-                f"It differs from {name} on {counts.rate:.1%}: at most {bound:.1%} {confidence} {front.epsilon:.1%}."
+                f"It differs from {name} on {counts.rate:.1%} of the rows, and on at most {bound:.1%} {confidence} "
+                f"{front.epsilon:.1%}."
             )
         else:
             found = (
-                f"Its accuracy is {sample.mean(answer == sample.labels):.1%}, that of {name} "
-                f"{reference.compared.reference_accuracy:.1%}: at most {points(max(bound, 0))} less {confidence} "
+                f"Its accuracy is {sample.mean(answer == sample.labels):.1%} ({name}: "
+                f"{reference.compared.reference_accuracy:.1%}), at most {points(max(bound, 0))} lower {confidence} "
                 f"{points(front.epsilon)}."
             )
         sentences = [f"{cascade.in_words} is not certified. {found}"]
@@ -233,7 +235,7 @@ class ProjectCascades(ProjectTimings):
         short = {each.name for each in limits if not class_shows(each, reference.certificate.tested_at)}
         short |= {missed.name for missed in [missed_class(answer, sample, name)] if missed is not None}
         sentences += [
-            f"Its recall of class '{c.name}' is {c.found / c.rows:.0%}, that of {name} {c.by_reference / c.rows:.0%}, on "
+            f"Its recall of class '{c.name}' is {c.found / c.rows:.0%} ({name}: {c.by_reference / c.rows:.0%}) on "
             f"{c.rows:,} rows, which does not support the guarantee for that class."
             for c in found_by_class(answer, sample, name)
             if c.name in short
@@ -247,7 +249,7 @@ class ProjectCascades(ProjectTimings):
         loss = self._written().certifiable_loss(reference.certificate.looks)
         line = "differs: at most {:.3g}% from {}" if self.file.is_label_free else "accuracy: within {:.3g}% of {}"
         accept = "" if loss is None else f"Write `{line.format(100 * loss, name)}` to accept the loss, or make"
-        sentences.append(f"{accept or 'Make'} `answer_if` stricter, or remove `cascade` to have one searched.")
+        sentences.append(f"{accept or 'Make'} `answer_if` stricter, or remove `cascade` to let coe search for one.")
         return NotCertified(" ".join(sentences), cascade)
 
     # --- Helpers ------------------------------------------------------------------------------------------------------
@@ -258,8 +260,8 @@ class ProjectCascades(ProjectTimings):
         try:
             return files.read(path, Looks) if path.exists() else None
         except InvalidInput:
-            rule = "cannot be read, and counts how often these labels have certified something"
-            remedy = "put it back, or remove it and certify on new rows"
+            rule = "cannot be read; it records how often these labels have been used for certification"
+            remedy = "restore it, or remove it and certify on new rows"
             raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
 
     def _costs(self, table: PredictionTable, workload: Workload) -> CallCosts:

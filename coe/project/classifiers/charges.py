@@ -25,13 +25,15 @@ def charges_of(project: ProjectResults, paid: Sequence[Charge], within: Period) 
         notes += [note for note in whole.ledger_notes if note != BUCKETED]
         notes += [formatting.unpriced(row.member, row.unpriced) for row in whole.calls if row.unpriced]
         if unknown := {line.kind for line in whole.cloud_lines if line.usd is None} - {row.kind for row in paid}:
-            notes.append(f"Unknown, and so without a line: {', '.join(sorted(KINDS[kind] for kind in unknown))}.")
+            notes.append(
+                f"Not listed because the cost is unknown: {', '.join(sorted(KINDS[kind] for kind in unknown))}."
+            )
         for period in periods:
             if not (part := sums.between(*period)).is_empty:
                 report = bills.bill_of_sums(project, plan, ledger, part)
                 own = list(service_charges(plan, report, period, is_estimate=bills.is_local(plan)))
                 if len(plan.cascade.members) > 1 and not any(line.kind == "savings" for line in own):
-                    notes.append("Days on which the cost of one model alone is not known have no line of savings.")
+                    notes.append("Savings are not listed for days on which the baseline cost is unknown.")
                 charges += own
     found = as_paid(charges, paid) if paid else Statement(tuple(charges))
     asked = {p[0]: added_up(hour for _, _, sums in served for hour in sums.between(*p).hours) for p in periods}

@@ -78,10 +78,11 @@ class Check:
             notes.insert(0, self.small_machine)
         if self.is_rebalanced:
             notes.append(
-                "The data hold all classes equally often. If the queries do not, accuracy and dollars are others: say how "
-                f"many are of a class, as in `prevalence: {{{in_yaml([self.classes[0].name])[1:-1]}: 0.5%}}`."
+                "The classes are balanced in the data. If they are imbalanced in production, accuracy and cost will "
+                f"differ: set their prevalence, as in `prevalence: {{{in_yaml([self.classes[0].name])[1:-1]}: "
+                "0.5%}`."
             )
-        notes.append(f"Rented all day: {', '.join(self._machines())}.")
+        notes.append(f"Nodes, running 24/7: {', '.join(self._machines())}.")
         notes += [*self.warnings, *self.comparisons]
         if self.found is not None:
             notes += str(self.found).splitlines()
@@ -94,7 +95,7 @@ class Check:
             return ""
         usd, least_usd = monthly(self.plan).usd, monthly(self.cheapest).usd
         if least_usd >= (1 - SAME) * usd:
-            return f"Your placement: {dollars(usd)} a month. The planner finds none that is cheaper."
+            return f"Your placement: {dollars(usd)} a month. The planner found no cheaper one."
         changes = differences(self.plan, self.cheapest)
         return f"Your placement: {dollars(usd)} a month. Cheapest: {dollars(least_usd)}, with {changes}."
 
@@ -108,7 +109,7 @@ class Check:
         """The number of machines of each type; the router's is one that the file need not name."""
         working = {placement.node_type for placement in self.plan.placements}
         for node in self.plan.nodes:
-            yield f"{node.count} {node.node_type}" + ("" if node.node_type in working else " for the router")
+            yield f"{node.count} x {node.node_type}" + ("" if node.node_type in working else " for the router")
 
     def _choice(self, cheaper: CheaperModel) -> str:
         """A cheaper single model in words: its price, certificate, accuracy and recall, and the line that selects it."""
@@ -119,7 +120,7 @@ class Check:
             how = (
                 "It is the reference model"
                 if name == reference
-                else f"It differs on {1 - single.accuracy:.1%} of the held-out rows"
+                else f"It disagrees with the reference model on {1 - single.accuracy:.1%} of the held-out rows"
             )
             then = "To test it against the guarantee" if single.is_uncertified else "To serve it"
             return " ".join(filter(None, [f"{price}. {how}.", cheaper.reference_price, f"{then}, {select}."]))
@@ -187,20 +188,21 @@ class Check:
             text = self.refusal
         elif cascade.members != (reference,):
             text = (
-                f"Differs from {reference} on {certificate.losses / certificate.items:.1%} of the held-out rows. Certified: on "
-                f"at most {100 * certificate.epsilon:.3g}% of the queries, with {100 * (1 - certificate.delta):.4g}% "
-                f"confidence from {certificate.evidence(self.found.group if self.found else '')}."
-            ) + (f" Of classes: {certificate.of_classes}." if certificate.classes else "")
+                f"Differs from {reference} on {certificate.losses / certificate.items:.1%} of the held-out rows. "
+                f"Certified: at most {100 * certificate.epsilon:.3g}% of queries differ, with "
+                f"{100 * (1 - certificate.delta):.4g}% confidence, based on "
+                f"{certificate.evidence(self.found.group if self.found else '')}."
+            ) + (f" Also certified: {certificate.recall_limits}." if certificate.classes else "")
         elif self.is_written:
-            text = f"As the reference model, {reference} needs no certificate."
+            text = f"{reference} is the reference model, so it needs no certificate."
         elif self.has_cascade:
-            text = f"One model is enough. A cascade is certified, too, but {self._why_no_cascade()}."
+            text = f"One model is enough. A cascade was also certified, but {self._why_no_cascade()}."
         else:
-            text = f"{reference} answers alone: {compared.why_alone}"
+            text = f"{reference} answers all queries: {compared.why_alone}"
         if known is None:
             return text
-        theirs = "" if cascade.members == (reference,) else f", {reference} {known.reference_accuracy:.1%}"
-        return f"{text}\nAccuracy on the {known.rows:,} held-out rows with labels: {known.accuracy:.1%}{theirs}."
+        theirs = "" if cascade.members == (reference,) else f" ({reference}: {known.reference_accuracy:.1%})"
+        return f"{text}\nAccuracy on the {known.rows:,} labeled held-out rows: {known.accuracy:.1%}{theirs}."
 
     def _kept_answers(self) -> Iterator[str]:
         """The classes of which most of the reference's answers change: a rare alarm can vanish within the guarantee."""
@@ -209,8 +211,8 @@ class Check:
             return
         shown = sorted(given, key=lambda each: each.found / each.by_reference)[:MAX_CLASSES]
         kept = (f"'{each.name}' {each.found / each.by_reference:.1%} of {each.by_reference:,}" for each in shown)
-        others = "; the other classes no less" if len(given) > len(shown) else ""
-        yield f"Answers of {reference} that are kept, by class: {', '.join(kept)}{others}."
+        others = "; the other classes are no lower" if len(given) > len(shown) else ""
+        yield f"Agreement with {reference}, by the class that it predicts: {', '.join(kept)}{others}."
 
     def accuracy(self) -> str:
         """The measured accuracy and the certificate, in words."""
@@ -220,17 +222,19 @@ class Check:
         if compared is None or certificate is None or compared.accuracy is None:
             return self.refusal or self.plan.cascade.explain()
         if self.plan.cascade.members == (certificate.reference,) and self.is_written:
-            return f"Accuracy {compared.reference_accuracy:.1%}. As the reference model it needs no certificate."
+            return (
+                f"Accuracy: {compared.reference_accuracy:.1%}. This is the reference model, so it needs no certificate."
+            )
         if self.plan.cascade.members == (certificate.reference,) and self.has_cascade:
-            return f"Accuracy {compared.reference_accuracy:.1%}. A cascade is certified, too, but {self._why_no_cascade()}."
+            return f"Accuracy: {compared.reference_accuracy:.1%}. A cascade was also certified, but {self._why_no_cascade()}."
         if self.plan.cascade.members == (certificate.reference,):
-            return f"Accuracy {compared.reference_accuracy:.1%}: {compared.why_alone}"
+            return f"Accuracy: {compared.reference_accuracy:.1%}; {compared.why_alone}"
         points = f"{100 * certificate.epsilon:.3g} point{'' if certificate.epsilon == 0.01 else 's'}"
         return (
-            f"Accuracy {compared.accuracy:.1%}, {certificate.reference} {compared.reference_accuracy:.1%}. Certified: at most "
-            f"{points} less, with {100 * (1 - certificate.delta):.4g}% confidence from "
+            f"Accuracy: {compared.accuracy:.1%} ({certificate.reference}: {compared.reference_accuracy:.1%}). "
+            f"Certified: at most {points} lower, with {100 * (1 - certificate.delta):.4g}% confidence, based on "
             f"{certificate.evidence(self.found.group if self.found else '')}."
-            + (f" Of classes: {certificate.of_classes}." if certificate.classes else "")
+            + (f" Also certified: {certificate.recall_limits}." if certificate.classes else "")
         )
 
     def by_class(self) -> Iterator[str]:
@@ -251,8 +255,12 @@ class Check:
         for each in told:
             rows = f"{each.rows:,} row{'' if each.rows == 1 else 's'}"
             # with more rows it would have been passed over
-            hint = "; so few rows may be chance: add some of this class" if 2 * each.found < each.by_reference else ""
-            yield f"Class '{each.name}', {rows}: {self._finds(each)}{hint}."
+            hint = (
+                "; with so few rows this may be noise, so add rows of this class"
+                if 2 * each.found < each.by_reference
+                else ""
+            )
+            yield f"Recall of class '{each.name}' ({rows}): {self._finds(each)}{hint}."
 
     def _is_told(self, each: ClassFound) -> bool:
         """True for a class with less than a fifth of its even share of the rows, and for one of which more than chance and the
@@ -269,12 +277,10 @@ class Check:
     def _finds(self, each: ClassFound) -> str:
         """The share and number of rows that the plan finds, beside those of the reference."""
         members, reference = self.plan.cascade.members, self.plan.workload.reference
-        ours = (
-            f"{members[0] if len(members) == 1 else 'the cascade'} finds {each.found / each.rows:.0%} ({each.found:,})"
-        )
+        ours = f"{each.found / each.rows:.0%} ({each.found:,}) for {members[0] if len(members) == 1 else 'the cascade'}"
         if members == (reference,):
             return ours
-        return f"{ours}, {reference} {each.by_reference / each.rows:.0%} ({each.by_reference:,})"
+        return f"{ours}, {each.by_reference / each.rows:.0%} ({each.by_reference:,}) for {reference}"
 
     @property
     def _passed_over(self) -> PassedOver | None:
@@ -284,15 +290,15 @@ class Check:
         """The way to serve one model all the same, in words."""
         within = f"within {100 * self.plan.workload.max_accuracy_loss:.3g}% of"
         cascade = f" and `cascade: [{member}]`" if self.is_written else ""
-        return f"To serve it all the same, write `accuracy: {within} {member}`{cascade}."
+        return f"To serve it anyway, write `accuracy: {within} {member}`{cascade}."
 
     def _why_no_cascade(self) -> str:
         """The reason why one model was chosen although a cascade is certified."""
         if self.small_machine:
-            return "finds no place on these machines"
+            return "cannot be placed on these instance types"
         # a cascade that is only too dear is rejected with its dollars
         impossible = next((reason for reason in self.plan.rejected if "$" not in reason), None)
-        return "costs no less at this load" if impossible is None else f"cannot keep the promises ({impossible})"
+        return "is not cheaper at this load" if impossible is None else f"is infeasible ({impossible})"
 
     def tiers(self, *, cards: bool = False) -> list[str]:
         """A line for each tier: its share of the queries, its members, when their answer counts, and their machines.
@@ -302,7 +308,7 @@ class Check:
         places: dict[str, list[str]] = {}
         for p in self.plan.placements:
             places.setdefault(p.member, []).append(self._machine(p.node_type, cards) if p.api is None else "hosted")
-        rows = [("queries", "asked", "their answer counts", "on")]
+        rows = [("queries", "models", "answers", "runs on")]
         for tier, reach in zip(self.plan.cascade.tiers, self.plan.stats.reach, strict=True):
             machines = dict.fromkeys(place for member in tier.members for place in places[member])
             rows.append((f"{reach:.0%}", ", ".join(tier.members), when_it_counts(tier), ", ".join(machines)))
@@ -322,13 +328,13 @@ def when_it_counts(tier: Tier) -> str:
     if tier.always_answers:
         return "always"
     if tier.carry:
-        return "if all asked so far are sure together"
+        return "if all models so far are jointly confident"
     if len(tier.members) == 1:
-        return "if it is sure"
+        return "if it is confident"
     if tier.quorum is None:  # by their mean probability, say: models may be sure enough together although one disagrees
-        return "if they are sure"
+        return "if they are confident"
     agree = "if they agree" if tier.quorum >= len(tier.members) else f"if {tier.quorum} agree"
-    return agree if tier.threshold is None else f"{agree} and are sure"
+    return agree if tier.threshold is None else f"{agree} and are confident"
 
 
 def in_a_line(plan: Plan, served: Plan | None) -> str:
@@ -337,13 +343,13 @@ def in_a_line(plan: Plan, served: Plan | None) -> str:
     changes = [new if new == old else f"{new} (before: {old})" for new, old in zip(*facts, strict=True)]
     over = None if plan.cascade.compared is None else plan.cascade.compared.passed_over
     why = "" if over is None else f". {over}".removesuffix(".")
-    return f"{'the same plan' if served is not None and facts[0] == facts[1] else 'plan'}: {'; '.join(changes)}{why}"
+    return f"{'plan unchanged' if served is not None and facts[0] == facts[1] else 'plan'}: {'; '.join(changes)}{why}"
 
 
 def _facts(plan: Plan) -> tuple[str, str, str]:
     last = " + ".join(plan.cascade.tiers[-1].members)
     return (
         plan.cascade.in_words,
-        f"{last} is asked for {plan.stats.reach[-1]:.0%} of the queries",
+        f"{last} handles {plan.stats.reach[-1]:.0%} of queries",
         f"{dollars(monthly(plan).usd)} a month",
     )

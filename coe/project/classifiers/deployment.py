@@ -128,7 +128,9 @@ def _deployed(
         forget_packages(project, code)
         if broken := faults(name, plan, project.data.x[:1], project.predictions()):
             raised = "; ".join(f"{member} raised {error}" for member, error in broken.items())
-            raise Unavailable(f"the service runs, but {raised} on a row of the data. When that is mended: coe up")
+            raise Unavailable(
+                f"the service is running, but {raised} on a row of the data. Fix the error, then run: coe up"
+            )
     return state
 
 
@@ -204,8 +206,8 @@ def _refuse_left_out(project: ProjectResults, named: Mapping[str, str | None]) -
     relative = {k: n for k, n in named.items() if n and not is_uri(n) and not Path(n).expanduser().is_absolute()}
     missing = left_out(project.folder, relative.values(), not_served(project))
     if missing:
-        rule = "must be in the project's folder, and neither hidden nor its data, to reach the machines that need it"
-        remedy = "move it there, or name a link to it (ln -s)"
+        rule = "must be in the project folder, and not hidden or part of the data, to be uploaded to the nodes"
+        remedy = "move it there, or use a symbolic link (ln -s)"
         keys = (key for key, name in relative.items() if name in missing)
         raise InvalidInput(Problem(f"{FILE}: {key}", rule, relative[key], remedy) for key in keys)
 
@@ -240,10 +242,10 @@ def named_files(plan: Plan, tokens: str | None = None) -> dict[str, list[Any]]:
 def _where_it_runs(code: Mapping[str, str]) -> Iterator[str]:
     """Comment lines that name the clusters that can run a file whose deployments have their code there."""
     if any(uri.startswith("gcs://") for uri in code.values()):
-        yield "Code and weights are in the cluster that `coe up` deployed on. To run this file on others, too, name a place"
-        yield f"that all of them read, in {FILE}: `service: {{code: s3://bucket/coe}}`"
+        yield "Code and weights are stored in the cluster that `coe up` deployed to. To run this file on other clusters,"
+        yield f"set a shared location in {FILE}: `service: {{code: s3://bucket/coe}}`"
     elif code:
-        yield f"It runs on every Ray cluster whose nodes read {', '.join(sorted({*code.values()}))}"
+        yield f"It runs on any Ray cluster whose nodes can read {', '.join(sorted({*code.values()}))}"
 
 
 def write_cluster_files(project: ProjectResults, folder: Path) -> tuple[str, ...]:

@@ -36,11 +36,11 @@ def changed_decisions(plan: Plan, certified: PredictionTable, repeated: Mapping[
     changed, moved = np.sum(before.answer != now.answer), np.sum(before.tier != now.tier)
     where = f"With {', '.join(repeated)} on {gpu}"
     if not changed and not moved:
-        return f"{where}, all {len(certified):,} certified rows are decided as in the certificate."
+        return f"{where}, all {len(certified):,} certification rows get the same decision as in the certificate."
     was, is_now = (certified.mean(routing.answer == certified.labels) for routing in (before, now))
     return (
-        f"{where}, {changed:,} of {len(certified):,} certified rows get another answer and {moved:,} end in another tier: "
-        f"accuracy {is_now:.2%} in place of {was:.2%}. The certificate does not cover that change."
+        f"{where}, {changed:,} of {len(certified):,} certification rows get a different answer and {moved:,} end in "
+        f"a different tier: accuracy {is_now:.2%} instead of {was:.2%}. The certificate does not cover this change."
     )
 
 
@@ -90,6 +90,6 @@ def float16_saving(
     if after > (1 - WORTH) * before:
         return ""
     return (
-        f"In float16 this cascade would cost about {1 - after / before:.0%} less ({dollars(before - after)} a month; estimated, "
-        f"not certified). To have it certified, write `precision: [float32, float16]` beside {', '.join(able)}."
+        f"In float16 this cascade would cost about {1 - after / before:.0%} less ({dollars(before - after)} a month; "
+        f"estimated, not certified). To certify it, add `precision: [float32, float16]` to {', '.join(able)}."
     )

@@ -72,11 +72,11 @@ def look_first(
     if all(member.runner != RUNNER for member in pool.members):
         return None
     here = pool.model_copy(update={"members": tuple(m for m in pool.members if m.runner not in REMOTE)})
-    for name, result in compared(here, folder, data, partial(progress, "load and try the models")).items():
+    for name, result in compared(here, folder, data, partial(progress, "loading and testing the models")).items():
         if result:
             inputs = {"model": fingerprint(pool.member(name), folder)}
             cache.keep(_note(name), inputs, partial(files.write_text, text=f"{name} {result}."))
-    return first_look(here, folder, data, partial(progress, "ask about a sample"))
+    return first_look(here, folder, data, partial(progress, "running the models on a sample"))
 
 
 def comparisons(pool: Pool, folder: Path, cache: ProjectCache) -> tuple[str, ...]:
@@ -99,15 +99,17 @@ def findings(look: FirstLook, rows: int, workload: Workload | None) -> Iterator[
     left_s = sum(look.row_s.values()) * (rows - len(table))
     guessed = np.bincount(table.labels).max() / len(table)
     for name, share in zip(table.members, right, strict=True):
-        doubt = ": no better than guessing, so look at its tokenizer and its classes" if share <= guessed < 0.9 else ""
+        doubt = (
+            "; that is no better than guessing, so check its tokenizer and classes" if share <= guessed < 0.9 else ""
+        )
         row_ms = significant(1e3 * look.core_s[name], 2)
-        yield f"{name} takes {row_ms} ms a row, and has {share:.0%} of {len(table)} right{doubt}."
+        yield f"{name} takes {row_ms} ms per row and has {share:.0%} accuracy on {len(table)} rows{doubt}."
     if left_s < LONG_S:
         return
     if workload is not None and len(table.members) > 1:
         yield _verdict(look, workload.reference, workload.max_accuracy_loss)
     left = f"{left_s / 60:.0f} minutes" if left_s >= 90 else f"{left_s:.0f} seconds"
-    yield f"The other {rows - len(table):,} rows take about {left}."
+    yield f"The remaining {rows - len(table):,} rows will take about {left}."
 
 
 def _verdict(look: FirstLook, reference: str, max_loss: float) -> str:
@@ -117,8 +119,9 @@ def _verdict(look: FirstLook, reference: str, max_loss: float) -> str:
     best = min([front.alone, *enough], key=lambda point: point.cost_per_1k)
     share = best.cost_per_1k / front.alone.cost_per_1k
     if share >= PAYS_BELOW:
-        return f"Unlikely to pay: on this sample nothing as accurate as {front.reference} takes much less time."
+        return f"Savings are unlikely: on this sample, nothing as accurate as {front.reference} is much faster."
     return (
-        f"Likely to pay, if the load fills several machines: on this sample {best.cascade.in_words} is about as accurate as "
-        f"{front.reference} in {max(share, 0.01):.0%} of its time. A certified cascade takes more."
+        f"Savings are likely if the load fills several nodes: on this sample, {best.cascade.in_words} is about as "
+        f"accurate as {front.reference} in {max(share, 0.01):.0%} of its time. A certified cascade will need more "
+        "time."
     )

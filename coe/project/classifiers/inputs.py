@@ -46,7 +46,7 @@ class ProjectInputs(ProjectFolder):
     def _rows(self) -> DataSet:
         """The rows of the file, without copies and without rows that a model was trained on, split for search and certificate."""
         wanted = self._data
-        step = f"read {wanted.file}"
+        step = f"reading {wanted.file}"
         self.progress(step, 0, 1)
         read_by, inputs = model_inputs(self.file, wanted, self.folder, self.cache)
         found = read_data(
@@ -115,7 +115,9 @@ class ProjectInputs(ProjectFolder):
         labels = self._rows.classes or ()
         classes = labels if all(map(str.isdecimal, own)) and len(labels) >= max(2, len(own)) else own
         if len(classes) < 2:
-            rule = f"must name the classes, since the rows have no labels and {member.name} does not tell them"
+            rule = (
+                f"must list the classes, because the rows have no labels and {member.name} does not provide class names"
+            )
             remedy = (
                 f"write `data: {{file: {quoted(self._data.file)}, classes: [first, second]}}`, in the model's order"
             )
@@ -138,7 +140,7 @@ class ProjectInputs(ProjectFolder):
     @property
     def _data(self) -> Data:
         if self.file.data is None:
-            remedy = "name a file of rows with their right answers, which no model was trained on: `data: rows.csv`"
+            remedy = "specify a file of labeled rows that no model was trained on: `data: rows.csv`"
             raise InvalidInput(Problem(f"{self._where}: data", "is missing", remedy=remedy))
         return self.file.data
 
@@ -186,8 +188,8 @@ class ProjectInputs(ProjectFolder):
             return
         quotation = "\n".join(map(str, quoted))
         if self.go_on is None or not self.go_on(quotation):
-            remedy = "agree to it (coe check --yes), or record the answers once and import them"
-            raise InvalidInput(Problem("", f"real requests would be sent, which cost about ${usd:.2f}", remedy=remedy))
+            remedy = "approve them with `coe check --yes`, or record the answers once and import them"
+            raise InvalidInput(Problem("", f"this would send real requests that cost about ${usd:.2f}", remedy=remedy))
 
     def _notes(self, plan: Plan) -> Iterator[str]:
         """Warnings for `coe check` about what the plan rests on. Each step adds its own to those of the steps before it."""
@@ -207,6 +209,6 @@ def _read_json(path: Path) -> list[str]:
 def _contents(path: Path) -> list[Path]:
     """A file, or every file below a folder, in a fixed order."""
     if not path.exists():
-        remedy = f"correct the name; paths start at the folder of {FILE}"
+        remedy = f"correct the path, which is relative to the folder of {FILE}"
         raise InvalidInput(Problem(str(path), "does not exist", remedy=remedy))
     return [path] if path.is_file() else sorted(p for p in path.rglob("*") if p.is_file())

@@ -61,14 +61,16 @@ class Classifiers(ProjectKind):
             from coe.report.front_plot import front_plot
 
             files.write_text(svg, front_plot(self.results.front()))
-            notes.append(f"wrote {svg}: {check.plan.workload.measure} over cost")
+            notes.append(f"wrote {svg}: {check.plan.workload.measure} versus cost")
         if check.refusal:
-            failure = CannotCertify("the cascade in coe.yaml is not certified, so coe up and serve run refuse it")
+            failure = CannotCertify(
+                "the cascade in coe.yaml is not certified, so `coe up` and `serve run` will not deploy it"
+            )
         if as_json:
             return Output(verbatim=json_text(check.as_dict()), notes=notes, failure=failure)
         if failure is None:
             choose = "choose in coe.yaml, as described above. Until then, coe up serves the more expensive plan"
-            deploy = "coe up --local   (every model on this machine), or coe plan"
+            deploy = "coe up --local   (runs every model on this machine), or coe plan"
             notes += [*price_age(check.plan.offers), f"\nnext: {choose if check.is_choice_open else deploy}"]
         return Output(str(check), notes=notes, failure=failure)
 
@@ -88,7 +90,7 @@ class Classifiers(ProjectKind):
 
         files.write_text(options.svg, plan_plot(plan))
         output = self._shown(plan, current, options)
-        return replace(output, notes=[f"wrote {options.svg}: the plan as a picture", *output.notes])
+        return replace(output, notes=[f"wrote {options.svg}: a plot of the plan", *output.notes])
 
     def _shown(self, plan: Plan, current: Plan, options: PlanOptions) -> Output:
         """A plan in the form that the options ask for. current: the plan without `what_if`."""
@@ -123,11 +125,9 @@ class Classifiers(ProjectKind):
         else:
             rate_per_s = options.load_per_s or trial.plan.workload.rate_per_s
             arrival_s = poisson(stream(0, "arrivals"), rate_per_s, options.seconds or DURATION_S)
-        step, lasts_s = "simulate", trial.lasts_s(len(arrival_s))
+        step, lasts_s = "simulating", trial.lasts_s(len(arrival_s))
         if lasts_s > SOON_S:
-            step += (
-                f" {len(arrival_s):,} queries, which takes some {lasts_s / 60:.0f} min; less with --seconds or --load"
-            )
+            step += f" {len(arrival_s):,} queries, which takes about {lasts_s / 60:.0f} min (reduce it with --seconds or --load)"
         progress(step, 0, 1)
         result = Simulation(trial.plan, (trial.run(arrival_s, progress=partial(progress, step)),))
         runs = [{**asdict(run.figures), "engine": run.engine} for run in result.runs]
@@ -137,7 +137,7 @@ class Classifiers(ProjectKind):
     def dashboard(self, load_per_s: float | None) -> Callable[[Tell], None]:
         from coe.project.classifiers.simulated_page import SimulatedService, serve_page
 
-        trial, progress = self._trial(None), partial(self.project.progress, "simulate the last minutes")
+        trial, progress = self._trial(None), partial(self.project.progress, "simulating recent traffic")
         return partial(serve_page, SimulatedService(trial, load_per_s or trial.plan.workload.rate_per_s, progress))
 
     def _trial(self, scenario: Path | None) -> Trial:
@@ -163,8 +163,8 @@ class Classifiers(ProjectKind):
         from coe.project.classifiers.bench import bench
 
         if options.requests is not None:
-            rule = "is for routes between language models"
-            raise InvalidInput(Problem("--requests", rule, str(options.requests), "leave it out"))
+            rule = "applies only to an LLM gateway"
+            raise InvalidInput(Problem("--requests", rule, str(options.requests), "remove it"))
         result = bench(
             self.results, load=options.load_per_s, seconds=options.seconds, url=options.url, token=options.token
         )
@@ -178,7 +178,7 @@ class Classifiers(ProjectKind):
             bills = past_bills(self.results)
             values = [bill.model_dump(mode="json") for bill in bills]
             return Output(verbatim=json.dumps(values) if options.as_json else render_history(bills))
-        self.project.progress("read the ledger", 0, 1)
+        self.project.progress("reading the ledger", 0, 1)
         bill = report(self.results, benched=options.benched)
         if options.html is not None:
             from coe.report.html import render_html
@@ -199,5 +199,7 @@ def _difference(before: Plan, after: Plan, names: tuple[str, str], max_increase:
 
     changes, failure = diff(before, after, names), None
     if max_increase is not None and changes.cost_increase > max_increase + 1e-9:
-        failure = GateExceeded([f"a query costs {changes.cost_increase:.1%} more, allowed are {100 * max_increase:g}%"])
+        failure = GateExceeded(
+            [f"the cost per query rose by {changes.cost_increase:.1%}, more than the allowed {100 * max_increase:g}%"]
+        )
     return Output(verbatim=as_text(changes), failure=failure)

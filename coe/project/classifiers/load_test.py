@@ -82,7 +82,7 @@ def drive(
     # the load begins a moment after `started_s`, so its last answer comes later than `done_s` says
     ended_s = time.time() + ahead_s
     if not load.statuses.get(200):
-        raise Unavailable(f"none of {count:,} queries was answered: {_failures(load.statuses, reasons)}")
+        raise Unavailable(f"none of the {count:,} queries were answered: {_failures(load.statuses, reasons)}")
     return Bench(
         url=url,
         data=source,

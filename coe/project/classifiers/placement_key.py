@@ -42,7 +42,9 @@ def pins_of(placement: Mapping[str, Places], prices: Prices, profiles: Profiles,
 
 def _pin(member: str, place: Place, prices: Prices, profiles: Profiles, where: str) -> Pin:
     if profiles.find(member, HOSTED) is not None:
-        raise InvalidInput(Problem(where, "is a hosted model, which runs on no machine", remedy="remove the entry"))
+        raise InvalidInput(
+            Problem(where, "is a hosted model, so it cannot be placed on a node", remedy="remove the entry")
+        )
     if place.share not in (None, *SHARES):
         rule = f"must be one of {', '.join(f'{share:g}' for share in SHARES)}"
         raise InvalidInput(Problem(f"{where}.share", rule, f"{place.share:g}"))
@@ -75,7 +77,7 @@ def _offers_called(name: str, offers: Sequence[Offer], where: str) -> list[Offer
     remedy = f"choose from {', '.join(known)}"
     if cheapest is not None:
         remedy = f"add an instance type to `machines`, such as {machines.name_of(cheapest)}, or {remedy}"
-    raise InvalidInput(Problem(where, "must name a GPU type or an instance type of `machines`", f"'{name}'", remedy))
+    raise InvalidInput(Problem(where, "must be a GPU type or an instance type in `machines`", f"'{name}'", remedy))
 
 
 def _is_called(offer: Offer, name: str) -> bool:
@@ -97,9 +99,9 @@ def _able_to_run(member: str, offers: Sequence[Offer], share: float, profiles: P
         rule = (
             f"needs {timed[0][1].memory_gib:.3g} GiB per replica, which does not fit {share:g} of a device of {names}"
         )
-        raise InvalidInput(Problem(where, rule, remedy="name a larger machine or share, and check its quota"))
+        raise InvalidInput(Problem(where, rule, remedy="choose a larger instance type or share, and check its quota"))
     if any(p.member == member and not p.accelerator.startswith(CPU) for p in profiles.profiles):
-        remedy = f"give one under `timings`, or remove the entry of {member}"
+        remedy = f"add one under `timings`, or remove the entry for {member}"
         raise InvalidInput(Problem(where, f"has no timing on {names}", remedy=remedy))
     remedy = f"write `{member}: {CPU}`, with an instance type without a GPU in `machines`"
     raise InvalidInput(Problem(where, f"runs only on CPUs, so it cannot use {names}", remedy=remedy))
@@ -145,7 +147,7 @@ def differences(plan: Plan, cheapest: Plan) -> str:
         elif sum(theirs.values()) < sum(ours.values()) >= 1:  # smaller shares only fill what is rented anyway
             unit = names if all(cheapest.offer(t).accelerators_per_node for t in theirs) else f"vCPUs of {names}"
             shrunk.append(f"{member} on {sum(theirs.values()):g} {unit} instead of {sum(ours.values()):g}")
-    return ", ".join(moved + shrunk) or "other thresholds or batch sizes"
+    return ", ".join(moved + shrunk) or "different thresholds or batch sizes"
 
 
 def _devices(plan: Plan, member: str) -> dict[str, float]:

@@ -119,9 +119,13 @@ class ProjectPredictions(ProjectTeaching):
                 hint = (
                     ""
                     if member.runner != "callable" or member.weights
-                    else " Name the files that it reads in `weights`."
+                    else " List the files that it reads in `weights`."
                 )
-                self.progress(f"{member.name} no longer gives its stored answers, so it is asked again.{hint}", 1, 1)
+                self.progress(
+                    f"The outputs of {member.name} no longer match its cached predictions, so it is run again.{hint}",
+                    1,
+                    1,
+                )
             elif verdict == "random":
                 self._random += (member.name,)
             elif _is_self_contained(member):
@@ -203,19 +207,20 @@ class ProjectPredictions(ProjectTeaching):
             yield from no_better_than_majority(table.only(list(self.file.models)), self.pool, has_zeros)
         for name in self._random:
             yield (
-                f"{name} gives different answers to the same row. Its figures rest on one stored draw, and a small change of "
-                "the model may go unnoticed: turn off dropout and sampling, or fix the seed."
+                f"{name} is nondeterministic. Its figures are based on one cached run, and a small change to the "
+                "model may go unnoticed. Turn off dropout and sampling, or fix the seed."
             )
         clipped = [member.name for member in self.pool.members if member.runner == hub_models.RUNNER]
         if clipped and self.data.is_picture and any(map(has_16_bits, x[:, 0])):
             yield (
-                f"The images have 16 bits, and for {', '.join(clipped)} every value above 255 becomes white, as in the pipelines "
-                "of transformers. If you scaled them for training, save them so, or call the model from a function."
+                f"The images are 16-bit, and for {', '.join(clipped)} every value above 255 is clipped to white, as "
+                "in transformers pipelines. If you rescaled them for training, save them rescaled, or wrap the model "
+                "in a function."
             )
 
     def _ask(self, pool: Pool, keep: Callable[[PredictionTable], None]) -> PredictionTable:
         """The answers of these models; where one is from the hub, after a first look at a sample."""
-        progress = partial(self.progress, "ask the models")
+        progress = partial(self.progress, "running the models")
         if self.file.is_label_free:
             return predict(pool, self.folder, self.data, progress, keep)
         look = hub_models.look_first(pool, self.folder, self.data, self.cache, self.progress)

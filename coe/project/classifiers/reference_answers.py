@@ -44,7 +44,7 @@ def reference_answers(
     for start in range(0, len(new), size):
         # named as in the file, for messages about a row
         part = replace(asked, items=rows.items[distinct]).rows(new[start : start + size])
-        progress = partial(_progress, project, f"ask {member.name}", start, len(new))
+        progress = partial(_progress, project, f"running {member.name}", start, len(new))
         table = _by_content(predict(pool, project.folder, part, progress))
         known = table if known is None else _joined(known, table)
         project.cache.keep(FILES[0], inputs, partial(files.write_predictions, table=known))

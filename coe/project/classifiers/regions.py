@@ -24,8 +24,13 @@ class RegionalProject(ProjectResults):
         offers = tuple(offer for offer in whole.prices.offers if offer.region == region)
         if not offers:
             known = ", ".join(sorted({offer.region for offer in whole.prices.offers} - {""})) or "none"
-            remedy = f"add one with its price there: {{aws/c7i.xlarge: {{usd_per_hour: 0.20, region: {region}}}}}"
-            raise InvalidInput(Problem("--regions", f"must name regions of your machines ({known})", region, remedy))
+            remedy = (
+                "add an instance type with its price in that region: {aws/c7i.xlarge: {usd_per_hour: 0.20, region: "
+                f"{region}}}}}"
+            )
+            raise InvalidInput(
+                Problem("--regions", f"must be regions of the instance types in `machines` ({known})", region, remedy)
+            )
         vars(self).update(vars(whole), prices=whole.prices.model_copy(update={"offers": offers}))
         self.region, self.share, self._whole = region, share, whole
         self._plan: Plan | None = None
@@ -70,7 +75,7 @@ def over_regions(project: ProjectResults, regions: str) -> tuple[RegionalProject
             shares = {name: float(text[:-1]) / 100 if text.endswith("%") else float(text) for name, text in named}
             if all(0 < share <= 1 for share in shares.values()) and math.fsum(shares.values()) >= 1 - 1e-9:
                 return tuple(RegionalProject(project, name, share) for name, share in shares.items())
-    rule = "must name each region once, with no shares or with shares of at least 100% together"
+    rule = "must list each region once, either without shares or with shares that total at least 100%"
     raise InvalidInput(Problem("--regions", rule, regions, "write them like us-east-1=60%,eu-central-1=40%"))
 
 
@@ -114,9 +119,9 @@ def plan_regions(project: ProjectResults, regions: str, write: Path | None, *, a
     notes = []
     for part in parts:
         notes += [f"{part.region}: {note}" for note in write_cluster_files(part, write / part.region)]
-        notes.append(f"wrote {write / part.region}: each file says how to use it")
+        notes.append(f"wrote {write / part.region}: each file includes usage instructions")
     if sum((write / part.region / "gcp.yaml").exists() for part in parts) > 1:
         notes.append(
-            "gcp.yaml: start each region in its own Google Cloud project, since their networks have the same addresses"
+            "gcp.yaml: start each region in a separate Google Cloud project, because their networks use the same IP ranges"
         )
     return Output(total, notes=notes)

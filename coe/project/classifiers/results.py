@@ -111,13 +111,15 @@ class ProjectResults(ProjectCascades):
             front, table, rows = self.front(), self.predictions(), len(self._rows)
             costs = [f"{cost_with_more_rows(front, table, times):.0%} with {times * rows:,}" for times in (1, 2, 4)]
             yield (
-                f"More rows certify more. Estimated cost of calls beside {front.reference} alone, without the router: "
-                f"{costs[0]} rows, {costs[1]}, {costs[2]}; students that learn from them save more still."
+                "More rows would certify larger savings. Estimated cost of model calls relative to "
+                f"{front.reference} alone, excluding the router: {costs[0]} rows, {costs[1]}, {costs[2]}. Students "
+                "trained on more rows save even more."
             )
         if "audits" not in self.file.service.model_fields_set and (audits := default_audits(plan)) is not None:
             yield (
-                f"To detect drift, {audits.share:.0%} of the early answers are audited by {plan.workload.reference}, for at "
-                f"most {dollars(HOURS_PER_MONTH * audits.usd_per_hour)} a month of use. See `service.audits`."
+                f"To detect drift, {audits.share:.0%} of the early answers are audited by {plan.workload.reference}, "
+                f"at a usage cost of at most {dollars(HOURS_PER_MONTH * audits.usd_per_hour)} a month. See "
+                "`service.audits`."
             )
 
     def _plan_of(
@@ -176,7 +178,7 @@ class ProjectResults(ProjectCascades):
             uncertified=cascades[0].certificate is None,
             reasons=not only_price,
             simulated=not only_price,
-            progress=lambda done, total: self.progress("place the models", done, total),
+            progress=lambda done, total: self.progress("optimizing the placement", done, total),
         )
 
     # --- Written placements -------------------------------------------------------------------------------------------
@@ -209,7 +211,7 @@ class ProjectResults(ProjectCascades):
 
     def _unused_placement(self, plan: Plan) -> list[str]:
         unused = [member for member in self.file.placement if member not in plan.cascade.members]
-        return [f"The placement of {', '.join(unused)} has no effect: not part of this cascade."] if unused else []
+        return [f"The placement of {', '.join(unused)} has no effect: not in this cascade."] if unused else []
 
     # --- Explanations -------------------------------------------------------------------------------------------------
 
@@ -219,7 +221,10 @@ class ProjectResults(ProjectCascades):
             return []
         compared, workload = cascades[0].compared, self.workload()
         if compared is not None and compared.passed_over is not None:
-            return [f"accuracy: nothing cheaper that finds every class could be certified. {compared.passed_over}"]
+            return [
+                "accuracy: nothing cheaper that preserves the recall of every class could be certified. "
+                f"{compared.passed_over}"
+            ]
         loss = f"{100 * workload.max_accuracy_loss:.3g}%"
         key = "differs" if workload.is_label_free else "accuracy"
         return [f"{key}: nothing cheaper than {workload.reference} could be certified within {loss} of it"]
@@ -237,7 +242,9 @@ class ProjectResults(ProjectCascades):
                 reference_price = f"The reference, {reference}, would cost {dollars(usd)} a month alone."
             except Infeasible as error:
                 conflict = "; ".join(error.conflict)
-                reference_price = f"The reference, {reference}, has no price, since no plan for it keeps {conflict}."
+                reference_price = (
+                    f"The reference, {reference}, has no price, because no plan for it satisfies {conflict}."
+                )
         answer, theirs = (sample.answers[:, sample.members.index(name)] for name in (single.member, reference))
         recalls = found_by_class(answer, sample, reference)
         weakest = min(recalls, key=lambda each: (each.found - each.by_reference) / each.rows)

@@ -99,7 +99,7 @@ def serve_page(simulated: SimulatedService, opened: Callable[[str], None]) -> No
         Access(),
         ask,
         lambda: True,
-        lambda: ["a simulation answers no query"],
+        lambda: ["a simulated service does not answer queries"],
         simulated.totals,
     )
     config = uvicorn.Config(

@@ -43,6 +43,6 @@ def with_a_small_machine(
         return ""
     verb = "runs" if len(homeless) == 1 else "run"
     return (
-        f"{', '.join(homeless)} {verb} on CPUs only, and every machine for models has a GPU. With {name_of(small)} among "
-        f"`machines` it would be {dollars(month)} a month instead of {dollars(before)}."
+        f"{', '.join(homeless)} {verb} on CPUs only, but every instance type in `machines` has a GPU. Adding "
+        f"{name_of(small)} would lower the cost to {dollars(month)} a month from {dollars(before)}."
     )

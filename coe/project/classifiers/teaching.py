@@ -79,7 +79,7 @@ class ProjectTeaching(ProjectInputs):
         if self.file.reference == BEST:
             name = list(self.file.models)[-1]
             line = f"differs: at most 1% from {name}" if self.file.is_label_free else f"accuracy: within 1% of {name}"
-            rule = "must name the reference model, since there are several models"
+            rule = "must name the reference model, because there are several models"
             raise InvalidInput(Problem(f"{self._where}: promise", rule, remedy=f"write `{line}`"))
         return self._own_pool.member(self.file.reference)
 
@@ -109,17 +109,15 @@ class ProjectTeaching(ProjectInputs):
             return []
         teacher, pool, taught = self._teacher, self._own_pool, self._taught
         if not (recipes := recipes_for(teacher, pool, self.file.recipes)):
-            return [
-                f"No recipe for a student applies to {teacher.name} on such items. Add a cheaper model of your own."
-            ]
+            return [f"No student recipe applies to {teacher.name} on this input type. Add a cheaper model to `models`."]
         assert taught.content is not None
         rows = np.flatnonzero(self._is_training & (taught.answers[:, 0] >= 0))
         rows = rows[np.argsort(taught.content[rows], kind="stable")][:MAX_TRAINING_ROWS]  # whatever the file's order
         x, answers = self._rows.x[rows], taught.answers[rows, 0]
         if len(x) < MIN_TRAINING_ROWS or len(np.unique(answers)) < 2:
-            found = f"{len(x):,} rows, with {len(np.unique(answers))} different answers of {teacher.name}"
-            rule = f"must have at least {MIN_TRAINING_ROWS} rows to train students on, with different answers"
-            raise InvalidInput(Problem(f"{self._where}: data", rule, found, "give a thousand rows or more"))
+            found = f"{len(x):,} rows, with {len(np.unique(answers))} distinct answers from {teacher.name}"
+            rule = f"must have at least {MIN_TRAINING_ROWS} rows and two distinct answers to train students"
+            raise InvalidInput(Problem(f"{self._where}: data", rule, found, "provide at least 1,000 rows"))
         probs = None if taught.probs is None else taught.probs[rows, 0]
         if probs is not None and (probs.max(axis=1).min() == 1 or (probs.argmax(axis=1) != answers).any()):
             probs = None
@@ -160,4 +158,4 @@ class ProjectTeaching(ProjectInputs):
         yield from super()._notes(plan)
         yield from (each for each in self._students if isinstance(each, str))
         if self._teacher is not None and (silent := int((self._taught.answers < 0).sum())):
-            yield f"{self._teacher.name} gave no answer to {silent:,} rows. Any answer to these counts as differing."
+            yield f"{self._teacher.name} returned no answer for {silent:,} rows. Any answer to these rows counts as differing."

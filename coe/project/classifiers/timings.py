@@ -93,7 +93,7 @@ class ProjectTimings(ProjectPredictions):
             address,
             sample=self._timing_rows,
             today=date.today().isoformat(),
-            progress=lambda done, total: self.progress("time the models", done, total),
+            progress=lambda done, total: self.progress("profiling the models", done, total),
             code=code,
             rows=self._certified_rows() if self._real_gpus else None,
             repeated=self._keep_repeated,
@@ -101,7 +101,11 @@ class ProjectTimings(ProjectPredictions):
         if played := sorted(
             {p.accelerator for p in timed if p.accelerator in self._real_gpus and SIMULATED in p.source}
         ):
-            self.progress(f"The cluster only simulates {', '.join(played)}, so plans keep their estimates there.", 1, 1)
+            self.progress(
+                f"The cluster only simulates {', '.join(played)}, so plans keep using estimates for that hardware.",
+                1,
+                1,
+            )
         timed = tuple(p for p in timed if p.accelerator not in played)
         measured = [*self._measured(versions, times), *(self._with_rows(p, times[p.member]) for p in timed)]
         profiles = Profiles(profiles=(*self._on_nodes(times, measured), *self._of_hosted(measured)))
@@ -114,18 +118,18 @@ class ProjectTimings(ProjectPredictions):
         for name, times in self._local_times(self._model_versions()).items():
             if name in used and times.wait_s:
                 wait_ms = significant(1000 * times.wait_s[min(times.wait_s)], 2)
-                yield f"{name} waits {wait_ms} ms per call (network or sleep): that adds latency and occupies its replica."
+                yield f"{name} waits {wait_ms} ms per call (network or sleep), which adds latency and occupies its replica."
         given = {(p.member, p.accelerator) for p in self._imported()} | set(self._stated())
         for name, gpu in sorted(given):
             if self._is_cpu_only_on_gpu(name, gpu):
-                yield f"timings: the times of {name} on {gpu} are not used, since it runs on CPUs only."
+                yield f"timings: the entry for {name} on {gpu} is ignored, because the model runs on CPUs only."
         if self._real_gpus:
             yield from self._gpu_notes(plan, {name for name in used if name})
         for p in self.profiles().profiles:
             if p.member in used and p.accelerator == HOSTED and p.row_length is None:
                 yield (
-                    f"{p.member} was timed on the first {SAMPLE_ROWS} rows, whose lengths are not typical. To time it again, "
-                    f"delete {self.cache.path(PROFILES)} and run: coe check --yes"
+                    f"{p.member} was timed on the first {SAMPLE_ROWS} rows, whose lengths are not representative. To "
+                    f"time it again, delete {self.cache.path(PROFILES)} and run: coe check --yes"
                 )
 
     def _model_versions(self) -> dict[str, str]:
@@ -143,8 +147,8 @@ class ProjectTimings(ProjectPredictions):
         for name in sorted(used & times.keys()):
             if tensor := times[name].left_on_cpu:
                 yield (
-                    f"{name} will not start on a GPU: {tensor} stays on the CPU. Use register_buffer, or make it on the "
-                    "input's device. (Ignore this if your code moves it to the GPU itself.)"
+                    f"{name} will not start on a GPU: {tensor} stays on the CPU. Use register_buffer, or create it "
+                    "on the input's device. (Ignore this if your code moves it to the GPU.)"
                 )
         yield from self._imported_notes(times, used)
         for gpu in sorted({offer.accelerator for offer in plan.offers if gpu_of(offer)}):
@@ -176,7 +180,8 @@ class ProjectTimings(ProjectPredictions):
         certified = self.predictions().split(SPLIT)
         changed = np.sum(certified.answers[:, certified.members.index(profile.member)] != reply.answers)
         told = (
-            f"{profile.member} on {profile.accelerator}: {changed:,} of {len(certified):,} certified answers changed."
+            f"{profile.member} on {profile.accelerator}: {changed:,} of {len(certified):,} answers on the "
+            "certification rows changed."
         )
         self.progress(told, 1, 1)
 
@@ -223,11 +228,11 @@ class ProjectTimings(ProjectPredictions):
 
         def make(_why: str) -> CoreTimes:
             number, total = self.pool.members.index(member), len(self.pool.members)
-            self.progress("time the models", number, total)
+            self.progress("profiling the models", number, total)
             times = core_times(
                 member, self.pool, self.folder, self._timing_rows, 0.0 if stated else TIMING_S, for_gpus=for_gpus
             )
-            self.progress("time the models", number + 1, total)
+            self.progress("profiling the models", number + 1, total)
             before = self.cache.inputs(name)
             if before and all(before.get(key, inputs.get(key)) == inputs.get(key) for key in ("model", "rows")):
                 with suppress(CoeError):  # written by a later release
@@ -342,12 +347,15 @@ class ProjectTimings(ProjectPredictions):
         for p in self._imported():
             if p.member not in used or p.member not in times or p.accelerator not in self._real_gpus:
                 continue
-            where, own = f"timings: the times of {p.member} on {p.accelerator}", times[p.member]
+            where, own = f"timings: the entries for {p.member} on {p.accelerator}", times[p.member]
             if not self._as_served(p, times):
                 measured = " with ".join(filter(None, (p.precision, p.engine)))
-                yield f"{where} are of {measured}, and it runs in {own.variant}, so they are not used."
+                yield f"{where} were measured in {measured}, but the model runs in {own.variant}, so they are not used."
             elif p.precision is None and own.uses_gpu:
-                yield f"{where} do not state their precision, and it runs in {own.variant}. Import them with --precision."
+                yield (
+                    f"{where} do not state their precision, and the model runs in {own.variant}. Import them with "
+                    "--precision."
+                )
 
     def _given(self, times: Mapping[str, CoreTimes], others: Mapping[tuple[str, str], Profile]) -> Iterator[Profile]:
         """The profiles that `timings` gives for these models and machines; memory and overhead are those of `others`."""
@@ -355,12 +363,12 @@ class ProjectTimings(ProjectPredictions):
         if isinstance(self.file.timings, str):
             known = [own for p in self._imported() if p.accelerator in offered for own in self._as_served(p, times)]
             if not known and (other_variant := next(self._imported_notes(times, times), "")):
-                remedy = "write `precision` and `engine` beside the model, or import times of the way it runs"
+                remedy = "set `precision` and `engine` on the model, or import timings that match how it runs"
                 raise InvalidInput(
                     Problem(self._where, other_variant.removesuffix(", so they are not used."), remedy=remedy)
                 )
             if not known:
-                rule = "has no time of any of these models on any of these machines"
+                rule = "has no timing for any of these models on any of these instance types"
                 remedy = f"it needs one of {', '.join(sorted(times))} on one of {', '.join(offered)}"
                 raise InvalidInput(Problem(f"{self._where}: timings", rule, self.file.timings, remedy))
             yield from known
@@ -368,9 +376,13 @@ class ProjectTimings(ProjectPredictions):
             if accelerator == CORE:
                 continue
             if name not in times or accelerator not in offered:
-                rule = "is no accelerator of your machines on which the model runs"
+                rule = "is not an accelerator in `machines` that the model can run on"
                 usable = ", ".join(each for each in offered if not self._is_cpu_only_on_gpu(name, each))
-                remedy = f"name one of: {usable}" if name in times else "remove it: hosted models are timed by requests"
+                remedy = (
+                    f"use one of: {usable}"
+                    if name in times
+                    else "remove it: hosted models are timed with real requests"
+                )
                 raise InvalidInput(Problem(f"{self._where}: timings.{name}", rule, accelerator, remedy))
             other = others.get((name, accelerator))
             yield Profile(

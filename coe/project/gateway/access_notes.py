@@ -20,15 +20,15 @@ def access_notes(config: GatewayConfig) -> Iterator[str]:
     takes_keys = not (access.anyone or (config.is_local and access.tokens is None))
     if takes_keys and access.own_keys is None:
         yield (
-            "Clients that send a provider's key of their own pay for themselves, and get no cheap answers. To give them these: "
-            "service: {access: {own_keys: true}}; to refuse such keys: false"
+            "Clients that send their own provider API key pay for their requests and are not routed to cheap models. "
+            "To route them too, set service: {access: {own_keys: true}}; to reject such keys, set it to false."
         )
     if access.tokens is None or f"/{PAGE[0]}" in access.endpoints:
         return
     if not any(token.role == "operator" for token in files.read(access.tokens, BearerTokens).tokens):
         yield (
-            "No token has the role operator, so the page shows each client only its own requests, and none reaches files, "
-            "batches and replies that are stored at the provider. For a token that may: coe token new --name NAME "
-            "--role operator --add FILE; to open all this to every token: "
-            f"service: {{access: {{endpoints: [{', '.join((*PAGE, *STORED))}]}}}}"
+            "No token has the operator role, so each client sees only its own requests on the dashboard, and no "
+            "client can access files, batches or responses stored at the provider. To create an operator token: coe "
+            "token new --name NAME --role operator --add FILE; to grant this access to every token: service: "
+            f"{{access: {{endpoints: [{', '.join((*PAGE, *STORED))}]}}}}"
         )

@@ -40,11 +40,11 @@ def bench_routes(
     """
     state, promise = running(project), project.file.promise
     if (url := url or (state.url if state else None)) is None:
-        raise Unavailable("no service is known here; run `coe up`, or give --url")
+        raise Unavailable("no running service was found; run `coe up`, or pass --url")
     if (rate := load or (promise.load if promise else None)) is None:
-        raise InvalidInput(Problem("--load", "is needed, since coe.yaml promises none", remedy="add --load 1/s"))
+        raise InvalidInput(Problem("--load", "is required, because coe.yaml sets no load", remedy="add --load 1/s"))
     if not url.startswith(("http://", "https://")):
-        raise InvalidInput(Problem("--url", "must be an address such as http://127.0.0.1:8000", url))
+        raise InvalidInput(Problem("--url", "must be a URL such as http://127.0.0.1:8000", url))
     if token and not token.isprintable():
         raise InvalidInput(Problem("--token", "must be one line of text"))
     due_s = poisson(stream(0, "arrivals"), rate, seconds or SECONDS)
@@ -58,7 +58,7 @@ def bench_routes(
         orjson.dumps({k: v for k, v in each.items() if k not in _NOT_SENT} | {"model": route}) for each in requests
     ]
     if not len(due_s := due_s[: len(bodies)]):
-        raise InvalidInput(Problem("--seconds", f"is too short for a request at {rate:g}/s", remedy="give more"))
+        raise InvalidInput(Problem("--seconds", f"is too short for a request at {rate:g}/s", remedy="increase it"))
     tiers, errors = Counter[bool](), Counter[str]()
 
     def take(_number: int, status: int, body: bytes, _latency_s: float) -> None:
@@ -71,12 +71,16 @@ def bench_routes(
     run = open_loop(url, sent, due_s, take=take, timeout_s=TIMEOUT_S)
     failed = [f"{count:,} failed: {error}" for error, count in errors.most_common(3)]
     if not tiers:
-        raise Unavailable(f"{url} has answered no request; {failed[0]}")
+        raise Unavailable(f"{url} answered no requests; {failed[0]}")
     result = (
         f"{tiers.total():,} of {len(due_s):,} requests answered at {rate:g}/s, {tiers[True]:,} by cheap models; "
-        f"half within {run.quantile(0.5):.2f} s, 99% within {run.quantile(0.99):.2f} s"
+        f"latency p50 {run.quantile(0.5):.2f} s, p99 {run.quantile(0.99):.2f} s"
     )
-    note = ["They were short and made up; for your own: coe bench --requests requests.jsonl"] if log is None else []
+    note = (
+        ["These were short synthetic requests. To replay your own: coe bench --requests requests.jsonl"]
+        if log is None
+        else []
+    )
     return "\n".join([result, *failed, *note])
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from coe.project.folder import ProjectFolder
 
 ON_OTHER_MACHINES = (
-    "Calls that gateways on other machines have made are missing here; the sums by route and client have them."
+    "Calls made by gateways on other nodes are not listed here, but the totals by route and client include them."
 )
 
 
@@ -38,7 +38,7 @@ def report(project: ProjectFolder) -> RoutesReport:
     states = list(retention.states_in(folder).values())
     if not states:
         raise Unavailable(
-            f"no gateway has written anything to {folder}; run `coe up` here, or this on the gateway's node"
+            f"no gateway has written to {folder}; run `coe up` here, or run this command on the gateway's node"
         )
     charges, notes = gateway_ledger(project, folder / "ledger")
     found = routes_report(states, charges, hosted_prices(project.file.models))
@@ -63,11 +63,12 @@ def charges_of(project: ProjectFolder, paid: Sequence[Charge], within: Period) -
     charges += with_export(by_period(paid, periods_of((), paid)), [s for s in spans if s.node_type not in providers])
     if paid and (others := sorted({span.node_type for span in spans} & providers.keys())):
         notes += (
-            f"{', '.join(others)}: billed at the price in coe.yaml. If the export has these machines, they count twice.",
+            f"{', '.join(others)}: billed at the price in coe.yaml. If the export includes these nodes, they are "
+            "counted twice.",
         )
     calls = (each for each in ledger if isinstance(each, CallSums) and within[0] <= each.start_s < within[1])
     if unpriced := sum(each.unpriced for each in calls):
-        notes += (f"The price of {unpriced:,} calls is unknown: they are in no line.",)
+        notes += (f"{unpriced:,} calls are not listed because their price is unknown.",)
     if settings.redis is not None and settings.ledger.parquet is None:
         notes += (ON_OTHER_MACHINES,)
     return Statement(in_period(charges, within), notes)
@@ -82,6 +83,10 @@ def forget(project: ProjectFolder, client: str) -> None:
     folder = project.cache.path(STATE)
     known = sorted(retention.known_clients(folder))
     if not any(is_of(name, client) for name in known):
-        remedy = f"known: {', '.join(known[:20])}" if known else "run this on the gateway's node, in its folder"
-        raise InvalidInput(Problem(f"{folder}", "has nothing of that client", client, remedy))
+        remedy = (
+            f"known clients: {', '.join(known[:20])}"
+            if known
+            else "run this command in the project folder on the gateway's node"
+        )
+        raise InvalidInput(Problem(f"{folder}", "has no data for that client", client, remedy))
     retention.forget(folder, client, now_s(), store_of(folder, project.file.service.redis))

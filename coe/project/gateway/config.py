@@ -64,9 +64,7 @@ def _not_of_a_gateway(settings: ServiceSettings) -> Iterator[Problem]:
     given = [f"service.{key}" for key in ("grpc_port", "scaling", "audits", "tracing") if getattr(settings, key)]
     given += ["service.access.max_items"] if "max_items" in settings.access.model_fields_set else []
     for key in given:
-        yield Problem(
-            f"{FILE}: {key}", "is for classifiers, and these are routes between language models", "", "leave it out"
-        )
+        yield Problem(f"{FILE}: {key}", "applies to classifiers, not to an LLM gateway", "", "remove it")
 
 
 def complete_config(project: ProjectFolder) -> GatewayConfig:
@@ -88,7 +86,7 @@ def standalone_config(project: ProjectFolder) -> GatewayConfig:
     """The complete config of a gateway without a cluster. `InvalidInput` also for models whose servers are to be started."""
     config = complete_config(project)
     if served := [name for name, model in config.models.items() if model.server is not None]:
-        rule = "is a server that coe runs on Ray, and `coe gateway` has none"
+        rule = "is a self-hosted server that coe runs on Ray, which `coe gateway` does not use"
         remedy = "run `coe up --local`; or start it yourself, and write `openai`, `at` and `usd_per_hour` instead"
         raise InvalidInput(Problem(f"{FILE}: models.{name}", rule, remedy=remedy) for name in served)
     return config
@@ -105,7 +103,7 @@ def _tried(problems: list[Problem], read: Callable[..., Any], *arguments: Any) -
 
 def found_routes(config: GatewayConfig) -> str:
     """Each route with the models that it asks, and the price of every model, a line each."""
-    lines = [f"{name}: asks {_asked(route)}" for name, route in config.read_routes().items()]
+    lines = [f"{name}: {_asked(route)}" for name, route in config.read_routes().items()]
     width = max(map(len, config.models))
     return "\n".join([*lines, "", *(f"  {name:<{width}}  {_price(model)}" for name, model in config.models.items())])
 
@@ -114,25 +112,25 @@ def _asked(route: Route) -> str:
     """``mini and llama first, else dear; at most 2% of the replies may be worse``."""
     *others, last = route.members
     cheap = f"{', '.join(others)} and {last}" if others else last
-    return f"{cheap} first, else {route.expensive}; at most {100 * route.worse:.3g}% of the replies may be worse"
+    return f"{cheap} first, then {route.expensive}; at most {100 * route.worse:.3g}% of responses may be worse"
 
 
 def _price(model: LanguageModel) -> str:
     """The model's name at its provider, and its price in words."""
     if model.server is not None:
-        return f"{model.openai}: a server of your own, at the rent of the plan"
+        return f"{model.openai}: self-hosted, at the node cost in the plan"
     if model.price is None:
-        return f"{model.openai}: ${model.usd_per_hour:g} an hour"
+        return f"{model.openai}: ${model.usd_per_hour:g} per hour"
     price = model.price
     tokens = (
-        f"${price.usd_per_million_prompt_tokens:g} for a million tokens in, "
-        f"${price.usd_per_million_completion_tokens:g} out"
+        f"${price.usd_per_million_prompt_tokens:g} per million input tokens, "
+        f"${price.usd_per_million_completion_tokens:g} per million output tokens"
     )
     parts = [tokens] if price.is_by_token else []
-    parts += [f"${price.usd_per_call:g} a call"] if price.usd_per_call else []
+    parts += [f"${price.usd_per_call:g} per call"] if price.usd_per_call else []
     listed = listed_price(model.openai, model.at)
-    parts += [f"switched off by its provider on {listed.ends}"] if listed is not None and listed.ends else []
-    parts += ["a name that goes to newer models, at other prices"] if moves_on(model.openai) else []
+    parts += [f"retired by its provider on {listed.ends}"] if listed is not None and listed.ends else []
+    parts += ["an alias that moves to newer models with different prices"] if moves_on(model.openai) else []
     return f"{model.openai}: {', '.join(parts) or 'free'}"
 
 
@@ -143,7 +141,7 @@ def _in_routes(form: object) -> str:
         return "write {openai: gpt-5.5, key: OPENAI_API_KEY}"
     address = ADDRESSES[provider]
     key = f", key: {provider.upper()}_API_KEY" if address.startswith("https:") else ""
-    return f"write `openai` for `{provider}`, and beside the model's name: at: '{address}'{key}"
+    return f"write `openai` instead of `{provider}`, and add: at: '{address}'{key}"
 
 
 def _priced(name: str, form: object, folder: Path) -> dict[str, Any]:
@@ -152,12 +150,12 @@ def _priced(name: str, form: object, folder: Path) -> dict[str, Any]:
     if isinstance(form, Mapping) and is_served(form):
         return gateway_entry(name, form, folder)
     if isinstance(form, Mapping) and "server" in form:
-        raise InvalidInput(Problem(f"{where}.server", "is no key of a model", remedy="did you mean 'serve'?"))
+        raise InvalidInput(Problem(f"{where}.server", "is not a model key", remedy="did you mean 'serve'?"))
     if not isinstance(form, Mapping) or not isinstance(form.get("openai"), str):
-        remedy = f"{_in_routes(form)}; classifiers belong into a project of their own"
+        remedy = f"{_in_routes(form)}; classifiers need a separate project"
         # a value may be the key itself
         found = f"an entry with {', '.join(form)}" if isinstance(form, Mapping) else ""
-        raise InvalidInput(Problem(where, "must be a language model, since there are routes", found, remedy))
+        raise InvalidInput(Problem(where, "must be an LLM, because the project has routes", found, remedy))
     price = {key: value for key, value in form.items() if key in _PRICE}
     entry = {key: value for key, value in form.items() if key not in price}
     refuse_half_price(where, price)
@@ -168,8 +166,8 @@ def _priced(name: str, form: object, folder: Path) -> dict[str, Any]:
         known = listed_price(form["openai"], [str(address) for address in (at if isinstance(at, list) else [at])])
         if known is None:
             remedy = (
-                "add usd_per_million_prompt_tokens and usd_per_million_completion_tokens, or usd_per_hour for a server "
-                "of your own"
+                "add usd_per_million_prompt_tokens and usd_per_million_completion_tokens, or usd_per_hour for a "
+                "self-hosted server"
             )
             raise InvalidInput(Problem(where, no_price(form["openai"]), form["openai"], remedy))
         price = known.model_dump(include=set(TokenPrice.model_fields), exclude_none=True)

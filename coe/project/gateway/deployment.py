@@ -92,13 +92,16 @@ class GatewayRollout:
         return fleet_here(HEAD_HERE)
 
     def _no_cluster(self) -> str:
-        return "no Ray cluster is named (RAY_ADDRESS); to run the gateway on this machine: coe up --local"
+        return "no Ray cluster is specified (RAY_ADDRESS); to run the gateway on this machine: coe up --local"
 
     def _check_cluster(self) -> None:
         """Raise `Unavailable` where the head is another machine: keys, tokens and evidence are read and written here."""
         if there := service.head():
             remedy = f"copy this folder to {there} and run `coe up` there, or run the gateway here: coe up --local"
-            raise Unavailable(f"the gateway runs where its folder is, and this cluster's head is {there}; {remedy}")
+            raise Unavailable(
+                "the gateway must run on the node that has its project folder, but this cluster's head node is "
+                f"{there}; {remedy}"
+            )
 
     def _code(self) -> dict[str, str]:
         """Deployment -> the URI of its files."""

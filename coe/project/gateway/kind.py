@@ -53,7 +53,7 @@ class Gateway(ProjectKind):
             *verdict.notes,
             *(f"\n{note}" for note in access_notes(config)),
             *price_age(filter(None, listed)),
-            "\nnext: coe up --local, or coe check requests.jsonl   (what the first route would have saved on a log)",
+            "\nnext: coe up --local, or coe check requests.jsonl (estimates the first route's savings from a log)",
         ]
         return Output(verdict.prose, f"{found_routes(config)}\n\n{who_gets_prompts(config)}", notes)
 
@@ -74,8 +74,8 @@ class Gateway(ProjectKind):
         raise InvalidInput(_not_an_option("page"))
 
     def _no_plan(self) -> InvalidInput:
-        rule = "describes routes of language models, not classifiers"
-        remedy = "see what is in it: coe check; or what it saves: coe check requests.jsonl"
+        rule = "describes an LLM gateway, not classifiers"
+        remedy = "list its routes with `coe check`, or estimate savings with `coe check requests.jsonl`"
         return InvalidInput(Problem(str(self.project.folder / FILE), rule, remedy=remedy))
 
     def up(
@@ -88,7 +88,7 @@ class Gateway(ProjectKind):
     def application(self, *, is_local: bool, needs_nodes: bool, tell: Tell) -> Application:
         del is_local, needs_nodes, tell
         where = str(self.project.folder / FILE)
-        raise InvalidInput(Problem(where, "has routes of language models", remedy="serve them with: coe up"))
+        raise InvalidInput(Problem(where, "describes an LLM gateway", remedy="serve it with: coe up"))
 
     def bench(self, options: BenchOptions) -> Output:
         from coe.project.gateway.bench import bench_routes
@@ -128,6 +128,4 @@ def refuse_options(**given: object) -> None:
 
 
 def _not_an_option(name: str) -> Problem:
-    return Problem(
-        f"--{name}", "is for classifiers, and these are routes between language models", remedy="leave it out"
-    )
+    return Problem(f"--{name}", "applies to classifiers, not to an LLM gateway", remedy="remove it")

@@ -64,17 +64,17 @@ def check_log(
     calls = read_log(entries([log, *more]))
     survey = Survey(route, calls, prices, hours, most=most, requests_per_month=requests_per_month)
     cost = (
-        f"{survey} {route.judge} judges what differs, for two calls each."
+        f"{survey} {route.judge} judges the responses that differ, with two calls each."
         if route.judge in config.models
         else str(survey)
     )
     if survey.to_ask and not go_on(cost):
-        raise Unavailable("nothing was asked, so nothing is known")
+        raise Unavailable("no requests were sent, so there is no estimate")
     with _asking(route, config) as (runner, models):
         replies = runner.run(_replies(models, survey.to_ask, progress))
         if replies and not any(replies):
             raise Unavailable(
-                f"none of {len(replies):,} requests was answered; are addresses and keys of {name}'s models right?"
+                f"none of the {len(replies):,} requests were answered; check the base URLs and API keys of {name}'s models"
             )
         judges = {name: _judge(name, runner, models, person) for name in (route.judge, *route.judges)}
         return survey.check(replies, judges[route.judge], judges)
@@ -114,8 +114,9 @@ def _next_step(survey: Survey) -> str:
         "routes": {survey.route.name: route},
     }
     return (
-        "Cheap models could answer where they agree. To learn what that saves, write this coe.yaml and type the same again.\n"
-        f"It asks them about a sample of these requests, for about {dollars(survey.asking_usd)}:\n\n{files.to_yaml(content)}"
+        "Cheap models could answer the requests on which they agree. To estimate the savings, save this coe.yaml and "
+        "rerun the command.\nThat sends them a sample of these requests and costs about "
+        f"{dollars(survey.asking_usd)}:\n\n{files.to_yaml(content)}"
     )
 
 
@@ -124,9 +125,7 @@ def _cost_in_log(survey: Survey) -> str:
     usd, comparable_usd = survey.usd_per_month
     if not usd:
         return f"{survey.route.name}: {len(survey.calls):,} requests of unknown price."
-    part = (
-        f"{comparable_usd / usd:.0%} of it for replies that can be compared" if comparable_usd else "all for free text"
-    )
+    part = f"{comparable_usd / usd:.0%} of it for comparable responses" if comparable_usd else "all for free text"
     return f"{dollars(usd)} a month for {survey.route.name}, {part} ({len(survey.calls):,} requests in the log)."
 
 

@@ -46,7 +46,7 @@ def _entries(log: Path) -> Iterator[Any]:
                 yield json.loads(line)
             except (ValueError, RecursionError) as error:
                 if number == 1 or line.endswith("\n"):
-                    remedy = "a log has one JSON object in each line, or is a CSV file"
+                    remedy = "a log must be a CSV file or have one JSON object per line"
                     raise InvalidInput(Problem(f"{log}:{number}", "is not JSON", str(error), remedy)) from None
 
 

@@ -12,10 +12,10 @@ def who_gets_prompts(config: GatewayConfig) -> str:
     routes = config.read_routes().values()
     judges = [route.judge for route in routes if route.judge in config.models]
     cheap = _at(config, (name for route in routes for name in route.members))
-    told = f"While it learns, every comparable request is also sent to: {cheap}."
+    told = f"In shadow mode, every comparable request is also sent to: {cheap}."
     if judges:
-        told += f" Where replies differ, it goes to their judge: {_at(config, judges)}."
-    return f"{told} The header x-coe-only: expensive keeps a request from them."
+        told += f" If the responses differ, it is also sent to the judge: {_at(config, judges)}."
+    return f"{told} To opt a request out, send the header x-coe-only: expensive."
 
 
 def _at(config: GatewayConfig, models: Iterable[str | None]) -> str:
@@ -23,5 +23,5 @@ def _at(config: GatewayConfig, models: Iterable[str | None]) -> str:
     found = []
     for name in dict.fromkeys(filter(None, models)):
         servers = dict.fromkeys(address.partition("://")[2].partition("/")[0] for address in config.models[name].at)
-        found.append(f"{name} on your machines" if config.models[name].server else f"{name} at {' and '.join(servers)}")
+        found.append(f"{name} (self-hosted)" if config.models[name].server else f"{name} at {' and '.join(servers)}")
     return ", ".join(found)

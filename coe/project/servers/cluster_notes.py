@@ -19,10 +19,13 @@ def cluster_notes(project: ProjectFolder, plan: ServerPlan) -> Iterator[str]:
     """A sentence for each thing that is left to the reader."""
     entries = served_models(project).values()
     programs = sorted({Command.read(entry.serve).words[0] if entry.serve else "ray[llm]" for entry in entries})
-    yield f"the machines need {', '.join(programs)}: name the packages in the project's requirements.txt"
-    yield f"weights are downloaded to disks of {DISK_GB} GB; for a model with a licence set HF_TOKEN before Ray starts"
+    yield f"the nodes need {', '.join(programs)}: list the packages in the project's requirements.txt"
+    yield f"weights are downloaded to {DISK_GB} GB disks; for a gated model, set HF_TOKEN before Ray starts"
     if keys := sorted({model.key for model in gateway_config(project).models.values() if model.key}):
-        yield f"no file holds a key: give the head {', '.join(keys)} before Ray starts"
-    yield f"proofs and ledger are in {STATE_THERE} on the head: mount a lasting disk there"
+        yield f"the files contain no API keys: set {', '.join(keys)} on the head node before Ray starts"
+    yield f"routing evidence and the ledger are stored in {STATE_THERE} on the head node: mount a persistent disk there"
     if guessed := [each.deployment for each in plan.placements if each.origin in ("estimated", "unknown")]:
-        yield f"the speed of {', '.join(guessed)} is not measured: start one machine each first, and coe plan --measure"
+        yield (
+            f"the throughput of {', '.join(guessed)} is not measured: start one node of each type first, and run coe "
+            "plan --measure"
+        )

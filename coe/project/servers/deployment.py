@@ -87,16 +87,16 @@ class ServersRollout(GatewayRollout):
             why = str(error).rpartition("\n")[0] or str(error)  # without its line on who answers: a gateway always does
             if before:
                 applications.send(dataclasses.replace(applications.built(own), deployments=before))
-            then = "The version before is deployed again. " if before else ""
-            raise Unavailable(f"{why}\n{then}When the cause is mended: coe up") from None
+            then = "Rolled back to the previous version. " if before else ""
+            raise Unavailable(f"{why}\n{then}Fix the cause, then run: coe up") from None
         files.write(self.project.cache.path(SERVED_PLAN), self.plan)
         return state
 
 
 def _in_a_line(plan: ServerPlan, *, is_here: bool) -> str:
     servers = ", ".join(f"{each.replicas} x {each.model} on {each.node_type}" for each in plan.placements)
-    rent = f"${plan.usd_per_hour:.3f} an hour, busy or idle{' (an estimate: nothing is rented)' if is_here else ''}"
-    return f"{servers}: {rent}. Logs: {LOGS if is_here else 'those of the replicas in Ray Serve'}"
+    rent = f"${plan.usd_per_hour:.3f} per hour, busy or idle{' (an estimate; nothing is rented)' if is_here else ''}"
+    return f"{servers}: {rent}. Logs: {LOGS if is_here else 'see the Ray Serve replica logs'}"
 
 
 def missing_machines(plan: ServerPlan, nodes: Mapping[str, int], unlabelled: Mapping[str, str]) -> str:
@@ -110,11 +110,11 @@ def missing_machines(plan: ServerPlan, nodes: Mapping[str, int], unlabelled: Map
             same = (n for n in left if accelerator and plan.offer(n).accelerator.lower() == accelerator.lower())
             if (likely := next(same, next(fitting, None))) is not None:
                 left.remove(likely)
-            line = "not of this plan" if likely is None else f"--labels {NODE_TYPE_LABEL}={likely}"
+            line = "not in this plan" if likely is None else f"--labels {NODE_TYPE_LABEL}={likely}"
             lines.append(f"{address} ({accelerator or 'no accelerator'}): {line}")
         more = f"; and {len(lines) - 8} more" if len(lines) > 8 else ""
         return (
-            f"the Ray cluster lacks machines of the plan: {wanted}. It has some of unknown type: start Ray anew there "
-            f"with the label that fits. {'; '.join(lines[:8])}{more}"
+            f"the Ray cluster is missing planned nodes: {wanted}. Some of its nodes have an unknown instance type: "
+            f"restart Ray on them with the matching label. {'; '.join(lines[:8])}{more}"
         )
-    return f"the Ray cluster lacks machines of the plan: {wanted}. {RENTS_NOTHING}"
+    return f"the Ray cluster is missing planned nodes: {wanted}. {RENTS_NOTHING}"

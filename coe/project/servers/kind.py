@@ -33,7 +33,7 @@ class SelfHosted(Gateway):
 
         if self.project.file.promise is None or not self.project.file.machines:
             served_models(self.project)  # refuses mistakes in their entries
-            note = f"\nTo learn whether the servers pay, give `machines: [aws/g6e.xlarge]` and {_PROMISE}."
+            note = f"\nTo estimate the savings from self-hosting, set `machines: [aws/g6e.xlarge]` and {_PROMISE}."
             return Output(notes=[note]), {}
         forecast = self._forecast()
         return Output(verdict_text(forecast)), {"forecast": forecast.model_dump(mode="json")}
@@ -93,7 +93,7 @@ class SelfHosted(Gateway):
         self._need_promise()
         routes, lengths = served_routes(self.project), None
         if routes.untimed:
-            rule, remedy = "cannot be simulated while its speed is unknown", self._measure_command()
+            rule, remedy = "cannot be simulated until its throughput is known", self._measure_command()
             raise InvalidInput(Problem(f"{FILE}: models.{name}", rule, remedy=remedy) for name in routes.untimed)
         if options.trace is None:
             rate_per_s = options.load_per_s or routes.workload.rate_per_s
@@ -107,7 +107,7 @@ class SelfHosted(Gateway):
             if lengths := read_lengths(options.trace):
                 lengths = Lengths(lengths.prompt[: len(arrival_s)], lengths.completion[: len(arrival_s)])
         check_requests(len(arrival_s))
-        self.project.progress("simulate", 0, 1)
+        self.project.progress("simulating", 0, 1)
         placed = routes.place_all()
         runs = [run_servers(routes, phase, each, arrival_s, seconds, lengths) for phase, each in placed.items()]
         is_kept, verdict = verdict_of(runs, routes.workload)
@@ -115,7 +115,7 @@ class SelfHosted(Gateway):
         if options.as_json:
             return Output(verbatim=json_text([asdict(run) for run in runs]), failure=failure)
         own = (
-            [f"The requests have the lengths in {options.trace}; the plan was made for those below."] if lengths else []
+            [f"Request lengths come from {options.trace}; the plan was made for the lengths below."] if lengths else []
         )
         return Output(runs_text(runs, routes.workload, [*own, *basis_of(routes, placed.values())]), failure=failure)
 
@@ -135,12 +135,12 @@ class SelfHosted(Gateway):
         from coe.project.servers.plan import served_routes
         from coe.servers.planning.forecast import forecast
 
-        self.project.progress("place the servers", 0, 1)
+        self.project.progress("optimizing the placement", 0, 1)
         return forecast(served_routes(self.project, what_if))
 
     def _need_promise(self) -> None:
         if self.project.file.promise is None:
-            raise InvalidInput(Problem(f"{FILE}: promise", "is needed for a plan", remedy=f"write {_PROMISE}"))
+            raise InvalidInput(Problem(f"{FILE}: promise", "is required for a plan", remedy=f"write {_PROMISE}"))
 
     def _measure_command(self) -> str:
         from coe.cost.machines import is_here
@@ -156,6 +156,6 @@ def _difference(older: Path, forecast: Forecast, max_increase: float | None) -> 
     before, failure = files.read(older, Forecast), None
     old, new = (each.saving.usd / each.load_per_s for each in (before, forecast))
     if max_increase is not None and new > old * (1 + max_increase + 1e-9):
-        more = f"{new / old - 1:.1%} more" if old else "money now"
-        failure = GateExceeded([f"a request costs {more}, allowed are {100 * max_increase:g}%"])
+        more = f"{new / old - 1:.1%}" if old else "an amount above zero"
+        failure = GateExceeded([f"the cost per request rose by {more}, more than the allowed {100 * max_increase:g}%"])
     return Output(difference_text(before, forecast, (str(older), "now")), failure=failure)

@@ -45,7 +45,7 @@ def measure_servers(project: ProjectFolder, address: str, tell: Callable[[str], 
         placed = routes.place("saving")
     for name, model in routes.models.items():
         if model.entry.serve is None:
-            tell(f"{name} has no command to start it alone: time it with `vllm bench serve`, then coe import speeds")
+            tell(f"{name} has no `serve` command: benchmark it with `vllm bench serve`, then run coe import speeds")
             continue
         best = ranked(routes, name, placed)
         wanted |= {option.offer.node_type for option in best[:SHORTLISTED]}
@@ -53,16 +53,16 @@ def measure_servers(project: ProjectFolder, address: str, tell: Callable[[str], 
         chosen += list(filter(None, at_hand))[:SHORTLISTED]
     if not chosen:
         remedy = (
-            f"start Ray on one each of {', '.join(sorted(wanted))} with --labels {NODE_TYPE_LABEL}=TYPE and give its "
-            "address, or write `machines: here`"
+            f"start Ray on one node each of {', '.join(sorted(wanted))} with --labels {NODE_TYPE_LABEL}=TYPE and "
+            "pass its address, or write `machines: here`"
         )
         raise InvalidInput(
-            Problem("--measure", "has no machine on which a model can be timed", address, remedy * bool(wanted))
+            Problem("--measure", "has no node on which a model can be benchmarked", address, remedy * bool(wanted))
         )
     project.cache.make_folder()
     path = project.cache.path(MEASURED)
     for option in chosen:
-        tell(f"timing {option.model.name} on {option.in_words}")
+        tell(f"benchmarking {option.model.name} on {option.in_words}")
         timed = _timed(project, option, None if address == HERE else address, routes.workload.latency_s, tell)
         before = files.read(path, ServerSpeeds) if path.exists() else ServerSpeeds()
         files.write(path, before.with_server(timed))
@@ -92,7 +92,7 @@ def _timed(
 
 def _in_words(run: SpeedRun) -> str:
     return (
-        f"  {run.concurrency:3.0f} at once, {run.prompt_tokens:,.0f} tokens in, {run.completion_tokens:,.0f} out: "
-        f"{run.requests_per_s * run.completion_tokens:,.0f} tokens/s out, the first after {seconds(run.first_token_s)}, "
-        f"then every {seconds(run.between_tokens_s)}"
+        f"  {run.concurrency:3.0f} concurrent, {run.prompt_tokens:,.0f} input and {run.completion_tokens:,.0f} "
+        f"output tokens: {run.requests_per_s * run.completion_tokens:,.0f} output tokens/s, time to first token "
+        f"{seconds(run.first_token_s)}, inter-token latency {seconds(run.between_tokens_s)}"
     )

@@ -74,7 +74,7 @@ def server_plan(
     local: the stated replicas on this machine, whatever the load; `machines: laptop` is planned as ever.
     """
     if progress is not None:
-        progress("place the servers", 0, 1)
+        progress("optimizing the placement", 0, 1)
     is_here = local and project.file.machines != (machines.LAPTOP,)
     plan = _on_this_machine(project) if is_here else served_routes(project).place("now").plan
     name = project.file.name or re.sub(r"[^A-Za-z0-9_.-]+", "-", project.folder.resolve().name)
@@ -159,7 +159,9 @@ def _timed(project: ProjectFolder, entries: Mapping[str, ServedModel]) -> Iterat
         return
     if not isinstance(timings, str):
         raise InvalidInput(
-            Problem(f"{FILE}: timings", "must be a file for servers", remedy="write one: coe import speeds")
+            Problem(
+                f"{FILE}: timings", "must be a file for self-hosted LLMs", remedy="create one with coe import speeds"
+            )
         )
     imported = files.read(project.folder / timings, ServerSpeeds).servers
     ours = [
@@ -170,7 +172,7 @@ def _timed(project: ProjectFolder, entries: Mapping[str, ServedModel]) -> Iterat
     ]
     if not ours:
         found, remedy = ", ".join(each.model for each in imported), f"import it with --model {next(iter(entries))}"
-        raise InvalidInput(Problem(f"{FILE}: timings", "has no run of any of these models", found, remedy))
+        raise InvalidInput(Problem(f"{FILE}: timings", "has no runs for any of these models", found, remedy))
     yield from ours
 
 
@@ -203,7 +205,7 @@ def _on_this_machine(project: ProjectFolder) -> ServerPlan:
     placements = tuple(placement(name, entry) for name, entry in entries.items())
     if bins([min(p.gpus, 1) for p in placements for _ in range(p.replicas * math.ceil(p.gpus))], 1) > cards:
         found = ", ".join(f"{p.replicas} x {p.gpus:g} for {p.model}" for p in placements)
-        remedy = f"give each `gpus: {math.floor(100 * even) / 100:g}`, and its command {{memory_share}}"
+        remedy = f"set `gpus: {math.floor(100 * even) / 100:g}` on each, and add {{memory_share}} to its command"
         raise InvalidInput(
             Problem(f"{FILE}: models", f"must fit on this machine's {cards} x {offer.accelerator}", found, remedy)
         )

@@ -101,8 +101,8 @@ def _of_ray_llm(
     for name, model in served_models(project).items():
         for placement in plan.of(name) if model.ray_llm else ():
             if settings.host not in LOOPBACKS and not settings.access.anyone:
-                rule = f"would answer anybody at {settings.host}, since Ray Serve LLM asks for no token"
-                remedy = 'write serve: "vllm serve MODEL --port {port}" instead, or leave out service.host'
+                rule = f"would accept unauthenticated requests at {settings.host}, because Ray Serve LLM does not check tokens"
+                remedy = 'write serve: "vllm serve MODEL --port {port}" instead, or remove service.host'
                 raise InvalidInput(Problem(f"{FILE}: models.{name}.ray_llm", rule, remedy=remedy))
             application = llm_application(owner, model, placement, plan.offer(placement.node_type))
             url, entry = f"http://{proxy}{application['route_prefix']}/v1", config.models[name]

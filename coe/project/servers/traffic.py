@@ -60,7 +60,7 @@ def expected_traffic(
     basis, loads = [sentence], []
     if min(counts.values()) < FEWEST_RECORDED:
         counts = dict.fromkeys(routes, 1)
-        basis += ["The routes share the load evenly (assumed)."] if len(routes) > 1 else []
+        basis += ["The load is assumed to be split evenly across the routes."] if len(routes) > 1 else []
     for name, route in routes.items():
         load = RouteLoad(
             name, counts[name] / sum(counts.values()), route.members, route.expensive, ESCALATED, checked=CHECKED
@@ -69,14 +69,14 @@ def expected_traffic(
         if name in states and sum(states[name].requests.values()) >= FEWEST_RECORDED:
             load, origin = _as_recorded(load, states[name])
         if stated.escalated is not None:
-            origin = "stated" if origin.startswith("assumed") else f"stated; {load.escalated:.0%} {origin}"
+            origin = "configured" if origin.startswith("assumed") else f"configured; {load.escalated:.0%} {origin}"
             load = replace(load, escalated=stated.escalated, asked=max(load.asked, 1 - stated.escalated))
         loads.append(load)
         basis.append(
-            f"Once {name} saves, {route.expensive} answers {load.escalated:.0%} of its requests ({origin}), "
-            f"and checks {CHECKED:.0%} of the others."
+            f"Once {name} leaves shadow mode, {route.expensive} answers {load.escalated:.0%} of its requests "
+            f"({origin}) and audits {CHECKED:.0%} of the rest."
         )
-        basis += [f"The calls of its judge {judge} are left out." for judge in sorted(route.judges) if judge in models]
+        basis += [f"Calls to its judge {judge} are not included." for judge in sorted(route.judges) if judge in models]
     return ExpectedTraffic(tuple(loads), lengths, tuple(basis))
 
 
@@ -99,7 +99,7 @@ def _as_recorded(load: RouteLoad, state: RouteState) -> tuple[RouteLoad, str]:
             agreed, assumed = 1 - ESCALATED, assumed + share
         asked, early = asked + share, early + share * agreed
         early_now += share * agreed * (proof.status == "saving")
-    origin = f"by {requests:,} recorded requests" + f", assumed for {assumed:.0%} of them" * (assumed > 0.005)
+    origin = f"from {requests:,} recorded requests" + f", assumed for {assumed:.0%} of them" * (assumed > 0.005)
     return replace(load, escalated=1 - early, escalated_now=1 - early_now, asked=asked), origin
 
 
@@ -110,10 +110,10 @@ def _lengths(stated: Traffic, models: Collection[str], folder: Path, records: Pa
         common, origin = read_lengths(folder / stated.lengths), f"from {Path(stated.lengths).name}"
         if common is None:
             rule = "must have the columns prompt_tokens and completion_tokens"
-            raise InvalidInput(Problem(str(folder / stated.lengths), rule, remedy="name them in its first line"))
+            raise InvalidInput(Problem(str(folder / stated.lengths), rule, remedy="add them to the header row"))
     elif own := _recorded_lengths(records / "ledger", models):
         common = max(own.values(), key=lambda each: len(each.prompt))
-        origin = f"by {len(common.prompt):,} recorded calls"
+        origin = f"from {len(common.prompt):,} recorded calls"
     else:
         common, origin = spread(PROMPT_TOKENS, COMPLETION_TOKENS), "assumed"
 
@@ -122,12 +122,14 @@ def _lengths(stated: Traffic, models: Collection[str], folder: Path, records: Pa
         return Lengths(*(tokens * mean / tokens.mean() if mean else tokens for tokens, mean in pairs))
 
     def source(key: str) -> str:
-        return "stated" if getattr(stated, key) else f"assumed; set traffic.{key}" if origin == "assumed" else origin
+        return (
+            "configured" if getattr(stated, key) else f"assumed; set traffic.{key}" if origin == "assumed" else origin
+        )
 
     shown = scaled(common)
     sentence = (
-        f"Prompts have {shown.prompt.mean():,.0f} tokens ({source('prompt_tokens')}), replies "
-        f"{shown.completion.mean():,.0f} ({source('completion_tokens')}), and one reply in 100 has "
+        f"Mean prompt length: {shown.prompt.mean():,.0f} tokens ({source('prompt_tokens')}); mean completion length: "
+        f"{shown.completion.mean():,.0f} ({source('completion_tokens')}); p99 completion length: "
         f"{np.quantile(shown.completion, 0.99):,.0f}."
     )
     return {name: scaled(own[name]) if name in own else shown for name in models}, sentence
