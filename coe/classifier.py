@@ -192,7 +192,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         y = _in_one_spelling(y)
         self.classes_, labels = np.unique(y, return_inverse=True)
         if len(self.classes_) < 2:
-            raise ValueError(f"y must hold at least two classes, got one class in n_samples={len(y)}")
+            raise ValueError(f"y must contain at least two classes, got one class in n_samples={len(y)}")
         groups = _checked_groups(groups, len(y))
         _warn_of_prefit(named)
         shares = FROZEN_SHARES if all(unfrozen(each) is not each for each in named.values()) else SHARES
@@ -209,7 +209,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     def _fit_students(self, named: Mapping[str, Any], x: Any, groups: Any) -> Self:
         """Train students on the answers of the one fitted model, and certify how often a cascade of them differs from it."""
         if self.costs is not None:
-            raise ValueError("costs cannot be given without y, since the students are not known before; they are timed")
+            raise ValueError(
+                "costs cannot be given without y: the students are not known in advance, so their costs are measured"
+            )
         validate_data(self, x, skip_check_array=True)
         ((name, frozen),), x = named.items(), _as_rows(x)
         model = unfrozen(frozen)
@@ -220,7 +222,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         caps = () if groups is None else group_caps(groups[once.rows][other], once.labels[other], len(self.classes_))
         why = self._too_few(len(answers), once, groups, max((1, *caps)), SHARES["certification"])
         if len(np.unique(answers[in_training])) < 2:
-            why = why or "The model gives the same answer to all training rows, so students can learn nothing."
+            why = why or "The model predicts the same class for all training rows, so no student can be trained."
         if why:
             return self._train_reference({name: FrozenEstimator(model)}, x, answers, groups, why)
         rows, seed = np.flatnonzero(in_training), int(check_random_state(self.random_state).randint(2**31 - 1))
@@ -244,7 +246,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         for name, estimator in trained.items():
             if strange := [repr(label) for label in np.asarray(estimator.classes_).tolist() if label not in known]:
                 theirs, ours = listed(strange), listed(list(map(repr, known)))
-                raise ValueError(f"{name} was fitted on classes that y does not have: {theirs}; y has {ours}")
+                raise ValueError(f"{name} was fitted on classes that are not in y: {theirs}; y has {ours}")
         self.named_estimators_ = Bunch(**trained)
 
     def _too_few(
@@ -265,7 +267,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             "more than a million" if needed is None else f"at least {max(needed * unequal / share, count + 1):,.0f}"
         )
         why = f", since the largest has {unequal:.1f} times the mean number of rows" if unequal >= 2 else ""
-        return f"{count:,} {unit} are too few to certify a loss of at most {self.max_loss:.2%}: it takes {enough}{why}."
+        return (
+            f"{count:,} {unit} are too few to certify a loss of at most {self.max_loss:.2%}: {enough} are needed{why}."
+        )
 
     def _choose(self, x: Any, held: CountedOnce, caps: tuple[int, ...], held_share: float) -> Self:
         """Search and certify on rows that were held back, which are that share of all. caps: as in a `PredictionTable`."""
@@ -310,7 +314,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         known = self.classes_.tolist()
         if strange := [label for label in given if label not in known]:
             raise ValueError(
-                f"max_class_loss names {strange[0]!r}, which is no label in y: {listed(list(map(str, known)))}"
+                f"max_class_loss names {strange[0]!r}, which is not a label in y: {listed(list(map(str, known)))}"
             )
         return {spelled(label): float(limit) for label, limit in given.items()}
 
@@ -323,7 +327,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self.cascade_ = Cascade(tiers=(Tier(members=(name,)),))
         self.certificate_ = self._held_back = self._held_groups = None
         self.cost_ = self.reference_cost_ = 1000 * self._costs(x).per_call[name]
-        warnings.warn(f"{why} {name} answers alone.", stacklevel=3)
+        warnings.warn(f"{why} Only {name} is used.", stacklevel=3)
         return self
 
     def __sklearn_tags__(self) -> Any:
@@ -348,16 +352,16 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         """The estimators by name; ValueError for invalid parameters."""
         for parameter in ("max_loss", "confidence"):
             if not 0 < getattr(self, parameter) < 1:
-                raise ValueError(f"{parameter} must lie between 0 and 1, got {getattr(self, parameter)}")
+                raise ValueError(f"{parameter} must be between 0 and 1, got {getattr(self, parameter)}")
         limits = self.max_class_loss
         for limit in limits.values() if isinstance(limits, Mapping) else [] if limits is None else [limits]:
             if not 0 < limit < 1:
-                raise ValueError(f"max_class_loss must lie between 0 and 1, got {limit}")
+                raise ValueError(f"max_class_loss must be between 0 and 1, got {limit}")
         named = _named(self.estimators)
         if self.reference not in (BEST, *named):
-            raise ValueError(f"reference '{self.reference}' is none of the estimators: {', '.join(named)}")
+            raise ValueError(f"reference '{self.reference}' is not one of the estimators: {', '.join(named)}")
         if self.costs is not None and (lacking := [name for name in named if name not in self.costs]):
-            raise ValueError(f"costs lack {', '.join(lacking)}; the estimators are: {', '.join(named)}")
+            raise ValueError(f"costs has no entry for {', '.join(lacking)}; the estimators are: {', '.join(named)}")
         return named
 
     def _parts(
@@ -449,8 +453,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         """
         check_is_fitted(self)
         if self._held_back is None:
-            rule, remedy = "needs rows that no estimator was trained on", "fit it on more rows, or allow a larger loss"
-            raise InvalidInput(Problem("save", rule, "too few to hold any back", remedy))
+            rule, remedy = "needs held-out rows", "fit it on more rows, or allow a larger loss"
+            raise InvalidInput(Problem("save", rule, "too few rows to hold any out", remedy))
         folder = Path(folder)
         x, held = self._held_back
         data, rows = as_file(
@@ -480,7 +484,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         each_class = "" if limits is None else f"  each_class: {json.dumps(limits)}\n"
         return (
             f"{files.to_yaml({'models': dict(models)})}"
-            "# rows that no model was trained on\n"
+            "# held-out rows: no model was trained on them\n"
             f"{files.to_yaml({'data': data['file'] if len(data) == 1 else dict(data)})}"
             "machines: [aws/c7i.large, aws/c7i.xlarge]\n"
             f"promise:                              # set your own load and latency\n"
@@ -495,14 +499,19 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 def _check_same(path: Path, there: ProjectFile, models: set[str], rows: str, group: str | None) -> None:
     """Raise `InvalidInput` where a coe.yaml is not for these models and the rows that were held back from them."""
     if set(there.models) != models:
-        raise InvalidInput(Problem(str(path), "names other models", remedy="choose another folder"))
+        raise InvalidInput(Problem(str(path), "lists different models", remedy="choose another folder"))
     if there.data is None or there.data.file != rows:
-        rule = "names other rows, which the estimators may have been trained on: a certificate from them would be false"
+        rule = (
+            "refers to different data, which the estimators may have been trained on: a certificate based on it "
+            "would be invalid"
+        )
         raise InvalidInput(Problem(f"{path}: data", rule, there.data.file if there.data else "", f"write data: {rows}"))
     if there.data.group != group:
-        remedy = "remove it" if group is None else f"add `group: {group}` beside `file: {rows}`"
+        remedy = "remove it" if group is None else f"add `group: {group}` next to `file: {rows}`"
         raise InvalidInput(
-            Problem(f"{path}: data.group", "must name the groups that `fit` got", there.data.group or "", remedy)
+            Problem(
+                f"{path}: data.group", "must name the groups that were passed to `fit`", there.data.group or "", remedy
+            )
         )
 
 
@@ -517,8 +526,9 @@ def _checked_groups(groups: Any, rows: int) -> NDArray[np.str_] | None:
 def _warn_of_prefit(named: Mapping[str, Any]) -> None:
     if prefit := [name for name, estimator in named.items() if is_prefit(estimator)]:
         warnings.warn(
-            f"Already trained (frozen or prefit), wholly or in part: {', '.join(prefit)}. `fit` cannot hold rows back from such "
-            "an estimator, so the certificate is valid only if X has none of its training rows, and no row of their groups.",
+            f"Already trained (frozen or prefit), wholly or in part: {', '.join(prefit)}. `fit` cannot hold out "
+            "rows from such an estimator, so the certificate is valid only if X contains none of its training "
+            "rows, and no rows from their groups.",
             stacklevel=3,
         )
 
@@ -528,14 +538,12 @@ def _named(estimators: Any) -> dict[str, Any]:
     estimators = [estimators] if hasattr(estimators, "fit") else estimators
     pairs = [e if isinstance(e, tuple) and len(e) == 2 else (None, e) for e in estimators]
     if not pairs:
-        raise ValueError("estimators must name at least one classifier")
+        raise ValueError("estimators must contain at least one classifier")
     for name, estimator in pairs:
         if isinstance(estimator, type) or not is_classifier(estimator):
-            raise ValueError(
-                f"estimators must be classifiers, or pairs of a name and a classifier, got {estimator!r:.80}"
-            )
+            raise ValueError(f"estimators must be classifiers or (name, classifier) pairs, got {estimator!r:.80}")
         if name is not None and (not isinstance(name, str) or not _NAME.fullmatch(name)):
-            raise ValueError(f"names of estimators have letters, digits, '-', '_' and '.', got {name!r}")
+            raise ValueError(f"estimator names may contain only letters, digits, '-', '_' and '.', got {name!r}")
     kinds = [last_step(estimator).lower() for _, estimator in pairs]
     count = Counter(kind for kind, (name, _) in zip(kinds, pairs, strict=True) if name is None)
     numbers = {kind: iter(range(1, many + 1)) for kind, many in count.items()}
@@ -544,7 +552,7 @@ def _named(estimators: Any) -> dict[str, Any]:
         for kind, (name, _) in zip(kinds, pairs, strict=True)
     ]
     if twice := [name for name, many in Counter(names).items() if many > 1]:
-        raise ValueError(f"two estimators are called '{twice[0]}'")
+        raise ValueError(f"two estimators are named '{twice[0]}'")
     return dict(zip(names, (estimator for _, estimator in pairs), strict=True))
 
 
@@ -556,7 +564,8 @@ def _in_one_spelling(y: NDArray[Any]) -> NDArray[Any]:
         return y
     odd = [f"'{name}'" for name in found.tolist() if spelled(name) != name]
     warnings.warn(
-        f"y has labels that differ only in spaces or in forms of a letter: {listed(odd)} count without", stacklevel=3
+        f"y has labels that differ only in surrounding spaces or Unicode normalization: {listed(odd)} are normalized",
+        stacklevel=3,
     )
     return np.asarray(np.array(names)[labels])
 
@@ -577,7 +586,9 @@ def _as_rows(x: Any) -> Any:
     if hasattr(x, "iloc"):
         return x
     if issparse(x):
-        raise TypeError("X is sparse, and must be dense; or make it from the original rows in a pipeline")
+        raise TypeError(
+            "X is sparse, but dense data is required; convert it, or create the sparse features inside a pipeline"
+        )
     is_text = isinstance(x, list | tuple) and len(x) > 0 and isinstance(x[0], str)
     array = np.asarray(x, dtype=object if is_text else None)
     return check_array(array) if array.ndim < 2 and array.dtype.kind in "fiub" else array  # says how to reshape it

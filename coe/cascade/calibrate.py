@@ -41,7 +41,7 @@ def calibrate(
     if len(np.unique(selection.labels)) < 2:
         only = table.classes[int(selection.labels[0])]
         raise InvalidInput(
-            Problem("predictions", "the calibration split must hold at least two classes", f"only '{only}'")
+            Problem("predictions", "the calibration split must contain at least two classes", f"only '{only}'")
         )
     certified = certify_path(
         path(cascade, selection),
@@ -86,8 +86,10 @@ def gates_of(cascade: Cascade, number: int, selection: PredictionTable) -> tuple
     useful = tuple(gate for gate in gates if not always_accepts(gate, selection, voters))
     if not useful:
         who = "+".join(tier.members)
-        remedy = "ask more members, or use rule 'score'"
-        raise InvalidInput(Problem(f"tier {who}", "has no gate that both accepts and defers", remedy=remedy))
+        remedy = "add models to the tier, or use rule 'score'"
+        raise InvalidInput(
+            Problem(f"tier {who}", "has no threshold that accepts some items and escalates others", remedy=remedy)
+        )
     return useful
 
 

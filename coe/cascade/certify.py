@@ -81,7 +81,9 @@ def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None 
     if front.chosen_on is None:
         remedy = "search again: coe.search(predictions, front.unit_cost, front.reference)"
         raise InvalidInput(
-            Problem("front", "does not say which items its search saw, as release 0.1.0 wrote it", remedy=remedy)
+            Problem(
+                "front", "does not record which items its search used, because release 0.1.0 wrote it", remedy=remedy
+            )
         )
     sample = predictions.split(SPLIT)
     points = (*front.candidates, *front.path)
@@ -246,7 +248,7 @@ def certify_path(
     in `certify`. Raises `Refused` where even the strictest cascade fails, and says how many labels would be enough.
     """
     if not path:
-        raise InvalidInput(Problem("path", "holds no cascade to certify"))
+        raise InvalidInput(Problem("path", "contains no cascade to certify"))
     reference_answers(table, reference)
     promise = _Promise(reference, epsilon, claim)
     question = _question(path, table, promise)
@@ -417,7 +419,7 @@ def _check_data(cascade: Cascade, certificate: Certificate, sample: PredictionTa
     """The predictions must be those certified on, and show the numbers that the certificate states."""
     where = f"cascade '{cascade.in_words}'"
     if data_fingerprint(cascade, sample, certificate.reference) != certificate.data_fingerprint:
-        raise Stale(Problem(where, "the predictions changed after it was certified on them", remedy=remedy))
+        raise Stale(Problem(where, "the predictions have changed since it was certified on them", remedy=remedy))
     stated = _stated(certificate)
     answer, limits = route(cascade, sample).answer, {each.name: each.epsilon for each in certificate.classes}
     found = PairedCounts.of(
@@ -471,9 +473,12 @@ def _new_groups(observed: PairedCounts, new_labels: int | None) -> int | None:
 
 
 _REFUSED: dict[Claim, str] = {
-    "excess": "lost {losses} of {items} certification items that the reference had right and gained {gains}",
-    "loss": "lost {losses} of {items} certification items that the reference had right",
-    "disagreement": "answered {losses} of {items} certification items differently from the reference",
+    "excess": (
+        "was wrong on {losses} of {items} certification items where the reference model was correct, and correct on "
+        "{gains} where it was wrong"
+    ),
+    "loss": "was wrong on {losses} of {items} certification items where the reference model was correct",
+    "disagreement": "disagreed with the reference model on {losses} of {items} certification items",
 }
 
 
@@ -482,9 +487,12 @@ def _refusal(test: _Test, promise: _Promise, delta: float, looks: Looks) -> str:
     observed, epsilon = test.observed, promise.epsilon
     counts = _REFUSED[observed.claim].format(losses=observed.losses, gains=observed.gains, items=observed.items)
     what = "disagreement" if observed.claim == "disagreement" else "loss"
-    text = f"the strictest setting {counts}; a {what} of at most {epsilon:.2%} cannot be claimed at {1 - delta:.0%} confidence"
+    text = (
+        f"the strictest setting {counts}; a {what} of at most {epsilon:.2%} cannot be certified at {1 - delta:.0%} "
+        "confidence"
+    )
     new = _new_labels(test, promise, delta, looks)
     if new is None:
-        return f"{text}. More labels will not help at this loss rate: allow a larger loss or choose stronger members"
+        return f"{text}. More labels will not help at this loss rate: allow a larger loss or use more accurate models"
     more = f"{new} new certification labels" if observed.groups is None else f"{_new_groups(observed, new)} new groups"
-    return f"{text}. About {more} would be enough at this loss rate, or allow a larger loss"
+    return f"{text}. About {more} would be enough at this loss rate; otherwise, allow a larger loss"

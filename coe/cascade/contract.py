@@ -37,7 +37,7 @@ def check_rule(rule: Rule, seed: int = 0) -> None:
         for i, row in enumerate(kept):
             voted = {a for a in row.tolist() if a >= 0}
             allowed = voted or {MISSING_VOTE if MISSING_VOTE in row else ABSTAINED}
-            assert int(scored.answer[i]) in allowed, f"the answer must be one that a member gave, {sorted(allowed)}"
+            assert int(scored.answer[i]) in allowed, f"the answer must be one that a model gave, {sorted(allowed)}"
         _check_missing_votes(rule, outputs, scored, rng)
 
 
@@ -64,14 +64,14 @@ def _check_items_alone(rule: Rule, outputs: Outputs, scored: Scored) -> None:
         one, within = (
             (int(s.answer[k]), bool(s.certain[k]), round(float(s.score[k]), 6)) for s, k in ((alone, 0), (scored, i))
         )
-        assert one == within, f"an item must be scored alone as it is within a batch: {one} is not {within}"
+        assert one == within, f"an item must get the same score alone as in a batch: {one} is not {within}"
 
 
 def _check_missing_votes(rule: Rule, outputs: Outputs, scored: Scored, rng: np.random.Generator) -> None:
     """Fill the missing votes at random and compare."""
     assert outputs.probs is not None
     holes = outputs.answers == MISSING_VOTE
-    assert scored.certain[~holes.any(axis=1)].all(), "without a missing vote every answer is certain"
+    assert scored.certain[~holes.any(axis=1)].all(), "without a missing vote, every answer must be certain"
     for _ in range(_COMPLETIONS):
         probs, answers = outputs.probs.copy(), outputs.answers.copy()
         classes = probs.shape[2]
@@ -81,6 +81,6 @@ def _check_missing_votes(rule: Rule, outputs: Outputs, scored: Scored, rng: np.r
         if scored.highest is not None:
             assert (full.score <= scored.highest + 1e-9).all(), "a missing vote raised the score above `highest`"
         sure = scored.certain & (scored.answer != MISSING_VOTE)
-        assert (full.answer[sure] == scored.answer[sure]).all(), "a missing vote changed an answer called certain"
+        assert (full.answer[sure] == scored.answer[sure]).all(), "a missing vote changed an answer marked as certain"
         lower = full.score[sure] >= scored.score[sure] - 1e-9
-        assert lower.all(), "with a missing vote the score must be the lowest that any vote there could give"
+        assert lower.all(), "with a missing vote, the score must be the lowest that any value of that vote could give"

@@ -77,9 +77,9 @@ class PairedCounts:
         """
         yardstick = reference_answers(table, reference)
         if claim == "disagreement" and table.prevalence:
-            remedy = "leave it out, or claim 'excess' or 'loss'"
+            remedy = "remove it, or use the claim 'excess' or 'loss'"
             raise InvalidInput(
-                Problem("prevalence", "needs labels, and the claim 'disagreement' reads none", "", remedy)
+                Problem("prevalence", "needs labels, but the claim 'disagreement' does not use labels", "", remedy)
             )
         if claim == "disagreement":
             differs = answer != yardstick
@@ -284,12 +284,14 @@ def reference_answers(table: PredictionTable, reference: str) -> IntArray:
     """
     if reference not in table.members:
         known = ", ".join(table.members)
-        raise InvalidInput(Problem("reference", f"'{reference}' is not in the predictions", remedy=f"known: {known}"))
+        raise InvalidInput(
+            Problem("reference", f"'{reference}' is not in the predictions", remedy=f"available: {known}")
+        )
     column: IntArray = table.answers[:, table.members.index(reference)]
     silent = np.flatnonzero(column == MISSING_VOTE)
     if len(silent):
-        found = f"none for {len(silent)} of {len(table)}, the first is item '{table.items[silent[0]]}'"
-        remedy = "ask it about them again, or leave these items out"
+        found = f"no answer for {len(silent)} of {len(table)} items, starting with item '{table.items[silent[0]]}'"
+        remedy = "run it on these items again, or remove them"
         raise InvalidInput(Problem(f"reference '{reference}'", "must have an answer for every item", found, remedy))
     return column
 

@@ -32,7 +32,7 @@ def decide(tier: Tier, outputs: Outputs) -> Decision:
     """
     columns, own = outputs.answers.shape[1], len(tier.members)
     if columns < own or (columns > own and not tier.carry):
-        raise ValueError(f"outputs of {columns} members for a tier of {own}")
+        raise ValueError(f"outputs of {columns} models for a tier of {own}")
     return settle(rule_of(tier)(outputs), tier.bar, outputs)
 
 

@@ -278,13 +278,13 @@ def check_against(cascade: Cascade, table: PredictionTable) -> None:
     """
     table.columns(cascade.members)
     problems = [
-        Problem(f"tiers[{i}]", trouble, remedy="raise it, or leave the tier out")
+        Problem(f"tiers[{i}]", trouble, remedy="raise it, or remove the tier")
         for i, tier in enumerate(cascade.tiers)
         if (trouble := always_accepts(tier, table, len(cascade.voters(i))))
     ]
     held, wanted = table.top_k, cascade.top_k
     if held is not None and (wanted is None or wanted > held) and any(reads_probabilities(t) for t in cascade.tiers):
-        rule = f"the predictions hold only the {held} most probable classes"
+        rule = f"the predictions contain only the {held} most probable classes"
         problems.append(Problem("top_k", rule, f"{wanted or 'all'}", f"set top_k: {held}"))
     if problems:
         raise InvalidInput(problems)
@@ -312,11 +312,11 @@ def always_accepts(tier: Tier, table: PredictionTable, voters: int | None = None
     if tier.quorum is not None and tier.rule == "vote" and tier.quorum <= -(-k // classes):
         if (table.answers == ABSTAINED).any():
             return ""
-        return f"quorum {tier.quorum} of {k} members always accepts with {classes} classes"
+        return f"quorum {tier.quorum} of {k} models always accepts with {classes} classes"
     if tier.rule == "score" and tier.threshold is not None and tier.threshold <= 1 / (classes * k):
         if table.probs is not None and table.top is None:  # by a decision threshold, an answer may be improbable
             given = np.take_along_axis(table.probs, np.maximum(table.answers, 0)[:, :, None], axis=2)[:, :, 0]
             if ((given < 1 / classes - 1e-3) & (table.answers >= 0)).any():
                 return ""
-        return f"threshold {tier.threshold} always accepts: the score of {k} members is at least 1/{classes * k}"
+        return f"threshold {tier.threshold} always accepts: the score of {k} models is at least 1/{classes * k}"
     return ""

@@ -72,8 +72,8 @@ def audits_until_shown(share: float, alarm: float, delta: float, *, early: float
     alarm. Raises `InvalidInput` for a share above that of early answers.
     """
     if not 0 < share <= early:
-        rule = f"must be above 0 and at most the share of queries that are answered early, {early:.4g}"
-        raise InvalidInput(Problem("breach", rule, f"{share:g}", "name a smaller one"))
+        rule = f"must be above 0 and at most the fraction of queries that are answered early, {early:.4g}"
+        raise InvalidInput(Problem("breach", rule, f"{share:g}", "use a smaller value"))
     rate, left = share / early, np.ones(1)
     mean, half, most = 0.0, None, None
     for audits, fewest in enumerate(_fewest_that_show(alarm, delta, early, audited), 1):

@@ -31,12 +31,12 @@ def weighted(argument: str) -> Rule:
     except ValueError:
         weights = ()
     if not weights or not all(math.isfinite(w) and w >= 0 for w in weights) or not any(weights):
-        rule, remedy = "needs one weight for each voter, at least 0 and not all 0", "write pool:0.6,0.3, say"
+        rule, remedy = "needs one weight for each voter, at least 0 and not all 0", "for example, pool:0.6,0.3"
         raise InvalidInput(Problem("rule 'pool'", rule, f"'{argument}'", remedy))
 
     def pooled(outputs: Outputs) -> Scored:
         if len(weights) != (voters := outputs.answers.shape[1]):
-            rule = "needs one weight for each voter, those of carried tiers included"
+            rule = "needs one weight for each voter, including those of carried tiers"
             raise InvalidInput(Problem("rule 'pool'", rule, f"{len(weights)} weights for {voters} voters"))
         return _scored(outputs, weights)
 

@@ -62,7 +62,7 @@ class PreparedSample:
     ) -> Self:
         sample = tempered_table(raw, temperatures)
         if sample.probs is None and any(r not in ("vote", "vote_entropy", "similarity") for r in space.rules or ()):
-            raise InvalidInput(Problem("rules", "these predictions hold no probabilities", remedy="use rule 'vote'"))
+            raise InvalidInput(Problem("rules", "these predictions contain no probabilities", remedy="use rule 'vote'"))
         known = reference_answers(sample, reference) == sample.labels
         right = (sample.answers == sample.labels[:, None]).mean(axis=0)
         ranked = tuple(sorted(sample.members, key=lambda m: -right[sample.members.index(m)]))

@@ -20,7 +20,9 @@ def need_probabilities(outputs: Outputs, rule: str) -> None:
     """Raise `InvalidInput` where the members give answers without probabilities."""
     if outputs.probs is None:
         raise InvalidInput(
-            Problem(f"rule '{rule}'", "needs probabilities, and these members only answer", remedy="use rule 'vote'")
+            Problem(
+                f"rule '{rule}'", "needs probabilities, but these models return only labels", remedy="use rule 'vote'"
+            )
         )
 
 

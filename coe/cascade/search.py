@@ -63,7 +63,7 @@ def search(
     """
     for name, value in (("max_loss", max_loss), ("delta", delta)):
         if not 0 < value < 1:
-            raise InvalidInput(Problem(name, "must lie between 0 and 1, ends excluded", f"{value:g}"))
+            raise InvalidInput(Problem(name, "must be strictly between 0 and 1", f"{value:g}"))
     if isinstance(costs, Costs):
         costs = call_costs(costs, predictions)
     elif not isinstance(costs, CallCosts):
@@ -72,7 +72,7 @@ def search(
     for known in dict.fromkeys(cascade.chosen_on for cascade in extra):
         # thresholds may be chosen on the items searched, as all others are, where gates were trained on items of their own
         for seen in [seen for seen in known if seen != items_of(sample)] or known:
-            refuse_seen(seen, sample, "train the gates of `extra` cascades again, on other items of these predictions")
+            refuse_seen(seen, sample, "retrain the gates of `extra` cascades on other items of these predictions")
     if costs.by_item and len(costs.per_call) == len(predictions):
         costs = costs.rows(predictions.splits == split)
     if reference == BEST and BEST not in sample.members:
@@ -110,13 +110,13 @@ def class_limits(
     for name, limit in limits.items():
         if name not in there:
             known = f"classes with rows: {', '.join(there[:8])}{'…' if len(there) > 8 else ''}"
-            raise InvalidInput(Problem("max_class_loss", "names a class that no row has", f"'{name}'", known))
+            raise InvalidInput(Problem("max_class_loss", "names a class that has no rows", f"'{name}'", known))
         if not 0 < limit < 1:
-            raise InvalidInput(Problem("max_class_loss", "must lie between 0 and 1, ends excluded", f"{limit:g}"))
+            raise InvalidInput(Problem("max_class_loss", "must be strictly between 0 and 1", f"{limit:g}"))
     if not may_read_labels:
         rule, remedy = (
-            "needs labels, and the claim 'disagreement' reads none",
-            "give the reference's answers as the labels",
+            "needs labels, but the claim 'disagreement' does not use labels",
+            "pass the reference model's answers as the labels",
         )
         raise InvalidInput(Problem("max_class_loss", rule, remedy=remedy))
     return limits

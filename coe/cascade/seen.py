@@ -20,16 +20,18 @@ def items_of(table: PredictionTable) -> ItemHashes:
 def refuse_seen(
     seen: ItemHashes,
     sample: PredictionTable,
-    remedy: str = "certify on other labelled items, or search again on the calibration split of these predictions",
+    remedy: str = "certify on other labeled items, or search again on the calibration split of these predictions",
 ) -> None:
     """Raise `InvalidInput` where a sample to judge on holds items of `seen`, on which a choice looks better than it is."""
     if seen.by != _by(sample):
-        rule = f"these items are told apart by {_by(sample)}, those that cascades were chosen on by {seen.by}"
+        rule = (
+            f"these items are identified by {_by(sample)}, but the items used in the search are identified by {seen.by}"
+        )
         raise InvalidInput(Problem("predictions", rule, remedy=remedy))
     known = seen.holds(_hashes(sample))
     if known.any():
         found = f"{int(known.sum())} of {len(sample)} items, such as '{sample.items[known][0]}'"
-        rule = f"the {sample.splits[0]} split must hold no item that cascades were chosen on"
+        rule = f"the {sample.splits[0]} split must not contain items that were used to select the cascades"
         raise InvalidInput(Problem("predictions", rule, found, remedy))
 
 

@@ -44,7 +44,7 @@ def similarity_rule(alike: Similarity) -> Rule:
     def similarity_of(outputs: Outputs) -> Scored:
         if not outputs.texts:
             raise InvalidInput(
-                Problem("rule 'similarity'", "needs the texts of the answers", remedy="use it on text predictions")
+                Problem("rule 'similarity'", "needs the text of each answer", remedy="use it on text predictions")
             )
         return _scored(outputs, alike)
 

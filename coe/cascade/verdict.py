@@ -35,15 +35,17 @@ def verdict(
     cheapest: the one that would have been chosen if it did not miss a class.
     """
     reference, theirs = alone.cascade.in_words, cost_in_words(alone.cost_per_1k, unit)
-    items = f"the {alone.stats.items:,} items searched"
+    items = f"the {alone.stats.items:,} calibration items"
     if chosen is alone:
-        every = " that finds every class" if cheapest is not None and cheapest.missed is not None else ""
+        every = " that meets every recall target" if cheapest is not None and cheapest.missed is not None else ""
         kept = (
-            f"differ on at most {epsilon:.2%} of"
+            f"disagree with it on at most {epsilon:.2%} of"
             if claim == "disagreement"
             else f"stay within {epsilon:.2%} of its accuracy on"
         )
-        text = f"Nothing cheaper than {reference} ({theirs} per 1,000 queries){every} is shown to {kept} {items}."
+        text = (
+            f"No cascade cheaper than {reference} ({theirs} per 1,000 queries){every} could be shown to {kept} {items}."
+        )
     else:
         costs = chosen.cost_per_1k, alone.cost_per_1k
         saving = saving_in_words(chosen.cascade.in_words, reference, *costs, unit, 1 - chosen.stats.accepted[-1])
@@ -57,4 +59,7 @@ def verdict(
     if rival is None:
         return text
     price = cost_in_words(rival.cost_per_1k, unit)
-    return f"{text} {rival.cascade.in_words} alone costs {price} and did no worse there, but that may be chance."
+    return (
+        f"{text} {rival.cascade.in_words} alone costs {price} and was at least as accurate on these items, but that "
+        "may be due to chance."
+    )

@@ -207,10 +207,10 @@ def unknown(name: str, memory_gib: float | None = None, where: str = "accelerato
     for short, options in AMBIGUOUS.items():
         if _key(name) == _key(short):
             beside = "" if memory_gib is None else f" with {memory_gib:g} GiB"
-            return Problem(where, f"must say which one: {' or '.join(options)}", f"'{name}'{beside}")
+            return Problem(where, f"is ambiguous: specify {' or '.join(options)}", f"'{name}'{beside}")
     known = find(name)
     if known is not None and memory_gib is not None:
-        rule = f"has {known.memory_gib:g} GiB; with {memory_gib:g} GiB it is a share of one, or another device"
+        rule = f"has {known.memory_gib:g} GiB; {memory_gib:g} GiB means a fraction of one, or a different device"
         return Problem(where, rule, f"'{name}'")
     near = difflib.get_close_matches(_key(name), list(_BY_KEY), n=3, cutoff=0.5)
     names = list(dict.fromkeys(_BY_KEY[k].name for k in near))

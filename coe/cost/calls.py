@@ -27,13 +27,15 @@ class CallCosts:
 
     def __post_init__(self) -> None:
         if self.per_call.ndim not in (1, 2) or self.per_call.shape[-1] != len(self.members):
-            raise ValueError(f"per_call {self.per_call.shape} must end in {len(self.members)} members")
+            raise ValueError(
+                f"the last dimension of per_call {self.per_call.shape} must be {len(self.members)}, the number of models"
+            )
         bad = ~np.isfinite(self.per_call) | (self.per_call < 0)
         if bad.any():
             at = tuple(int(i) for i in np.argwhere(bad)[0])
             found = f"{self.per_call[at]} in row {at[0]}" if len(at) == 2 else f"{self.per_call[at]}"
             raise InvalidInput(
-                Problem(f"cost of '{self.members[at[-1]]}'", "must be a finite number, not negative", found)
+                Problem(f"cost of '{self.members[at[-1]]}'", "must be a finite, non-negative number", found)
             )
         self.per_call.flags.writeable = False
 
@@ -78,14 +80,14 @@ def call_costs(costs: Costs, table: PredictionTable) -> CallCosts:
     """
     lacking = [m for m in table.members if m not in costs.per_call and m not in costs.by_token]
     if lacking:
-        remedy = "add them, or leave these members out"
+        remedy = "add their costs, or remove these models"
         raise InvalidInput(Problem("costs", f"no cost is known for {', '.join(lacking)}", remedy=remedy))
     source = f"{costs.source}, {costs.date}" if costs.date else costs.source
     if not any(m in costs.by_token for m in table.members):
         return constant({m: costs.per_call[m] for m in table.members}, costs.unit, source)
     if table.tokens is None:
         remedy = "import predictions with token counts"
-        raise InvalidInput(Problem("predictions", "hold no token counts to price", remedy=remedy))
+        raise InvalidInput(Problem("predictions", "contain no token counts to compute costs from", remedy=remedy))
     per_call = np.empty(table.answers.shape)
     for column, member in enumerate(table.members):
         price = costs.by_token.get(member)

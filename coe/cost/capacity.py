@@ -151,7 +151,9 @@ def _service_s(profile: Profile, quantile: Quantile = "p50") -> Callable[[float]
         if batch > sizes[-1]:
             where = f"profile of {profile.member} on {profile.accelerator}"
             remedy = "profile larger batches"
-            raise InvalidInput(Problem(where, f"ends at batch size {sizes[-1]}", f"a batch of {batch:g}", remedy))
+            raise InvalidInput(
+                Problem(where, f"covers batch sizes only up to {sizes[-1]}", f"a batch of {batch:g}", remedy)
+            )
         return float(np.interp(batch, sizes, times))
 
     return seconds

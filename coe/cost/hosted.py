@@ -88,8 +88,8 @@ def is_listed(model: str) -> bool:
 def no_price(model: str) -> str:
     """The rule that a model without a listed price at its address breaks, for a message."""
     if sellers := " and ".join(sorted(entry.provider for entry in _entries(model))):
-        return f"has no price at this address; the list that ships has that of {sellers}"
-    return "has no price, and the list that ships has none"
+        return f"has no price for this base URL; the built-in price list has prices only for {sellers}"
+    return "has no price, and is not in the built-in price list"
 
 
 def refuse_half_price(where: str, price: Mapping[str, object]) -> None:
@@ -97,7 +97,7 @@ def refuse_half_price(where: str, price: Mapping[str, object]) -> None:
     prompt, completion = "usd_per_million_prompt_tokens", "usd_per_million_completion_tokens"
     if (prompt in price) != (completion in price):
         given, lacking = (prompt, completion) if prompt in price else (completion, prompt)
-        rule, remedy = f"{given} is half a price", f"add {lacking}, which may be 0"
+        rule, remedy = f"{given} alone is an incomplete price", f"add {lacking}, which may be 0"
         raise InvalidInput(Problem(where, rule, remedy=remedy))
 
 

@@ -107,8 +107,10 @@ def offers(
     day = day or max(o.date for o in price_list().offers)
     alone = next((name for name, _, _ in entries if name in (HERE, LAPTOP, CLUSTER)), None)
     if alone and len(entries) > 1:
-        rule = f"'{alone}' stands alone"
-        raise InvalidInput(Problem("machines", rule, remedy=f"write `machines: {alone}`, or name machines to rent"))
+        rule = f"'{alone}' cannot be combined with other entries"
+        raise InvalidInput(
+            Problem("machines", rule, remedy=f"write `machines: {alone}`, or list instance types to rent")
+        )
     if alone == LAPTOP:
         return laptop().prices
     if alone == HERE and here is not None:
@@ -117,12 +119,14 @@ def offers(
     found = [o for name, given, where in entries if (o := _offer(name, given, where, day, problems)) is not None]
     found = _named_by_region(found)
     problems += [
-        Problem("machines", f"'{offer.node_type}' is there twice", remedy="keep one of them")
+        Problem("machines", f"'{offer.node_type}' is listed twice", remedy="keep one of them")
         for number, offer in enumerate(found)
         if offer.node_type in {o.node_type for o in found[:number]}
     ]
     if not problems and not found:
-        problems.append(Problem("machines", "must name at least one", remedy="for example aws/c7i.xlarge"))
+        problems.append(
+            Problem("machines", "must list at least one instance type", remedy="for example aws/c7i.xlarge")
+        )
     if problems:
         raise InvalidInput(problems)
     return Prices(offers=_with_routers(found, routers))
@@ -168,7 +172,7 @@ def _split(entry: Entry, where: str) -> tuple[str, Mapping[str, Any], str]:
     if isinstance(entry, str):
         return entry, {}, where
     if len(entry) != 1:
-        remedy = "write one machine per entry, such as {aws/g6.xlarge: 0.55}"
+        remedy = "write one instance type per entry, such as {aws/g6.xlarge: 0.55}"
         raise InvalidInput(Problem(where, "must be a name, or one name with its price", f"{dict(entry)}", remedy))
     name, given = next(iter(entry.items()))
     if isinstance(given, Mapping):
@@ -214,15 +218,22 @@ def _offer(name: str, given: Mapping[str, Any], where: str, day: str, problems: 
 
 def _unknown(name: str, where: str) -> Problem:
     if name == CLUSTER:
-        return Problem(where, "'cluster' needs a Ray cluster to ask", remedy="start one, or name machines")
+        return Problem(where, "'cluster' needs a running Ray cluster", remedy="start one, or list instance types")
     if name == HERE:
-        return Problem(where, "'here' is not known to this function", remedy="pass what this machine has as `here`")
+        return Problem(
+            where,
+            "'here' cannot be resolved without the local hardware",
+            remedy="pass the local hardware as the argument `here`",
+        )
     names = [*_listed(), HERE, LAPTOP, CLUSTER]
     near = difflib.get_close_matches(name.lower(), names, _SHOWN, 0.5)
     near = near or [n for n in names if name.lower() in n][:_SHOWN]
-    own = f"describe a machine of your own: {{{name}: {{vcpus: 8, memory_gib: 32, usd_per_hour: 0.40}}}}"
+    own = f"describe a custom instance type: {{{name}: {{vcpus: 8, memory_gib: 32, usd_per_hour: 0.40}}}}"
     return Problem(
-        where, "is no machine of the price list", f"'{name}'", f"did you mean {' or '.join(near)}?" if near else own
+        where,
+        "is not an instance type in the price list",
+        f"'{name}'",
+        f"did you mean {' or '.join(near)}?" if near else own,
     )
 
 
@@ -263,8 +274,11 @@ def _with_router(found: Sequence[Offer], routers: int) -> tuple[Offer, ...]:
     regions = [o.region for o in found if o.provider == small.provider]
     if regions and small.region not in regions:
         if not suited:
-            rule = f"need one in {regions[0]} for the router, without accelerators and not spot"
-            remedy = f"add it with its price there: {{{name_of(small)}: {{usd_per_hour: 0.10, region: {regions[0]}}}}}"
+            rule = f"the router needs an on-demand, CPU-only instance type in {regions[0]}"
+            remedy = (
+                f"add one with its price in that region: {{{name_of(small)}: {{usd_per_hour: 0.10, region: "
+                f"{regions[0]}}}}}"
+            )
             raise InvalidInput(Problem("machines", rule, remedy=remedy))
         return tuple(found)
     return (*found, small.model_copy(update={"for_routers": True}))
@@ -309,6 +323,6 @@ def _like(has: Hardware) -> Offer:
         and (not has.accelerators or o.accelerator == has.accelerator)
     ]
     if not enough:
-        rule = "is like no machine of the price list, so its price is not known"
-        raise InvalidInput(Problem("machines: here", rule, remedy="say what it costs per hour: {here: 0.40}"))
+        rule = "matches no instance type in the price list, so its price is unknown"
+        raise InvalidInput(Problem("machines: here", rule, remedy="give its cost per hour: {here: 0.40}"))
     return min(enough, key=lambda o: (o.usd_per_hour, o.node_type))

@@ -52,9 +52,9 @@ def unit_costs(
             costs[member] = min(options)
         elif profiled:
             need = max(profile.memory_gib for profile, _ in profiled)
-            rule = "fits on no offered accelerator that has a quota"
+            rule = "does not fit on any available accelerator with a nonzero quota"
             problems.append(
-                Problem(f"profiles: {member}", rule, f"{need:g} GiB", "leave it out, or offer a larger one")
+                Problem(f"profiles: {member}", rule, f"{need:g} GiB", "remove the model, or add a larger accelerator")
             )
         else:
             problems += without_profile([member], prices, profiles)
@@ -77,14 +77,14 @@ def without_profile(members: Iterable[str], prices: Prices, profiles: Profiles) 
     problems = []
     for member in members:
         known = sorted({p.accelerator for p in profiles.profiles if p.member == member})
-        near = [f"{k} for {hit[0]}" for k in known if (hit := difflib.get_close_matches(k, offered, 1, 0.6))]
+        near = [f"{k} is an alias of {hit[0]}" for k in known if (hit := difflib.get_close_matches(k, offered, 1, 0.6))]
         remedy = (
-            f"is {near[0]} another name of the same? Else time it on one of: {', '.join(offered)}"
+            f"check whether {near[0]}; otherwise profile it on one of: {', '.join(offered)}"
             if near
-            else f"time it on one of: {', '.join(offered)}"
+            else f"profile it on one of: {', '.join(offered)}"
         )
-        found = f"profiles on {', '.join(known)} alone" if known else ""
-        problems.append(Problem(f"profiles: {member}", "has no profile on any offered accelerator", found, remedy))
+        found = f"profiles only on {', '.join(known)}" if known else ""
+        problems.append(Problem(f"profiles: {member}", "has no profile on any available accelerator", found, remedy))
     return problems
 
 

@@ -32,7 +32,7 @@ def owned_usd_per_hour(
         ("power_kw", power_kw, power_kw >= 0, "must be >= 0"),
         ("usd_per_kwh", usd_per_kwh, usd_per_kwh >= 0, "must be >= 0"),
         ("upkeep_usd_per_year", upkeep_usd_per_year, upkeep_usd_per_year >= 0, "must be >= 0"),
-        ("residual_usd", residual_usd, 0 <= residual_usd <= purchase_usd, "must lie between 0 and purchase_usd"),
+        ("residual_usd", residual_usd, 0 <= residual_usd <= purchase_usd, "must be between 0 and purchase_usd"),
         ("available", available, 0 < available <= 1, "must be in (0, 1]"),
     )
     problems = [Problem(name, rule, f"{value:g}") for name, value, holds, rule in rules if not holds]

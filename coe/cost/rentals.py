@@ -80,7 +80,7 @@ def named_offers(rentals: Sequence[Rental], source: str, quota: int | None = Non
     conflicts = [
         Problem(
             next(r.where for r, n in zip(kept, names, strict=True) if n == name),
-            f"'{name}' has {len(found)} prices and nothing tells them apart",
+            f"'{name}' has {len(found)} prices that cannot be distinguished",
             ", ".join(f"${p:g}" for p in sorted(found)),
             "choose with --region or --instance, or keep one of them in the file",
         )

@@ -29,12 +29,14 @@ def read_arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool
     lacking = [name for name in (("x", "y") if is_labelled else ("x",)) if name not in arrays]
     if lacking:
         there = ", ".join(sorted(arrays)) or "none"
-        remedy = "data are x and y, and optionally items, splits and classes"
-        raise InvalidInput(Problem(str(path), f"lacks the arrays {', '.join(lacking)}", f"the arrays {there}", remedy))
+        remedy = "the file needs x and y, and may have items, splits and classes"
+        raise InvalidInput(
+            Problem(str(path), f"is missing the arrays {', '.join(lacking)}", f"the arrays {there}", remedy)
+        )
     x = arrays["x"]
     x = x[:, None] if x.dtype.kind == "U" and x.ndim == 1 else x
     if group in ("x", "y") or (group in arrays and arrays[group].shape != x.shape[:1]):
-        rule = "must be an array of its own with the group of each item of x"
+        rule = "must be a separate array with one group id per item of x"
         raise InvalidInput(Problem(f"{path}: {group}", rule, f"shape {arrays[group].shape}"))
     groups = groups_of(path, arrays, group, lambda name, row: f"{path}: {name}[{row}]", is_training=not is_data)
     others = {name: array for name, array in arrays.items() if name not in (*ARRAYS, group)}
@@ -76,7 +78,7 @@ def _are_signs(y: NDArray[Any]) -> bool:
 def _array_problems(path: str, x: NDArray[Any], arrays: dict[str, NDArray[Any]]) -> Iterable[Problem]:
     """Reasons why the arrays are no valid data, with the row where possible."""
     if x.dtype.kind not in "fiubU":
-        yield Problem(f"{path}: x", "must hold numbers, or texts as NumPy's str", str(x.dtype))
+        yield Problem(f"{path}: x", "must contain numbers, or text with NumPy's str dtype", str(x.dtype))
         return
     if x.ndim < 2 or x.size == 0:
         yield Problem(f"{path}: x", "must have shape (items, …) with at least one item", str(x.shape))
@@ -88,24 +90,24 @@ def _array_problems(path: str, x: NDArray[Any], arrays: dict[str, NDArray[Any]])
             return
     y = arrays["y"]
     if y.dtype.kind not in "biuU":
-        yield Problem(f"{path}: y", "must hold class indices (whole numbers), or names", str(y.dtype))
+        yield Problem(f"{path}: y", "must contain class indices (integers) or class names", str(y.dtype))
     elif y.dtype.kind in "iu" and (y < 0).any() and ("classes" in arrays or not _are_signs(y)):
-        remedy = "remove rows that have no label; if these numbers are the names of classes, save y.astype(str)"
+        remedy = "remove unlabeled rows; if these numbers are class names, save y.astype(str)"
         yield Problem(f"{path}: y", "class indices must not be negative", str(y.min()), remedy)
     elif "classes" in arrays and (
         y.dtype.kind == "U" or arrays["classes"].ndim != 1 or y.max() >= len(arrays["classes"])
     ):
-        rule = "must be one name for each class index in y"
+        rule = "must have one name for each class index in y"
         yield Problem(f"{path}: classes", rule, f"shape {arrays['classes'].shape}, and {y.max()} in y")
     if "items" in arrays:
         names, counts = np.unique(arrays["items"], return_counts=True)
         if (counts > 1).any():
             yield Problem(f"{path}: items", "every item id must be unique", f"'{names[counts > 1][0]}' more than once")
     if "splits" in arrays and (unknown := sorted(set(arrays["splits"].astype(np.str_).tolist()) - set(SPLITS))):
-        yield Problem(f"{path}: splits", f"must be among {', '.join(SPLITS)}", ", ".join(unknown))
+        yield Problem(f"{path}: splits", f"must be one of {', '.join(SPLITS)}", ", ".join(unknown))
     with np.errstate(over="ignore"):
         bad = np.zeros(len(x), dtype=bool) if x.dtype.kind == "U" else ~np.isfinite(x.astype(np.float32))
     if bad.any():
         row = int(bad.reshape(len(x), -1).any(axis=1).argmax())
         found = f"one in item '{arrays['items'][row]}'" if "items" in arrays else f"one in x[{row}]"
-        yield Problem(f"{path}: x", "must not hold NaN or infinity", found)
+        yield Problem(f"{path}: x", "must not contain NaN or infinity", found)

@@ -26,7 +26,7 @@ def arrow_table(path: Path) -> Table:
     except Exception as error:  # pyarrow raises many kinds
         raise InvalidInput(Problem(str(path), f"cannot be read as {kind}", str(error).split("\n")[0])) from None
     if not table.num_rows:
-        raise EmptyTable(Problem(str(path), "holds no rows"))
+        raise EmptyTable(Problem(str(path), "has no rows"))
     return Table(columns, lambda row: f"{path}: row {row + 1}", class_names=class_label_names(table.schema.metadata))
 
 

@@ -16,4 +16,4 @@ def is_audio(name: str, content: bytes = b"") -> bool:
 
 def no_audio(where: str) -> InvalidInput:
     """The refusal of data that are audio files."""
-    return InvalidInput(Problem(where, "holds audio files, which are not read", remedy=FOR_AUDIO))
+    return InvalidInput(Problem(where, "contains audio files, which are not supported", remedy=FOR_AUDIO))

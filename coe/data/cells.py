@@ -42,11 +42,11 @@ def classes_of(cells: Cells, cell: Place) -> tuple[IntArray, tuple[str, ...]]:
     for row, value in enumerate(values):
         if isinstance(value, list) and len(value) != 1:
             raise InvalidInput(
-                Problem(cell(row), "every row needs one label", f"{len(value)} of them", "remove the row")
+                Problem(cell(row), "every row needs exactly one label", f"{len(value)} labels", "remove the row")
             )
     values = [value[0] if isinstance(value, list) else value for value in values]  # as tools for labelling save them
     if nested := [row for row, value in enumerate(values) if isinstance(value, list | dict)]:
-        rule = "labels are names or whole numbers"
+        rule = "labels must be names or integers"
         raise InvalidInput(Problem(cell(nested[0]), rule, f"{values[nested[0]]!r:.80}"))
     texts = ["" if value is None else spelled(value) for value in values]
     if any("e+" in text for text in set(texts)) and all(map(_WITH_EXPONENT.fullmatch, set(texts) - {"", "nan"})):
@@ -62,8 +62,8 @@ def classes_of(cells: Cells, cell: Place) -> tuple[IntArray, tuple[str, ...]]:
         classes = sorted(set(texts), key=int)
     elif all(_number(name) is not None for name in names) and any("." in name for name in names):
         row = next(row for row, text in enumerate(texts) if "." in text)
-        remedy = "is this the column of the labels?"
-        raise InvalidInput(Problem(cell(row), "labels are names or whole numbers", f"'{texts[row]}'", remedy))
+        remedy = "is this the label column?"
+        raise InvalidInput(Problem(cell(row), "labels must be names or integers", f"'{texts[row]}'", remedy))
     else:
         classes = sorted(names)
     index = {name: number for number, name in enumerate(classes)}
@@ -103,7 +103,7 @@ def features_of(
         x = stacked([lists])
         if not np.isfinite(x).all():
             row = int(np.argwhere(~np.isfinite(x))[0][0])
-            rule = "must hold finite numbers that float32 can hold"
+            rule = "must contain finite numbers within the range of float32"
             raise InvalidInput(Problem(cell_place(place, name, row), rule, remedy="fill them in, or remove the row"))
         return x, ()
     if len(numbers) == len(columns) and is_plain:
@@ -115,7 +115,7 @@ def features_of(
         try:
             typed.append(column_of(name, cells, is_csv=is_csv))
         except NoCell as error:
-            raise InvalidInput(Problem(f"{path}: {name}", str(error), remedy="or leave the column out")) from None
+            raise InvalidInput(Problem(f"{path}: {name}", str(error), remedy="or remove the column")) from None
     return records(typed, columns, lambda name, row: cell_place(place, name, row)), tuple(typed)
 
 
@@ -141,10 +141,10 @@ def _refuse_misspelt(cells: Cells, cell: Place) -> None:
     odd = [row for row, text in enumerate(texts) if text in strange]
     are_codes = len(odd) >= FEWEST_CODES and all(map(_CODE.fullmatch, strange))
     if 0 < len(odd) < FEW * len(cells) and not are_codes:
-        rule, remedy = "must be a number, as nearly all of the column", "correct it, or remove the row"
+        rule, remedy = "must be a number, like almost all values in this column", "correct it, or remove the row"
         raise InvalidInput(Problem(cell(odd[0]), rule, f"'{str(cells[odd[0]])[:80]}'", remedy))
     if odd and has_commas(cells):
-        rule, remedy = "numbers have a decimal point", "save them with one"
+        rule, remedy = "numbers must use a decimal point", "replace the decimal commas"
         raise InvalidInput(Problem(cell(odd[0]), rule, f"'{cells[odd[0]]}'", remedy))
 
 
@@ -152,12 +152,12 @@ def _refuse_nested(cells: Cells, cell: Place) -> None:
     """Raise `InvalidInput` for a column of lists that make no array, of objects, or of bytes."""
     row = next((row for row, value in enumerate(cells) if value is not None), 0)
     if isinstance(cells[row], list) and len(lengths := {len(one) for one in cells if isinstance(one, list)}) > 1:
-        rule = "must hold one value in each cell, or lists of numbers of one length"
-        remedy = "pad or cut series to one length, as for the model; join lists of words to a text"
+        rule = "must contain one value per cell, or numeric lists of equal length"
+        remedy = "pad or truncate sequences to the length that the model takes; join lists of words into a string"
         raise InvalidInput(Problem(cell(row), rule, f"lengths from {min(lengths)} to {max(lengths)}", remedy))
     if isinstance(cells[row], list | dict | bytes):
-        remedy = "give each value a column of its own, as pandas.json_normalize does; or leave the column out"
-        raise InvalidInput(Problem(cell(row), "must hold one value in each cell", f"{cells[row]!r:.60}", remedy))
+        remedy = "give each value its own column, as pandas.json_normalize does; or remove the column"
+        raise InvalidInput(Problem(cell(row), "must contain one value per cell", f"{cells[row]!r:.60}", remedy))
 
 
 def _texts(cells: Cells, cell: Place) -> NDArray[Any]:
@@ -165,10 +165,10 @@ def _texts(cells: Cells, cell: Place) -> NDArray[Any]:
     for row, text in enumerate(cells):
         if not isinstance(text, str) or not text or "\0" in text or _is_broken(text):
             found = "an empty cell" if text in (None, "") else f"{text!r:.80}"
-            rule = "must be a text without NUL, as the service takes it"
+            rule = "must be text without NUL characters, as the service requires"
             raise InvalidInput(Problem(cell(row), rule, found, "remove the row"))
         if len(text) > LONGEST_TEXT:
-            rule = f"must be a text of at most {LONGEST_TEXT:,} characters"
+            rule = f"must be text of at most {LONGEST_TEXT:,} characters"
             raise InvalidInput(Problem(cell(row), rule, f"{len(text):,}", "shorten it, or remove the row"))
     x = np.empty((len(cells), 1), dtype=object)
     x[:, 0] = cells

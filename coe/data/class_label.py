@@ -56,8 +56,8 @@ def with_unlabelled(
         raise InvalidInput(Problem(cell(row), rule, str(index[row]), "correct the label, or the column's ClassLabel"))
     is_labelled = index != UNLABELLED
     if needs_labels and not is_labelled.any():
-        rule = "is -1 in every row, which means unlabelled in a Hugging Face data set"
-        raise InvalidInput(Problem(cell(0), rule, remedy="take a split with labels, such as validation"))
+        rule = "is -1 in every row, which means unlabeled in a Hugging Face data set"
+        raise InvalidInput(Problem(cell(0), rule, remedy="use a labeled split, such as validation"))
     if is_labelled.all():
         return y, found
     present, index[is_labelled] = np.unique(index[is_labelled], return_inverse=True)

@@ -34,11 +34,11 @@ def header_and_rows(path: Path, records: list[tuple[int, list[str]]]) -> tuple[l
     _refuse_repeated(path, header)
     if len(records) < 2:
         found = "one line" if header else "an empty file"
-        raise EmptyTable(Problem(str(path), "needs a line that names the columns, and at least one row", found))
+        raise EmptyTable(Problem(str(path), "needs a header line and at least one row", found))
     for line, cells in records:
         if len(cells) != len(header):
-            remedy = "remove the lines above the names of the columns" if len(header) == 1 else ""
-            rule = f"must have {len(header)} cells, as line {records[0][0]} has"
+            remedy = "remove the lines above the header" if len(header) == 1 else ""
+            rule = f"must have {len(header)} cells, like line {records[0][0]}"
             raise InvalidInput(Problem(f"{path}:{line}", rule, str(len(cells)), remedy))
     rows, lines = [cells for _, cells in records[1:]], [line for line, _ in records[1:]]
     if "" in header:
@@ -77,9 +77,7 @@ def _without_header(path: Path, rows: Sequence[Sequence[str]]) -> Problem:
         "label" if n == likeliest else f"f{n + 1}" for n in range(len(different))
     )
     found = ",".join(rows[0][:5]) + (", …" if len(rows[0]) > 5 else "")
-    return Problem(
-        f"{path}:1", "needs a line that names the columns", found, f"put one before the first row, such as {names}"
-    )
+    return Problem(f"{path}:1", "needs a header line", found, f"add one before the first row, such as {names}")
 
 
 def _without_empty_columns(header: list[str], rows: list[list[str]]) -> tuple[list[str], list[list[str]]]:
@@ -94,15 +92,15 @@ def _refuse_unnamed(where: str, header: list[str]) -> None:
     """Raise `InvalidInput` for several columns without a name; a single one is the index that pandas saves."""
     unnamed = [str(n) for n, name in enumerate(header, start=1) if not name]
     if len(unnamed) > 1 and len(unnamed) == len(header) - 1:
-        remedy = "remove the lines above the names of the columns"
-        raise InvalidInput(Problem(where, "must name the columns, and looks like a title", "".join(header), remedy))
+        remedy = "remove the lines above the header"
+        raise InvalidInput(Problem(where, "must be the header, but looks like a title", "".join(header), remedy))
     if len(unnamed) > 1:
-        raise InvalidInput(Problem(where, f"must name every column, and numbers {', '.join(unnamed)} have no name"))
+        raise InvalidInput(Problem(where, f"must name every column, but columns {', '.join(unnamed)} have no name"))
 
 
 def _refuse_repeated(path: Path, header: list[str]) -> None:
     if twice := [name for name, count in Counter(header).items() if name and count > 1]:
-        raise InvalidInput(Problem(f"{path}:1", "every column needs its own name", f"'{twice[0]}' more than once"))
+        raise InvalidInput(Problem(f"{path}:1", "every column needs a unique name", f"'{twice[0]}' more than once"))
 
 
 def csv_text(path: Path) -> str:
@@ -159,7 +157,7 @@ def csv_records(path: Path) -> Iterator[tuple[int, list[str]]]:
     except csv.Error as error:
         remedy = "is a quotation mark missing?"
         if reader.line_num > ended + 1:
-            remedy += f" The row that begins here runs on to line {reader.line_num + skipped}"
+            remedy += f" The row that starts here continues to line {reader.line_num + skipped}"
         raise InvalidInput(Problem(f"{path}:{ended + 1 + skipped}", "is not valid CSV", str(error), remedy)) from None
 
 

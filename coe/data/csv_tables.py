@@ -45,8 +45,8 @@ def excel_table(path: Path) -> Table:
     except Exception as error:  # zipfile, XML parsers and openpyxl raise many kinds
         raise InvalidInput(Problem(str(path), "cannot be read as an Excel workbook", str(error))) from None
     if len(sheets) > 1:
-        remedy = "save the one with the labelled rows as a file of its own"
-        raise InvalidInput(Problem(str(path), "must have one sheet with content", ", ".join(sheets), remedy))
+        remedy = "save the sheet with the labeled rows as a separate file"
+        raise InvalidInput(Problem(str(path), "must have exactly one non-empty sheet", ", ".join(sheets), remedy))
     rows = next(iter(sheets.values()), [])
     width = max((len(cells) for _, cells in rows), default=0)
     records = [(line, cells + [""] * (width - len(cells))) for line, cells in rows]
@@ -95,7 +95,7 @@ def _with_decimal_points(columns: dict[str, Cells], place: Place) -> dict[str, C
     for name, cells in columns.items():
         row = next((row for row, cell in enumerate(cells) if "." in cell), None)
         if row is not None and numbers_of(cells) is not None:
-            rule = f"numbers have no points where others have decimal commas, as those in {with_commas[0]}"
-            remedy = "save them without separators between thousands"
+            rule = f"numbers must not contain points, because {with_commas[0]} uses decimal commas"
+            remedy = "save them without thousands separators"
             raise InvalidInput(Problem(cell_place(place, name, row), rule, f"'{cells[row]}'", remedy))
     return columns | {name: [cell.replace(",", ".") for cell in columns[name]] for name in with_commas}

@@ -102,26 +102,28 @@ class DataSummary:
             lines.append(f"not features: {', '.join(self.set_aside)}")
         for what, names in (
             ("counted as different classes", self.alike),
-            ("classes with one row alone", self.single),
+            ("classes with only one row", self.single),
         ):
             if names:
                 more = f" and {len(names) - MAX_SHOWN} more" if len(names) > MAX_SHOWN else ""
                 lines.append(f"{what}: {', '.join(names[:MAX_SHOWN])}{more}")
         if self.minus_one:
             lines.append(
-                f"label -1 counts as a class ({self.minus_one:,} rows); if it means unlabelled, remove these rows"
+                f"label -1 counts as a class ({self.minus_one:,} rows); if it means unlabeled, remove these rows"
             )
         if self.unlabelled:
-            lines.append(f"{self.unlabelled:,} rows left out: their label is -1, which means unlabelled in this file")
+            lines.append(f"{self.unlabelled:,} rows excluded: their label is -1, which means unlabeled in this file")
         if self.trained_on:
             whom = "them or their group" if self.group else "them"
-            lines.append(f"{self.trained_on:,} rows left out: a model was trained on {whom}")
+            lines.append(f"{self.trained_on:,} rows excluded: a model was trained on {whom}")
         if self.copies:
             lines.append(
-                f"{self.copies:,} copies left out: each distinct content counts once{' per group' if self.group else ''}"
+                f"{self.copies:,} duplicates excluded: each distinct row counts once{' per group' if self.group else ''}"
             )
         if self.disputed:
-            lines.append(f"copies disagree about the label of {self.disputed:,}: the most frequent one counts")
+            lines.append(
+                f"duplicates have conflicting labels for {self.disputed:,} of the rows: the most frequent label is used"
+            )
         if self.group:
             lines.append(f"{self.groups:,} groups in column '{self.group}', each in one split")
         parts = ", ".join(f"{count:,} {name}" for name, count in self.splits.items())
@@ -181,7 +183,7 @@ class DataSet:
         mask = self.splits == name
         if not mask.any():
             there = ", ".join(sorted(set(self.splits.tolist()))) or "none"
-            raise InvalidInput(Problem("data", f"the split '{name}' has no items", remedy=f"splits there: {there}"))
+            raise InvalidInput(Problem("data", f"the split '{name}' has no items", remedy=f"available splits: {there}"))
         return self.rows(mask)
 
     def distinct(self) -> DataSet:
@@ -274,16 +276,16 @@ def read_data(
     kept = np.flatnonzero(counts & ~known)
     data = data.rows(kept)
     if data.groups is not None and (divided := divided_group(data.groups, data.splits)):
-        remedy = "leave the splits out of the file, and they are drawn by group"
-        raise InvalidInput(Problem(f"{path}: {rows.group}", "each group must lie in one split", divided, remedy))
+        remedy = "remove the splits from the file, and they are drawn by group"
+        raise InvalidInput(Problem(f"{path}: {rows.group}", "each group must be in a single split", divided, remedy))
     copies = disputed = 0
     if sample == "distinct":
         once = _counted_once(content[kept], data)
         copies, disputed = len(kept) - len(once.rows), once.disputed
         data, kept = replace(data.rows(once.rows), y=once.labels, splits=once.splits), kept[once.rows]
     if not len(data):
-        remedy = f"hold {'whole groups' if group else 'labelled rows'} back from training"
-        raise InvalidInput(Problem(str(path), "has no row that no model was trained on", remedy=remedy))
+        remedy = f"hold out {'whole groups' if group else 'labeled rows'} from training"
+        raise InvalidInput(Problem(str(path), "has no held-out rows: a model was trained on every row", remedy=remedy))
     if not given:
         data = replace(data, splits=drawn_splits(content[kept], seed, groups=data.groups))
     by_class = dict(zip(rows.classes or (), np.bincount(rows.y[is_labelled]).tolist(), strict=False))
@@ -407,6 +409,6 @@ def _described(rows: Rows) -> str:
     if rows.columns:
         return f"{len(rows.columns)} columns" if len(rows.columns) > 1 else "one column"
     if rows.x.dtype.kind in "UO":
-        return "one picture" if isinstance(rows.x.flat[0], bytes) else "one text"
+        return "one image" if isinstance(rows.x.flat[0], bytes) else "one text"
     shape = rows.x.shape[1:]
     return f"{shape[0]} numbers" if len(shape) == 1 else f"{' x '.join(map(str, shape))} numbers"

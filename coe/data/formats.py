@@ -81,18 +81,18 @@ def read_rows(
     elif path.is_dir():
         if group is not None:
             remedy = "list the images in a table, with columns for their paths, labels and groups"
-            raise InvalidInput(Problem(str(path), f"is a folder, and has no column '{group}' of groups", remedy=remedy))
+            raise InvalidInput(Problem(str(path), f"is a folder, so it has no group column '{group}'", remedy=remedy))
         rows = folder_rows(path, as_files, needs_labels)
     elif (ending := ending_of(path)) == "npz":
         return read_arrays(path, like is None, group, needs_labels)
     else:
         read_text(path) if not path.exists() else None  # raises the error for a missing file
         known = ", ".join(f".{name}" for name in (*FORMATS, "npz"))
-        remedy = f"known are {known}, a folder of a table's parts, and one with a folder of pictures for each class"
-        raise InvalidInput(Problem(str(path), "is in no format that is read as data", f"'.{ending}'", remedy))
+        remedy = f"supported: {known}, a folder with the parts of a table, or a folder with one subfolder of images per class"
+        raise InvalidInput(Problem(str(path), "is not in a supported data format", f"'.{ending}'", remedy))
     if like is not None and like.x.dtype.kind == "f" and rows.has_images and rows.x.dtype.kind == "O":
-        rule = "must hold pictures of one size, as the data do, and not too many to compare their pixels"
-        raise InvalidInput(Problem(str(path), rule, remedy="or take them out of the data yourself"))
+        rule = "must contain images of the same size as those in the data, and few enough to compare pixel by pixel"
+        raise InvalidInput(Problem(str(path), rule, remedy="or remove them from the data yourself"))
     return rows
 
 
@@ -124,7 +124,9 @@ def _from_columns_like(path: Path, table: Table, like: Rows, inputs: ModelInputs
     lacking = [name for name in like.features if name not in columns]
     if lacking or not like.features:
         rule = (
-            f"needs the columns of the data, and lacks {', '.join(lacking)}" if lacking else "must be as the data are"
+            f"must have the same columns as the data, but is missing {', '.join(lacking)}"
+            if lacking
+            else "must have the same format as the data"
         )
         raise InvalidInput(Problem(str(path), rule, f"the columns {few(columns)}"))
     own = {name: columns[name] for name in like.features}
@@ -162,8 +164,10 @@ def _from_columns(
     read = [name for name in columns if (name in wanted or column_name(name) in alike) and name != label]
     named = {name.strip().lower(): name for name in columns if name not in read and name != group}
     if label is not None and label == group:
-        remedy = "name a column of ids, such as those of patients"
-        raise InvalidInput(Problem(str(path), "cannot have its labels as groups", f"'{group}' for both", remedy))
+        remedy = "use a column of ids, such as patient ids"
+        raise InvalidInput(
+            Problem(str(path), "cannot use the label column as the group column", f"'{group}' for both", remedy)
+        )
     if label is None and not needs_labels:
         label = next((named[name] for name in CERTAIN if name in named), None)
     elif label is None and read and len(rest := columns.keys() - {*read, group}) == 1:
@@ -179,7 +183,10 @@ def _from_columns(
     split = named.get("split")
     unknown = next((row for row, name in enumerate(columns[split]) if name not in SPLITS), None) if split else None
     if split and unknown is not None:
-        rule, remedy = f"must be among {', '.join(SPLITS)}", "or leave the column out, and splits are drawn"
+        rule, remedy = (
+            f"must be one of {', '.join(SPLITS)}",
+            "or remove the column, and the splits are drawn automatically",
+        )
         raise InvalidInput(Problem(cell_place(place, split, unknown), rule, f"'{columns[split][unknown]}'", remedy))
     index = [named[name] for name in PANDAS_INDEX if name in named]
     roles = {ids: "row ids", split: "splits"}
@@ -188,14 +195,18 @@ def _from_columns(
     own = tuple(name for name in beside if name != group or name in read)
     if ids is not None and not read and _is_content(columns[ids], [columns[name] for name in own]):
         if own:
-            rule = f"has texts in the column '{ids}', whose name is that of row ids; without it most rows are equal"
-            remedy = "give it another name if the models read it, or else remove it"
+            rule = (
+                f"has text in the column '{ids}', whose name marks it as row ids; without it, most rows are identical"
+            )
+            remedy = "rename the column if the models read it, or else remove it"
             raise InvalidInput(Problem(str(path), rule, f"{columns[ids][0]!r:.80}", remedy))
         del roles[ids]
         own, ids = (ids,), None
     features = tuple(name for name in read if name != label) or own
     if not features:
-        raise InvalidInput(Problem(str(path), "needs a column beside the labels", f"the columns {few(columns)}"))
+        raise InvalidInput(
+            Problem(str(path), "needs at least one column besides the labels", f"the columns {few(columns)}")
+        )
     item, has_images = item_column(path, {name: columns[name] for name in features}, inputs)
     features = features if item is None else (item,)
     items = None if ids is None else np.array([str(cell) for cell in columns[ids]], dtype=np.str_)

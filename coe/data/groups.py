@@ -36,7 +36,7 @@ def group_ids(cells: Cells, place: Callable[[int], str]) -> NDArray[np.str_]:
     """
     ids = _spelled(cells)
     for row in np.flatnonzero(ids == "")[:1].tolist():
-        remedy = "fill it in; a row that belongs to no other gets an id of its own"
+        remedy = "fill it in; give a row that belongs to no group a unique id"
         raise InvalidInput(Problem(place(row), "every row needs a group", "a missing value", remedy))
     return ids
 
@@ -45,7 +45,7 @@ def group_names(groups: ArrayLike, rows: int) -> NDArray[np.str_]:
     """The `group_ids` of the argument `groups`, which must have an entry for each of so many rows."""
     given = np.asarray(groups)
     if given.shape not in ((rows,), (rows, 1)):
-        raise InvalidInput(Problem("groups", f"must have shape ({rows},), one entry for each row", str(given.shape)))
+        raise InvalidInput(Problem("groups", f"must have shape ({rows},), one entry per row", str(given.shape)))
     return group_ids(given.ravel(), lambda row: f"groups[{row}]")
 
 
@@ -72,9 +72,9 @@ class RepeatedId:
     def warning(self, file: str) -> str:
         """The warning, with the key for `coe.yaml`."""
         return (
-            f"'{self.column}' looks like an id that repeats: {self.values:,} values in {self.rows:,} rows. A certificate "
-            "assumes independent rows, and may be wrong if those of one id are alike. Name the groups: "
-            f"`data: {{file: {quoted(file)}, group: {quoted(self.column)}}}`."
+            f"'{self.column}' looks like a repeated id: {self.values:,} values in {self.rows:,} rows. A "
+            "certificate assumes independent rows, and may be invalid if rows with the same id are correlated. "
+            f"Declare the groups: `data: {{file: {quoted(file)}, group: {quoted(self.column)}}}`."
         )
 
 

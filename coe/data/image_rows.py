@@ -48,8 +48,8 @@ def column_images(path: Path, table: Table, name: str, project: Path | None, *, 
         elif cell is not None and (start / cell).is_file():
             sources.append(start / cell)
         else:
-            remedy = f"paths start at {start.resolve()}; correct it, or remove the row"
-            raise InvalidInput(Problem(place, "must be an image file that exists", f"{cell!r:.80}", remedy))
+            remedy = f"paths are relative to {start.resolve()}; correct the path, or remove the row"
+            raise InvalidInput(Problem(place, "must be an existing image file", f"{cell!r:.80}", remedy))
     return _images(path, sources, as_files)
 
 

@@ -57,7 +57,7 @@ def as_item(content: bytes) -> bytes:
         raise BadPicture(f"{len(content):,} bytes, more than {MAX_FILE_BYTES:,}")
     with _opened(content) as picture:
         if picture.format in ("JPEG", "MPO") and content.rfind(_END_OF_JPEG) < picture.fp.tell():
-            raise BadPicture("a file that is cut off")
+            raise BadPicture("a truncated file")
         picture.verify()
     return content + b"\1" if content.endswith(b"\0") else content  # arrays of bytes drop NULs at the end
 
@@ -90,7 +90,7 @@ def as_pixels(content: bytes, shape: tuple[int, ...]) -> NDArray[np.float32]:
     """(3, height, width) in 0..1. Raises `BadPicture` for a picture of another shape: models differ in how they scale and cut."""
     with _opened(content) as picture:
         if sorted(picture.size) != sorted(shape[1:]) or (pixels := _pixels(picture)).shape != shape:
-            raise BadPicture(f"{picture.width} x {picture.height} pixels, and the models take {shape[2]} x {shape[1]}")
+            raise BadPicture(f"{picture.width} x {picture.height} pixels, but the models take {shape[2]} x {shape[1]}")
         return pixels
 
 
@@ -124,8 +124,8 @@ def files_by_class(folder: Path) -> dict[str, list[Path]]:
     }
     empty = next((name for name, group in files.items() if not group), "")
     if len(files) < 2 or empty:
-        found = f"no picture in '{empty}'" if empty else f"{len(files)} folders in it"
-        raise InvalidInput(Problem(str(folder), "must hold a folder of pictures for each class", found))
+        found = f"no image in '{empty}'" if empty else f"{len(files)} subfolders"
+        raise InvalidInput(Problem(str(folder), "must contain one subfolder of images per class", found))
     return files
 
 
@@ -147,10 +147,10 @@ def read_files(folder: Path, paths: Sequence[Path | Embedded]) -> NDArray[Any]:
     """(n, 1) items: files of `FORMATS` as they are, others as PNG."""
     if (size := sum(path.stat().st_size for path in paths if isinstance(path, Path) and path.exists())) > LARGEST_BYTES:
         rule, found = (
-            f"must fit into {LARGEST_BYTES / 2**30:.0f} GiB",
+            f"must fit in {LARGEST_BYTES / 2**30:.0f} GiB",
             f"{size / 2**30:.1f} GiB in {len(paths):,} files",
         )
-        raise InvalidInput(Problem(str(folder), rule, found, "use fewer pictures"))
+        raise InvalidInput(Problem(str(folder), rule, found, "use fewer images"))
     x = np.empty((len(paths), 1), dtype=object)
     for row, path in enumerate(paths):
         with _reading(path):
@@ -167,7 +167,7 @@ def _reading(path: Path | Embedded) -> Iterator[None]:
     try:
         yield
     except (BadPicture, OSError) as error:
-        raise InvalidInput(Problem(str(path), "cannot be read as a picture", str(error))) from None
+        raise InvalidInput(Problem(str(path), "cannot be read as an image", str(error))) from None
 
 
 @contextmanager
@@ -201,7 +201,9 @@ def _with_its_depth(picture: Any) -> Any:
         return upright.convert("RGB")
     shades = np.asarray(upright)
     if shades.min() < 0 or shades.max() >= 2**16:
-        raise BadPicture("its shades have more than 16 bits, or are negative; save the images as arrays in an NPZ file")
+        raise BadPicture(
+            "its pixel values have more than 16 bits, or are negative; save the images as arrays in an NPZ file"
+        )
     return _pillow().fromarray(shades.astype(np.uint16))
 
 
@@ -215,5 +217,5 @@ def _pillow() -> Any:
     try:
         from PIL import Image
     except ImportError:
-        raise Unavailable("reading pictures needs Pillow: pip install pillow") from None
+        raise Unavailable("reading images needs Pillow: pip install pillow") from None
     return Image

@@ -67,10 +67,10 @@ def item_column(path: Path, columns: Mapping[str, Cells], inputs: ModelInputs) -
         texts = [name for name in texts if _is_prose(columns[name])]
     if len(pictures) + len(texts) > 1:
         key, name = ("image", pictures[0]) if pictures else ("text", max(texts, key=lambda n: _length(columns[n])))
-        remedy = f"name it: `data: {{file: {quoted(path.name)}, {key}: {quoted(name)}}}`"
+        remedy = f"select one: `data: {{file: {quoted(path.name)}, {key}: {quoted(name)}}}`"
         if len(texts) > 1:
-            remedy += f"; or a pair of texts in the model's order: `text: [{quoted(texts[0])}, {quoted(texts[1])}]`"
-        rule = "has several columns that the models may read"
+            remedy += f"; or a text pair, in the model's order: `text: [{quoted(texts[0])}, {quoted(texts[1])}]`"
+        rule = "has several columns that could be the model input"
         raise InvalidInput(Problem(str(path), rule, few([*pictures, *texts]), remedy))
     return next(iter([*pictures, *texts]), None), bool(pictures)
 

@@ -21,14 +21,14 @@ def json_table(path: Path) -> Table:
     """The table in a file, whichever of these layouts it has."""
     rows, place = _rows(path)
     if not rows:
-        raise EmptyTable(Problem(str(path), "holds no rows"))
+        raise EmptyTable(Problem(str(path), "has no rows"))
     for number, row in enumerate(rows):
         if not isinstance(row, dict):
-            raise InvalidInput(Problem(place(number), "must hold one JSON object", type(row).__name__))
+            raise InvalidInput(Problem(place(number), "must contain one JSON object", type(row).__name__))
     names = dict.fromkeys(name for row in rows for name in row)  # Spark and BigQuery leave out the keys of gaps
     if len(names) * len(rows) > MAX_CELLS_PER_KEY * sum(map(len, rows)):
-        found, remedy = f"{len(names):,} different keys", "give each line the keys of the table's columns"
-        raise InvalidInput(Problem(str(path), "must have about the same keys in every line", found, remedy))
+        found, remedy = f"{len(names):,} different keys", "use the table's column names as the keys of every line"
+        raise InvalidInput(Problem(str(path), "must have mostly the same keys in every line", found, remedy))
     return Table({name: [row.get(name) for row in rows] for name in names}, place)
 
 
@@ -53,7 +53,7 @@ def _rows(path: Path) -> tuple[list[Any], Place]:
         try:
             rows.append(json.loads(line))
         except (ValueError, RecursionError) as error:
-            raise InvalidInput(Problem(f"{path}:{number}", "must hold one JSON object", str(error))) from None
+            raise InvalidInput(Problem(f"{path}:{number}", "must contain one JSON object", str(error))) from None
     return rows, lambda row: f"{path}:{lines[row][0]}"
 
 

@@ -15,7 +15,7 @@ from coe.errors import InvalidInput, Problem
 
 CERTAIN = ("label", "labels", "target")
 """Names that mean labels even where the data need none."""
-WITHOUT_LABELS = "if the rows have no labels, write `differs: at most 1%` under `promise`, in place of `accuracy`"
+WITHOUT_LABELS = "if the rows have no labels, write `differs: at most 1%` under `promise` instead of `accuracy`"
 PLAIN = (*CERTAIN, "class")
 """Names of which one leaves no doubt; but for `class`, which may be that of a cabin."""
 USUAL = ("category", "letter", "y")
@@ -43,9 +43,7 @@ def label_column(path: Path, columns: Mapping[str, Cells], texts: Collection[str
     Raises `InvalidInput` where several may be, with the line for ``coe.yaml`` that names the likeliest.
     """
     if not columns:
-        raise InvalidInput(
-            Problem(str(path), "has only columns that the models read, and no labels", remedy=WITHOUT_LABELS)
-        )
+        raise InvalidInput(Problem(str(path), "has only feature columns, and no label column", remedy=WITHOUT_LABELS))
     able = [name for name in columns if name.strip().lower() not in ids]
     found = list(_by_name(columns, able))
     best = likeliest({name: columns[name] for name in found or able or columns})
@@ -55,16 +53,16 @@ def label_column(path: Path, columns: Mapping[str, Cells], texts: Collection[str
             found.append(best)  # the only text may be a feature, such as a gender, and the last column a 0 or 1
     if len(found) == 1:
         return found[0]
-    rule = "has several columns that may hold the labels" if found else "has no column that is plainly the labels"
-    remedy = f"name it: `data: {{file: {quoted(path.name)}, label: {quoted(best)}}}`"
-    remedy = remedy if found else f"rows without labels need the promise differs; if it has labels, {remedy}"
+    rule = "has several columns that could be the labels" if found else "has no obvious label column"
+    remedy = f"select one: `data: {{file: {quoted(path.name)}, label: {quoted(best)}}}`"
+    remedy = remedy if found else f"unlabeled data needs `differs` under `promise`; if it has labels, {remedy}"
     raise InvalidInput(Problem(str(path), rule, few(found or columns), remedy))
 
 
 def no_such_column(path: Path, columns: Mapping[str, Cells], name: str, holding: str = "labels") -> Problem:
     """The problem of a name that no column has, with the nearest one."""
     near = [own for own in columns if own.lower() == name.lower()] or difflib.get_close_matches(name, columns, n=1)
-    remedy = f"did you mean '{near[0]}'?" if near else f"it has: {few(columns)}"
+    remedy = f"did you mean '{near[0]}'?" if near else f"its columns are: {few(columns)}"
     return Problem(str(path), f"has no column '{name}' of {holding}", remedy=remedy)
 
 
@@ -73,7 +71,7 @@ def few(names: Collection[str]) -> str:
     shown = [name or "(no name)" for name in names]
     if len(shown) <= 20:
         return ", ".join(shown)
-    return f"{', '.join(shown[:10])}, … {', '.join(shown[-5:])} ({len(shown)} in all)"
+    return f"{', '.join(shown[:10])}, … {', '.join(shown[-5:])} ({len(shown)} in total)"
 
 
 def _by_name(columns: Mapping[str, Cells], able: Sequence[str]) -> Iterator[str]:

@@ -62,14 +62,14 @@ def pool_classes(found: Sequence[Any], pool: Pool, where: str, given: object = N
     names = [spelled(name) for name in found]
     if given is not None:
         if not isinstance(given, list | tuple) or len(given) != len(names):
-            rule = f"option classes must name the model's {len(names)} classes in its own order"
+            rule = f"option classes must list the model's {len(names)} classes in the model's order"
             raise InvalidInput(Problem(where, rule, str(given)[:80], f"they are {', '.join(names[:8])}"))
         names = [spelled(name) for name in given]
     elif len(set(names)) < len(names):
         often = Counter(names)
         one = [f"'{raw}'" for raw, name in zip(found, names, strict=True) if often[name] > 1]
-        rule = "has classes that are spelled alike, but for spaces around them or forms of one letter"
-        raise InvalidInput(Problem(where, rule, listed(one), "train it on labels without them: label.strip()"))
+        rule = "has class names that differ only in surrounding spaces or Unicode normalization"
+        raise InvalidInput(Problem(where, rule, listed(one), "train it on cleaned labels: label.strip()"))
     number = {spelled(name): n for n, name in enumerate(pool.classes)}
     if not set(names) <= set(number):
         folded = {name.casefold(): n for name, n in number.items()}
@@ -83,12 +83,12 @@ def pool_classes(found: Sequence[Any], pool: Pool, where: str, given: object = N
                 number = {name: int(p) for name, p in zip(names, plain, strict=True) if int(p) < len(number)}
     missing = [name for name in names if name not in number]
     if missing or len({number[name] for name in names}) != len(names):
-        rule = f"must have the classes of the data: {listed(pool.classes)}"
-        remedy = f"name them in the model's own order: options: {{classes: {in_yaml(pool.classes)}}}"
+        rule = f"must have the same classes as the data: {listed(pool.classes)}"
+        remedy = f"list them in the model's order: options: {{classes: {in_yaml(pool.classes)}}}"
         if 0 < len(missing) < len(names):
-            remedy = f"add rows with these labels; or, if the model has other names for the same classes, {remedy}"
+            remedy = f"add rows with these labels; or, if the model uses different names for the same classes, {remedy}"
         elif len(names) > len(pool.classes):
-            remedy = f"take a model that was trained for these: it has {len(names)} classes, none of them in the data"
+            remedy = f"use a model trained on these classes: none of this model's {len(names)} classes is in the data"
         raise InvalidInput(Problem(where, rule, listed(missing or names), remedy))
     return np.array([number[name] for name in names], dtype=np.int64)
 
@@ -129,7 +129,7 @@ def with_names(answers: NDArray[Any], given: Sequence[object] | None, where: str
     bad = (answers < 0) | (answers >= len(names))
     if bad.any():
         rule = f"option classes has {len(names)} names, for the answers 0 to {len(names) - 1}"
-        remedy = "train the model on names, or on numbers from 0"
+        remedy = "train the model on class names, or on integers from 0"
         raise InvalidInput(Problem(where, rule, str(answers[bad][0]), remedy))
     return np.asarray(np.array(names)[answers])
 
@@ -216,10 +216,10 @@ class Logits:
         if not self._are_logits and len(values):
             found = ", ".join(f"{value:.3g}" for value in values[0, :4])
             if are_probabilities(values):
-                raise InvalidInput(Problem(where, "must give logits, and gives probabilities", found, remedy))
+                raise InvalidInput(Problem(where, "must return logits, but returns probabilities", found, remedy))
             if len(values) >= FEWEST_TO_TELL and (values >= 0).all() and (values <= 1).all() and values.any():
-                rule = "must give logits, and gives a probability for each class by itself"
-                raise InvalidInput(Problem(where, rule, found, "leave out the sigmoid at its end"))
+                rule = "must return logits, but returns an independent probability for each class"
+                raise InvalidInput(Problem(where, rule, found, "remove the final sigmoid"))
             self._are_logits = True
         return softmax(values)
 
@@ -228,7 +228,7 @@ class Logits:
         logits = values.reshape(-1)
         if not self._are_logits and len(logits) >= FEWEST_TO_TELL and logits.min() >= 0 and 0 < logits.max() <= 1:
             found = ", ".join(f"{value:.3g}" for value in logits[:4])
-            raise InvalidInput(Problem(where, "must give a logit, and gives a probability", found, remedy))
+            raise InvalidInput(Problem(where, "must return a logit, but returns a probability", found, remedy))
         self._are_logits = True
         return softmax(np.stack([np.zeros_like(logits), logits], axis=1))
 

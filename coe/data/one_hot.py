@@ -54,7 +54,7 @@ def _check_single(found: Sequence[str], column: str, row: int, cell: Callable[[s
     """Raise `InvalidInput` for a row with no label, or several."""
     if len(found) != 1:
         there = ", ".join(found) or "none"
-        raise InvalidInput(Problem(cell(column, row), "every row needs one label", there, "remove the row"))
+        raise InvalidInput(Problem(cell(column, row), "every row needs exactly one label", there, "remove the row"))
 
 
 def _are_indicators(cells: Cells) -> bool:

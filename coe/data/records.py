@@ -104,7 +104,7 @@ def column_of(name: str, cells: Sequence[Any] | NDArray[Any], *, is_csv: bool) -
     found = [cell for cell in cells if not is_gap(cell)]
     types = frozenset(map(type, found))
     if types & {list, dict, bytes}:
-        raise NoCell("must hold one value in each cell")
+        raise NoCell("must contain one value per cell")
     gaps = {cell for cell in found if type(cell) is str} if types & {int, float} else set()
     if gaps and gaps <= PLACEHOLDERS:  # words for gaps among numbers
         numbers = column_of(name, [cell for cell in found if type(cell) is not str], is_csv=False)
@@ -176,7 +176,7 @@ def as_list(cells: Sequence[Any] | NDArray[Any]) -> Sequence[Any]:
         return list(cells.tolist())
     whole = cells.astype("datetime64[us]")
     if (whole.astype(cells.dtype) != cells)[~np.isnat(cells)].any():
-        raise NoCell("must be a time in whole microseconds")
+        raise NoCell("must be a time with at most microsecond precision")
     return list(whole.tolist())
 
 
@@ -217,8 +217,8 @@ def columns_called(names: Sequence[str], columns: Sequence[Column], where: str) 
         alike = {}
     found = {name: exact.get(name) or alike.get(column_name(name)) for name in names}
     if lacking := [name for name, column in found.items() if column is None]:
-        rule = "was trained on columns that the data do not have"
-        raise InvalidInput(Problem(where, rule, listed(lacking), f"they have: {listed(list(exact))}"))
+        rule = "was trained on columns that are missing from the data"
+        raise InvalidInput(Problem(where, rule, listed(lacking), f"the data has: {listed(list(exact))}"))
     return tuple(column for column in found.values() if column is not None)
 
 
@@ -248,7 +248,7 @@ def cell_reader(column: Column) -> Callable[[Any], Any]:
     def cell_of(cell: Any) -> Any:
         if is_gap(cell) or (type(cell) is str and cell in gaps):
             if not column.has_gaps:
-                raise NoCell("must have a value, as in all rows of the data")
+                raise NoCell("must have a value, because this column has no missing values in the data")
             return None
         return read(cell)
 
@@ -262,9 +262,9 @@ def _whole(cell: Any) -> int:
         elif (found := number(cell)) is not None and found.is_integer():
             cell = int(found)
         else:
-            raise NoCell("must be a whole number, as in the data")
+            raise NoCell("must be an integer, as in the data")
     if not _SMALLEST <= cell <= _LARGEST:
-        raise NoCell("must be a whole number of at most 64 bits")
+        raise NoCell("must be an integer of at most 64 bits")
     return int(cell)
 
 
@@ -285,13 +285,13 @@ def _truth(cell: Any) -> bool:
 
 def _text(cell: Any) -> str:
     if type(cell) is not str:
-        raise NoCell("must be a text")
+        raise NoCell("must be a string")
     return cell
 
 
 def _date(cell: Any) -> str:
     if type(cell) is not str:
-        raise NoCell("must be a text with a date, such as 2024-03-01")
+        raise NoCell("must be a date string, such as 2024-03-01")
     _moment(cell)
     return cell
 
@@ -356,12 +356,12 @@ class RecordReader:
                 shown = json.dumps(found[name], default=str)[:MAX_SHOWN] if name in found else "no such key"
                 raise InvalidInput(Problem(f"{where}.{name}", str(error), shown)) from None
             except TypeError:
-                raise InvalidInput(Problem(f"{where}.{name}", "must hold no half of a surrogate pair")) from None
+                raise InvalidInput(Problem(f"{where}.{name}", "must not contain an unpaired surrogate")) from None
         if unknown := found.keys() - cells.keys() - set(self.ignored):
             name = min(unknown)
             near = difflib.get_close_matches(name, cells.keys() - found.keys(), n=1)
-            hint = f"did you mean '{near[0]}'?" if near else f"they are {_few(self.columns)}"
-            raise InvalidInput(Problem(f"{where}.{name[:MAX_SHOWN]}", f"is no column of the data: {hint}"))
+            hint = f"did you mean '{near[0]}'?" if near else f"the columns are {_few(self.columns)}"
+            raise InvalidInput(Problem(f"{where}.{name[:MAX_SHOWN]}", f"is not a column of the data: {hint}"))
         return orjson.dumps(cells)
 
 
@@ -485,10 +485,10 @@ def _series(cells: list[Any], column: Column, with_dates: bool) -> Any:
 def _refuse_offsets(cells: list[Any], column: Column) -> None:
     """Raise `InvalidInput` for texts with several offsets from UTC, as in summer and winter: they do not name their zone."""
     if len(offsets := {_moment(cell).utcoffset(): cell for cell in cells if cell is not None}) > 1:
-        rule = (
-            "has times with several offsets from UTC, which do not tell the time zone that the model was trained with"
+        rule = "has times with several UTC offsets, so the time zone used in training is unknown"
+        remedy = (
+            "save the table as Parquet, which keeps the time zone, exactly as the model receives it: to_parquet(...)"
         )
-        remedy = "save the table as the model gets it, as Parquet, which keeps the zone: to_parquet(...)"
         raise InvalidInput(Problem(f"column '{column.name}'", rule, " and ".join([*offsets.values()][:2]), remedy))
 
 

@@ -70,9 +70,9 @@ def refuse_joined(where: str, columns: Mapping[str, NDArray[Any]]) -> None:
         for number, pair in joined(x).items():
             at = ", ".join(map(str, np.unravel_index(number, column.shape[1:]))) if column.ndim > 1 else ""
             place = f"{name}[:, {at}]" if at else name
-            rule = "has different numbers that would be one for the models, which get seven digits of each (float32)"
+            rule = "has distinct numbers that become equal in float32, which the models receive (about seven digits)"
             found = " and ".join(f"{value:.17g}" if isinstance(value, float) else str(value) for value in pair)
-            remedy = f"{_remedy(place, x[:, [number]])}; or leave the column out, if no model reads it"
+            remedy = f"{_remedy(place, x[:, [number]])}; or remove the column if no model reads it"
             problems.append(Problem(f"{where}: {place}", rule, found, remedy))
     if problems:
         raise InvalidInput(problems)
@@ -80,7 +80,7 @@ def refuse_joined(where: str, columns: Mapping[str, NDArray[Any]]) -> None:
 
 def _remedy(name: str, column: NDArray[Any]) -> str:
     """The first change that keeps the numbers of a column (rows, 1) apart: a difference, or two columns."""
-    also = "for training and in requests, too"
+    also = "both in training and in requests"
     low, high = float(column.min()), float(column.max())
     unit = 10 ** max(0, math.floor(math.log10(high - low)))
     start = math.floor(low / unit) * unit
@@ -88,5 +88,5 @@ def _remedy(name: str, column: NDArray[Any]) -> str:
         return f"subtract {start} from it, {also}"
     part = 10 ** math.ceil(math.log10(max(abs(low), abs(high))) / 2)
     if not joined(column // part) and not joined(column % part):
-        return f"make two columns of it, {name} // {part} and {name} % {part}, {also}"
+        return f"split it into two columns, {name} // {part} and {name} % {part}, {also}"
     return f"save it in a larger unit, {also}"

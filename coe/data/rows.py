@@ -58,8 +58,8 @@ def groups_of(
     if group is None:
         return None
     if group not in columns and is_training:
-        rule = f"needs the column '{group}', so that groups that a model was trained on are left out"
-        remedy = "add it; or, if no group is in both files, take this one out of `trained_on`"
+        rule = f"needs the column '{group}', so that groups that a model was trained on can be excluded"
+        remedy = "add it; or, if no group is in both files, remove this file from `trained_on`"
         raise InvalidInput(Problem(str(path), rule, few(columns), remedy))
     if group not in columns:
         raise InvalidInput(no_such_column(path, columns, group, "groups"))

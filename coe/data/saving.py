@@ -87,8 +87,8 @@ def _table(
         cells = {f"x{number}": items[:, number].tolist() for number in range(items[0].size)}
     own = {name for name in cells if name.strip().lower() in (ITEM, SPLIT, *ITEM_IDS[4:])}
     if own:
-        rule = "is a name that the file needs for itself"
-        raise InvalidInput(Problem(f"column '{min(own)}'", rule, remedy="give the column another one"))
+        rule = "is a reserved name in the saved file"
+        raise InvalidInput(Problem(f"column '{min(own)}'", rule, remedy="rename the column"))
     label, group = "label", "group"
     while label in cells:
         label += "_"
@@ -102,7 +102,7 @@ def _table(
         try:
             typed.append(column_of(name, column, is_csv=False))
         except NoCell as error:
-            rule = f"{error}: a number, a truth value, a text, a date or nothing"
+            rule = f"{error}: a number, a boolean, a string, a date or a missing value"
             raise InvalidInput(Problem(f"column '{name}'", rule)) from None
     rows = records(typed, cells, lambda name, row: f"column '{name}', row {row}")[:, 0].tolist()
     if hasattr(x, "iloc") and any(column.time_zone and column.type != "date" for column in typed):

@@ -104,7 +104,7 @@ def _parts(folder: Path) -> dict[Path, dict[str, Any]]:
     """Each part of a table -> the values of its partition, from folders such as ``day=2025-01-01``."""
     for marker, kind in TRANSACTION_LOGS.items():
         if (folder / marker).exists():
-            rule = f"is a {kind} table, whose files also hold deleted and outdated rows"
+            rule = f"is a {kind} table, whose files also contain deleted and outdated rows"
             raise InvalidInput(Problem(str(folder), rule, remedy="export it: df.write.parquet(FOLDER)"))
     if (folder / "state.json").is_file() and (named := files.parsed(folder / "state.json").get("_data_files")):
         return {folder / entry["filename"]: {} for entry in named}
@@ -113,8 +113,8 @@ def _parts(folder: Path) -> dict[Path, dict[str, Any]]:
     splits = {frozenset(words(str(part.relative_to(folder))) & SPLIT_WORDS): part for part in parts}
     if len(splits) > 1 or len({FORMATS[ending_of(part)] for part in parts}) > 1:
         found = listed([str(part.relative_to(folder)) for part in (splits.values() if len(splits) > 1 else parts)])
-        remedy = "name the file or the folder of the rows that no model was trained on"
-        raise InvalidInput(Problem(str(folder), "must hold the parts of one table, of one split", found, remedy))
+        remedy = "give the file or folder with the held-out rows"
+        raise InvalidInput(Problem(str(folder), "must contain the parts of one table, from one split", found, remedy))
     pairs = [[name.partition("=") for name in part.relative_to(folder).parts[:-1] if "=" in name] for part in parts]
     keys = [{unquote(key): None if value == NO_VALUE else unquote(value) for key, _, value in own} for own in pairs]
     texts = {key for own in keys for key, value in own.items() if value and not value.removeprefix("-").isdecimal()}
@@ -131,12 +131,12 @@ def _joined(folder: Path) -> Table:
         with suppress(EmptyTable):
             table = _with_partition(read_table(part), keys)
             if tables and table.columns.keys() != tables[0].columns.keys() and FORMATS[ending_of(part)] is not JSON:
-                rule = f"must have the columns of the other parts: {few(tables[0].columns)}"
-                remedy = 'Spark writes their names with .option("header", True)' if table.is_csv else ""
+                rule = f"must have the same columns as the other parts: {few(tables[0].columns)}"
+                remedy = 'Spark writes the header with .option("header", True)' if table.is_csv else ""
                 raise InvalidInput(Problem(str(part), rule, few(table.columns), remedy))
             tables.append(table)
     if not tables:
-        raise InvalidInput(Problem(str(folder), "holds no rows"))
+        raise InvalidInput(Problem(str(folder), "has no rows"))
     starts = [0, *itertools.accumulate(map(_length, tables))]
 
     def place(row: int) -> str:

@@ -57,6 +57,6 @@ def elements(data: bytes) -> list[bytes]:
         size = int.from_bytes(data[at : at + 4], "little")
         at += 4 + size
         if at > len(data):
-            raise ValueError("each element must be its length in four bytes and then as many bytes")
+            raise ValueError("each element must be a four-byte length followed by that many bytes")
         found.append(data[at - size : at])
     return found

@@ -233,12 +233,12 @@ def row_numbers(batch: Batch, rows: int, where: str) -> IntArray:
     rows = min(rows, WHOLE_BELOW) if np.asarray(batch).dtype == np.float32 else rows
     numbers = np.asarray(batch, dtype=np.float64).reshape(len(batch), -1)
     if numbers.shape[1] != 1:
-        rule = "takes one row number per item, so the pool's input_shape is [1]"
+        rule = "takes one row number per item, so the pool's input_shape must be [1]"
         raise InvalidInput(Problem(where, rule, f"a batch of shape {np.shape(batch)}"))
     column = numbers[:, 0]
     bad = ~(np.isfinite(column) & (column >= 0) & (column < rows) & (column == np.floor(column)))
     if bad.any():
-        raise InvalidInput(Problem(where, f"row numbers must be whole and in 0..{rows - 1}", str(column[bad.argmax()])))
+        raise InvalidInput(Problem(where, f"row numbers must be integers in 0..{rows - 1}", str(column[bad.argmax()])))
     return column.astype(np.int64)
 
 
@@ -254,7 +254,7 @@ def make_runner(member: Member, pool: Pool, base_dir: Path, *, requests: int | N
     make_importable(base_dir)
     check_unchanged(member, base_dir)
     if member.runner.lower() in REFUSED:
-        raise refusal(member.runner, f"member '{member.name}'")
+        raise refusal(member.runner, f"model '{member.name}'")
     if requests is not None:
         member = member.model_copy(update={"options": {"max_concurrency": requests} | member.options})
     named = resolve(member.runner, RUNNERS, "runner")
@@ -269,11 +269,11 @@ def own_columns(member: Member, pool: Pool) -> tuple[str, ...]:
 
     Raises `InvalidInput` for a column that the pool lacks.
     """
-    where = f"member '{member.name}'"
+    where = f"model '{member.name}'"
     if pool.is_record:
         return tuple(column.name for column in columns_called(member.columns, pool.columns, where))
     if len(member.columns) > 1 and (len(member.columns),) != pool.input_shape:
-        rule = f"reads the columns {', '.join(member.columns[:8])}, and the data do not have them all"
+        rule = f"reads the columns {', '.join(member.columns[:8])}, but some of them are missing from the data"
         raise InvalidInput(Problem(where, rule, remedy="correct `columns`, or add them to the data"))
     return ()
 
@@ -284,13 +284,11 @@ def seen_by(member: Member, pool: Pool) -> Pool:
     Raises `InvalidInput` where they cannot be.
     """
     if pool.is_picture and member.runner not in READ_PICTURES and ":" not in member.runner:
-        rule = (
-            f"runner '{member.runner}' reads pixels of one size, and the pictures have several sizes or too many pixels"
-        )
+        rule = f"runner '{member.runner}' needs images of one size, but the images vary in size or have too many pixels"
         remedy = (
-            "call the model from a function: it gets a list of Pillow's images, to scale and cut as in the training"
+            "call the model from a function, which receives a list of Pillow images to resize and crop as in training"
         )
-        raise InvalidInput(Problem(f"member '{member.name}'", rule, remedy=remedy))
+        raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
     if own := own_columns(member, pool):
         by_name = {column.name: column for column in pool.columns}
         pool = pool.model_copy(update={"columns": tuple(by_name[name] for name in own)})
@@ -301,12 +299,12 @@ def seen_by(member: Member, pool: Pool) -> Pool:
     if member.runner == "openai":
         return pool.model_copy(update={"input_dtype": "text", "columns": ()})
     if others := [column.name for column in pool.columns if column.type not in ("int64", "float64", "bool")]:
-        rule = f"runner '{member.runner}' reads rows of numbers, and the data have others in {', '.join(others[:8])}"
-        remedy = "save the model with the steps before it as a scikit-learn pipeline, or call it from a function"
+        rule = f"runner '{member.runner}' needs numeric columns, but these are not numeric: {', '.join(others[:8])}"
+        remedy = "save the model with its preprocessing as a scikit-learn pipeline, or call it from a function"
         if member.runner == "transformers":
-            rule = f"reads one text, and the data have the columns {', '.join(c.name for c in pool.columns[:8])}"
-            remedy = "name the column of the text beside the model, or two for a pair: `columns: [NAME]`"
-        raise InvalidInput(Problem(f"member '{member.name}'", rule, remedy=remedy))
+            rule = f"reads one text, but the data has the columns {', '.join(c.name for c in pool.columns[:8])}"
+            remedy = "add the text column to the model's entry, or two columns for a text pair: `columns: [NAME]`"
+        raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
     return pool.model_copy(update={"input_dtype": "float32", "input_shape": (len(pool.columns),), "columns": ()})
 
 
@@ -367,7 +365,7 @@ class Checked:
         problem = _output_problem(outputs, (len(batch), len(self._pool.classes)), self.inner.only_answers)
         if problem is not None:
             rule, found, remedy = problem
-            raise InvalidInput(Problem(f"member '{self._member}'", rule, found, remedy))
+            raise InvalidInput(Problem(f"model '{self._member}'", rule, found, remedy))
         probs = outputs.astype(np.float32, copy=False)
         answers = reply.answers if self._threshold is None else self._threshold.answers(probs)
         if answers is not None:
@@ -382,7 +380,7 @@ class Checked:
             if answers.min() >= 0 and answers.max() < probs.shape[1]:
                 return answers.astype(np.int64, copy=False)
         rule = f"must answer each item with a class index in 0..{probs.shape[1] - 1}"
-        raise InvalidInput(Problem(f"member '{self._member}'", rule, str(answers)[:80]))
+        raise InvalidInput(Problem(f"model '{self._member}'", rule, str(answers)[:80]))
 
     def _ask_intact(self, batch: Batch) -> BatchReply:
         """Abstentions for pictures whose damage only decoding shows: a client's file must not count as a failure of the model."""
@@ -410,7 +408,7 @@ def _output_problem(outputs: NDArray[Any], shape: tuple[int, int], may_be_missin
         return None
     silent = ~outputs.any(axis=1) | (np.isnan(outputs).all(axis=1) & may_be_missing)
     for rule, bad, remedy in (
-        ("must not return NaN or infinity", ~np.isfinite(outputs).all(axis=1), "look at the inputs and the weights"),
+        ("must not return NaN or infinity", ~np.isfinite(outputs).all(axis=1), "check the inputs and the weights"),
         ("must not return negative probabilities", (outputs < 0).any(axis=1), "apply softmax"),
         ("must return rows that sum to 1 (within 0.001)", ~sums_to_one, "apply softmax"),
     ):

@@ -44,15 +44,15 @@ def refuse_other_order(
     if member.runner in ("torch", "callable"):
         columns = ", ".join(str(order.index(name)) for name in classes)
         remedy = f"return its columns in the order of the data: [:, [{columns}]]"
-        remedy += f"; a single output must be that of {classes[1]}" if len(classes) == 2 else ""
+        remedy += f"; a single output must be the probability of {classes[1]}" if len(classes) == 2 else ""
     else:
-        remedy = f"name them in the model's own order: {_with_classes(member, order)}"
+        remedy = f"list the classes in the model's order: {_with_classes(member, order)}"
     before, after = (f"{(found == labels).mean():.0%}" for found in (answers, _read(answers, meant)))
-    rule = f"knows its classes by their order alone, which is not {listed(own)}"
+    rule = f"identifies its classes by position, and its order is not {listed(own)}"
     if is_by_name:
-        rule = f"seems to have been trained with its labels in another order than it names them: {listed(own)}"
+        rule = f"seems to have been trained with a label order different from the one it declares: {listed(own)}"
     raise InvalidInput(
-        Problem(f"member '{member.name}'", rule, f"{before} right answers, and {after} in another", remedy)
+        Problem(f"model '{member.name}'", rule, f"{before} correct answers, and {after} with another order", remedy)
     )
 
 
@@ -68,12 +68,12 @@ def _refuse_counted_from_zero(member: Member, answers: IntArray, labels: IntArra
     if as_meant.sum() < as_said.sum() + FEWEST_ROWS:
         return
     order = [classes[number] for number in present.tolist()]
-    remedy = "count the labels in the data from 0, too"
+    remedy = "number the labels in the data from 0, too"
     if member.runner in ("sklearn", "xgboost", "lightgbm", "catboost"):
-        remedy = f"{remedy}; or name its classes: {_with_classes(member, order)}"
-    rule = f"counts its classes from 0, and the labels are {listed(order)}"
-    found = f"{as_said.mean():.0%} right answers, and {as_meant.mean():.0%} if its 0 means {order[0]}"
-    raise InvalidInput(Problem(f"member '{member.name}'", rule, found, remedy))
+        remedy = f"{remedy}; or list its classes: {_with_classes(member, order)}"
+    rule = f"numbers its classes from 0, but the labels are {listed(order)}"
+    found = f"{as_said.mean():.0%} correct answers, and {as_meant.mean():.0%} if its 0 means {order[0]}"
+    raise InvalidInput(Problem(f"model '{member.name}'", rule, found, remedy))
 
 
 def line_with(member: Member, key: str, value: str) -> str:

@@ -37,7 +37,9 @@ def make_importable(base_dir: Path) -> None:
     their own `models.py` in one process.
     """
     if not base_dir.is_dir():
-        raise InvalidInput(Problem(str(base_dir), "is not a folder here", remedy="it holds the pool file and its code"))
+        raise InvalidInput(
+            Problem(str(base_dir), "is not a folder on this node", remedy="it must contain the pool file and its code")
+        )
     folder = str(base_dir.resolve())
     if not isinstance(sys.path_importer_cache.get(folder), OwnModules):
         sys.path_importer_cache[folder] = OwnModules(folder)
@@ -66,9 +68,9 @@ def imported(member: Member, base_dir: Path) -> Callable[..., Any]:
     if ":" not in member.model:
         found = f"'{member.model}'" if member.model else "nothing"
         rule = f"runner '{member.runner}' needs `model`, an import path like package.module:name"
-        raise InvalidInput(Problem(f"member '{member.name}'", rule, found))
+        raise InvalidInput(Problem(f"model '{member.name}'", rule, found))
     make_importable(base_dir)
-    return import_path(member.model, f"model of member '{member.name}'")
+    return import_path(member.model, f"model of model '{member.name}'")
 
 
 def imported_module(name: str, member: Member, base_dir: Path) -> ModuleType:
@@ -78,7 +80,7 @@ def imported_module(name: str, member: Member, base_dir: Path) -> ModuleType:
         return importlib.import_module(name)
     except Exception as error:  # the user's code may raise anything
         found = f"{type(error).__name__}: {error}"
-        raise InvalidInput(Problem(f"member '{member.name}'", f"module {name} cannot be imported", found)) from error
+        raise InvalidInput(Problem(f"model '{member.name}'", f"module {name} cannot be imported", found)) from error
 
 
 def fingerprint(member: Member, base_dir: Path) -> str:
@@ -109,7 +111,7 @@ def fingerprint(member: Member, base_dir: Path) -> str:
                     digest.update(part)
     except OSError as error:
         rule = f"{error.filename} cannot be read"
-        raise InvalidInput(Problem(f"member '{member.name}'", rule, error.strerror or "")) from None
+        raise InvalidInput(Problem(f"model '{member.name}'", rule, error.strerror or "")) from None
     if all(time.time() - state.st_mtime > SETTLED_S for state in states):
         _fingerprints[key] = digest.hexdigest()
     return digest.hexdigest()
@@ -128,10 +130,10 @@ def check_unchanged(member: Member, base_dir: Path) -> None:
     is_copy = member.weights is not None and is_uri(member.weights) and forget(member.weights)
     if is_copy and fingerprint(member, base_dir) == member.sha256:  # this node had an older copy
         return
-    files = ", ".join(str(path) for path in _files(member, base_dir)) or "its options"
-    remedy = "put back what was certified, or predict, certify and plan again with the model as it is now"
-    rule = "code or weights have changed since the plan was made, so its accuracy is not known"
-    raise Stale(Problem(f"member '{member.name}'", rule, files, remedy))
+    files = ", ".join(str(path) for path in _files(member, base_dir)) or "`model` of '{member.name}'"
+    remedy = "restore the certified files, or run predict, certify and plan again with the current model"
+    rule = "its code or weights have changed since the plan was made, so its accuracy is unknown"
+    raise Stale(Problem(f"model '{member.name}'", rule, files, remedy))
 
 
 def model_files(member: Member) -> list[str]:
@@ -212,8 +214,8 @@ def _spec(module: str, member: Member) -> ModuleSpec:
     try:
         spec = importlib.util.find_spec(module)
     except (ImportError, ValueError) as error:
-        raise InvalidInput(Problem(f"member '{member.name}'", f"module {module} cannot be found", str(error))) from None
+        raise InvalidInput(Problem(f"model '{member.name}'", f"module {module} cannot be found", str(error))) from None
     if spec is None:
-        remedy = "is it beside the pool file, or installed?"
-        raise InvalidInput(Problem(f"member '{member.name}'", f"module {module} cannot be found", remedy=remedy))
+        remedy = "put it next to the pool file, or install it"
+        raise InvalidInput(Problem(f"model '{member.name}'", f"module {module} cannot be found", remedy=remedy))
     return spec

@@ -38,7 +38,9 @@ class ColumnTensors:
         for name, datatype, column in zip(names, self._datatypes, self._features.columns, strict=True):
             if datatype != "BYTES" and (datatype not in DTYPES or column.type not in DATATYPES):
                 raise InvalidInput(
-                    Problem(where, f"input '{name}' takes {datatype}, and the column is of type", column.type)
+                    Problem(
+                        where, f"input '{name}' takes {datatype}, which does not match the column's type", column.type
+                    )
                 )
         self._names = names
 

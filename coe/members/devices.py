@@ -76,7 +76,7 @@ def driver_problem(cuda: str | None = None) -> str:
     least = LEAST_DRIVER.get(int(cuda.partition(".")[0]), 0) if cuda else 0
     major = gpus[0].driver.partition(".")[0]
     if major.isdigit() and int(major) < least:
-        remedy = "name a newer image in service.machine_image"
+        remedy = "set a newer image in service.machine_image"
         return f"the driver is {gpus[0].driver}, and CUDA {cuda} needs {least} or newer; {remedy}"
     return ""
 

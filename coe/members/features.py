@@ -40,8 +40,8 @@ class Features:
         given = len(columns) or int(np.prod(pool.input_shape))
         if len(names) != given or pool.is_text:
             found = "texts" if pool.is_text else f"{given} columns"
-            remedy = f"leave it those that the model was trained on, beside the labels: {listed(self.names)}"
-            rule = f"takes {len(names)} features, and the data have others"
+            remedy = f"keep only the labels and the columns that the model was trained on: {listed(self.names)}"
+            rule = f"takes {len(names)} features, which does not match the data"
             raise InvalidInput(Problem(where, rule, found, remedy if self.names else ""))
         self.columns: tuple[Column, ...] = columns
         """The column of each feature; empty where items are rows of numbers, which have no gaps."""
@@ -73,12 +73,20 @@ def text_reader(
     gaps, has_zeros = options.get("gaps"), options.get("leading_zeros")
     given = "" if gaps is None else f"gaps: {in_yaml([str(gaps)])[1:-1]}, "
     if column.has_gaps and gaps is None:
-        rule = f"has learnt the gaps in '{column.name}' under a name that its file does not tell"
-        remedy = f'write that name beside the model, as after fillna("missing"): {line.format("gaps: missing")}'
+        rule = (
+            f"was trained with a placeholder for missing values in '{column.name}', but its file does not record which"
+        )
+        remedy = (
+            'add the placeholder to the model\'s entry, for example after fillna("missing"): '
+            f"{line.format('gaps: missing')}"
+        )
         raise InvalidInput(Problem(where, rule, remedy=remedy))
     if column.digits and not isinstance(has_zeros, bool):
-        rule = f"has learnt '{column.name}' with the zeros in front of its numbers or without, which its file does not tell"
-        remedy = f"if it was read with dtype=str, write {line.format(given + 'leading_zeros: true')}; else write false"
+        rule = f"its file does not record whether the numbers in '{column.name}' had leading zeros in training"
+        remedy = (
+            f"if the column was read with dtype=str, write {line.format(given + 'leading_zeros: true')}; otherwise "
+            "write false"
+        )
         raise InvalidInput(Problem(where, rule, remedy=remedy))
     spell: Callable[[Any], str] = str
     if column.digits and has_zeros:

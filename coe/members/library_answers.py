@@ -141,13 +141,13 @@ def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample
 
     unchecked = f"{member.name} was not compared with its library's own predict"
     if sample.frame is None:
-        yield f"{unchecked}: pandas is not installed, or cannot read {sample.file} without options."
+        yield f"{unchecked}: pandas is not installed, or cannot read {sample.file} with default options."
         return
     try:
         own = theirs(sample.frame)
     except Exception as error:  # the model's own code may raise anything
         reason = " ".join(f"{type(error).__name__}: {error}".split())[:MAX_SHOWN]
-        yield f"{unchecked}, which fails on {sample.file} as pandas reads it ({reason})."
+        yield f"{unchecked}, which fails on {sample.file} as read by pandas ({reason})."
         return
     if not (differs := own != ours).any():
         return
@@ -159,8 +159,8 @@ def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample
     rounded = sample.frame.astype(dict.fromkeys(sample.frame.select_dtypes("float"), np.float32))
     if is_float32 and differs.mean() <= MAX_ROUNDED and (theirs(rounded) == ours).all():
         yield (
-            f"{member.name} answers {count} rows otherwise than its library's own predict, because it gets numbers as float32. "
-            "The figures are those of the answers that are served."
+            f"{member.name} differs from its library's own predict on {count} rows, because it receives numbers "
+            "as float32. The figures describe the answers that are served."
         )
         return
     row = int(differs.argmax())
@@ -171,11 +171,11 @@ def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample
     )
     remedy = "call it from a function that prepares its input as in training"
     if is_float32:
-        remedy = f"a table of numbers alone reaches models as float32; {remedy}"
-    rule = f"must answer as its library's own predict does on {sample.file} as pandas reads it"
+        remedy = f"an all-numeric table is passed to models as float32; {remedy}"
+    rule = f"must match its library's own predict on {sample.file} as read by pandas"
     raise InvalidInput(
         Problem(
-            f"member '{member.name}'",
+            f"model '{member.name}'",
             rule,
             found,
             f'{remedy}: {{function: "mymodels:predict", weights: {member.weights}}}',
@@ -190,12 +190,13 @@ def _about_option(member: Member, key: str, line: str, ours: _Outcome, changed: 
     gain = ours.brier - changed.brier
     if key == "trees":
         yield (
-            f"{member.name} was trained with early stopping and saved as a Booster, so all its trees count, as in "
-            f"Booster.predict. Stopping at the best iteration, as XGBClassifier does, changes {count:,} of {len(gain):,} "
-            f"answers. For that, write `{line}`; `trees: all` keeps them."
+            f"{member.name} was trained with early stopping and saved as a Booster, so all its trees are used, as "
+            f"in Booster.predict. Stopping at the best iteration, as XGBClassifier does, changes {count:,} of "
+            f"{len(gain):,} answers. To do so, write `{line}`; to keep all trees, write `trees: all`."
         )
     elif gain.mean() > 2 * gain.std() / np.sqrt(len(gain)):  # a paired test, at two standard errors
         yield (
-            f"{member.name} seems to have been trained on a sparse matrix, where a zero is a missing value: read so, its "
-            f"accuracy is {changed.is_right.mean():.1%} instead of {ours.is_right.mean():.1%}. If so, write `{line}`."
+            f"{member.name} seems to have been trained on a sparse matrix, where zero means missing: with zeros "
+            f"as missing values, its accuracy is {changed.is_right.mean():.1%} instead of "
+            f"{ours.is_right.mean():.1%}. If so, write `{line}`."
         )

@@ -28,11 +28,11 @@ def no_better_than_majority(table: PredictionTable, pool: Pool, has_zeros: bool)
         causes = list(_causes(pool.member(name), table, answers, has_zeros))
         if balanced >= 1 / len(present) + INFORMED * (1 - 1 / len(present)):
             causes.append(
-                f"a low decision threshold or class weights, since its balanced accuracy is {balanced:.0%} (if that is meant, "
-                "promise recall, too: `each_class: within 5 points`)"
+                f"a low decision threshold or class weights, since its balanced accuracy is {balanced:.0%} (if "
+                "that is intended, guarantee recall, too: `each_class: within 5 points`)"
             )
         else:
-            causes.append("columns, units or preprocessing that are not those of its training")
+            causes.append("columns, units or preprocessing that differ from training")
         yield (
             f"{name} has an accuracy of {table.mean(right):.1%}, no better than always answering '{table.classes[majority]}' "
             f"({shares[majority]:.1%}). Likely causes: {'; '.join(causes)}."
@@ -43,10 +43,10 @@ def _causes(member: Member, table: PredictionTable, answers: IntArray, has_zeros
     """The causes that fit this model and these labels, each with its remedy."""
     is_numbered = all(map(str.isdecimal, table.classes))
     if is_numbered and table.classes[table.labels.min()] == "1" and "classes" not in member.options:
-        yield "labels that count from 1, while the model counts from 0 (save the data with the labels of its training, y - 1)"
+        yield "labels that start at 1, while the model's classes start at 0 (save the data with the training labels, y - 1)"
     if member.runner == "xgboost" and has_zeros and "gaps" not in member.options:
         yield f"training on a sparse matrix, where a zero is a missing value (write `{line_with(member, 'gaps', '0')}`)"
     elif member.runner in ("sklearn", "onnx") and has_zeros:
         yield "XGBoost trained on a sparse matrix (save it with save_model, and write `{xgboost: model.ubj, gaps: 0}`)"
     if len(np.unique(answers)) == 1 and answers[0] >= 0:
-        yield "a model that has learnt nothing, since it gives every row the same answer"
+        yield "a model that has learned nothing, since it gives every row the same answer"

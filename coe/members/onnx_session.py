@@ -32,7 +32,7 @@ def session_of(graph: Path, member: str = "", *, tensorrt: bool = False) -> Any:
     device, wanted = placed(), [TENSORRT, CUDA] if tensorrt else [CUDA]
     is_required, there = device is not None and bool(device.gpu), ort.get_available_providers()
     if device is not None and is_required and wanted[0] not in there:
-        remedy = f"pip uninstall onnxruntime, and install onnxruntime-gpu[cuda,cudnn] alone; or, {SIMULATE}"
+        remedy = f"pip uninstall onnxruntime, and install only onnxruntime-gpu[cuda,cudnn]; or, {SIMULATE}"
         raise unusable(member, device, f"onnxruntime {ort.__version__} has no {wanted[0]}; {remedy}")
     if not is_required and (device is not None or CUDA not in there):
         return ort.InferenceSession(str(graph), _options(), providers=[CPU])

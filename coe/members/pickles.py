@@ -56,8 +56,8 @@ def verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) 
     """The bytes of a file, checked against the option ``sha256``. Load these, since the file may change after the check."""
     given = options.get("sha256")
     if given is None and is_elsewhere(name):
-        rule = "is outside the project's folder and may run code, so it needs its hash"
-        remedy = "add `sha256: HASH`, as `sha256sum` prints it for a copy that you trust"
+        rule = "is outside the project folder and can run code, so its hash is required"
+        remedy = "add `sha256: HASH`, with the output of `sha256sum` for a copy that you trust"
         raise InvalidInput(Problem(where, rule, name, remedy))
     hashes = [str(one).lower() for one in (given if isinstance(given, list | tuple) else [given])]
     for is_first in (True, False):
@@ -70,7 +70,7 @@ def verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) 
         if not (is_first and is_uri(name) and forget(name)):  # this machine may have had an older copy
             break
     remedy = "it was not loaded. Restore the file, or change `sha256` if you trust this one"
-    raise InvalidInput(Problem(where, f"{name} must have the hash that `sha256` gives", found, remedy))
+    raise InvalidInput(Problem(where, f"{name} must match the hash in `sha256`", found, remedy))
 
 
 @contextmanager
@@ -89,10 +89,12 @@ def loading(name: str, member: Member, base_dir: Path, hint: str = "") -> Iterat
     except Exception as error:  # a pickle may raise anything
         found, remedy = f"{type(error).__name__}: {error}"[:300], hint or "is it a complete pickle or joblib file?"
         if isinstance(error, AttributeError) and "__main__" in str(error):
-            remedy = "the training script defined this itself: copy it into steps.py, and add `modules: [steps]`"
+            remedy = (
+                "it uses code defined in the training script: copy that code into steps.py, and add `modules: [steps]`"
+            )
         elif isinstance(error, ImportError) and not str(error.name).startswith("sklearn"):
-            remedy = f"install {str(error.name).partition('.')[0]}, or put the module beside coe.yaml"
-        raise InvalidInput(Problem(f"member '{member.name}'", f"{name} cannot be unpickled", found, remedy)) from error
+            remedy = f"install {str(error.name).partition('.')[0]}, or put the module next to coe.yaml"
+        raise InvalidInput(Problem(f"model '{member.name}'", f"{name} cannot be unpickled", found, remedy)) from error
     finally:
         sys.modules["__main__"] = main
 

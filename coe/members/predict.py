@@ -30,7 +30,7 @@ BATCH_BYTES = 2**16
 MAX_GIB = 8
 """The most memory for the probabilities of all members."""
 NEW_CATEGORY = (
-    "requests will have new categories, too, so train it with OneHotEncoder(handle_unknown='infrequent_if_exist')"
+    "requests will also contain unseen categories, so train it with OneHotEncoder(handle_unknown='infrequent_if_exist')"
 )
 REQUESTS = 512
 """Items per batch of members behind an endpoint, and the most for others: the last requests of a batch leave others waiting."""
@@ -152,7 +152,7 @@ def predictions(
         texts = list(map(spelled, values.tolist()))
         if unknown := sorted(set(texts) - set(number)):
             rule = f"must be among the classes {', '.join(names[:8])}"
-            raise InvalidInput(Problem(where, rule, unknown[0], "name all of them with classes"))
+            raise InvalidInput(Problem(where, rule, unknown[0], "list all of them in `classes`"))
         return np.array([number[text] for text in texts], dtype=np.int64)
 
     probs = [
@@ -167,7 +167,7 @@ def predictions(
     asked = np.asarray(rows)
     content = content_hashes(asked.astype(np.str_) if asked.ndim == 1 and asked.dtype.kind in "iu" else asked)
     if len(content) != len(right):
-        raise InvalidInput(Problem("rows", f"must be {len(right)}, one for each label", str(len(content))))
+        raise InvalidInput(Problem("rows", f"must have length {len(right)}, one row per label", str(len(content))))
     table = PredictionTable(
         members=tuple(given),
         classes=names,
@@ -204,8 +204,8 @@ def _check_counted(member: Member, reply: BatchReply) -> None:
     assert reply.tokens is not None
     if (~np.isnan(reply.probs).any(axis=1) & ~reply.tokens.any(axis=1)).any():
         remedy = "set `count_tokens: false`, and give a price per call"
-        rule = "the endpoint did not say how many tokens it used"
-        raise InvalidInput(Problem(f"member '{member.name}'", rule, remedy=remedy))
+        rule = "the endpoint did not report token usage"
+        raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
 
 
 def answered(probs: Probabilities, own: IntArray | None = None) -> IntArray:
@@ -221,8 +221,8 @@ def _check_size(items: int, members: int, classes: int) -> None:
     """Refuse a table of probabilities that would fill the memory, before anybody is asked."""
     gib = 4 * items * members * classes / 2**30
     if gib > MAX_GIB:
-        rule = f"gives each of {classes:,} classes a probability in {items:,} rows, for which {MAX_GIB} GiB are allowed"
-        remedy = "is `label` the column of the labels? Else take fewer rows, or rare classes together"
+        rule = f"the probabilities of {classes:,} classes in {items:,} rows must fit in {MAX_GIB} GiB"
+        remedy = "check that `label` names the label column; otherwise use fewer rows, or merge rare classes"
         raise InvalidInput(Problem("data", rule, f"{gib:,.1f} GiB for {members} models", remedy))
 
 
@@ -232,8 +232,8 @@ def _check_fit(pool: Pool, data: DataSet) -> None:
     if data.columns or pool.columns:
         problems += _other_columns(pool, data)
     elif (data.is_text, data.is_picture) != (pool.is_text, pool.is_picture):
-        kind = "texts (str)" if pool.is_text else "files of pictures" if pool.is_picture else "numbers"
-        rule = f"must hold {kind}: the pool's input_dtype is {pool.input_dtype}"
+        kind = "texts (str)" if pool.is_text else "image files" if pool.is_picture else "numbers"
+        rule = f"must contain {kind}: the pool's input_dtype is {pool.input_dtype}"
         problems.append(Problem("data: x", rule, str(data.x.dtype)))
     if data.x.shape[1:] != pool.input_shape:
         rule = f"items must have the pool's input_shape {list(pool.input_shape)}"
@@ -251,11 +251,13 @@ def _other_columns(pool: Pool, data: DataSet) -> Iterator[Problem]:
     for column in pool.columns:
         found = known.pop(column.name, None)
         if found is None or found.type != column.type or found.has_gaps > column.has_gaps:
-            rule = f"must be {column.type}{'' if column.has_gaps else ' without gaps'}, as in the pool's columns"
+            rule = (
+                f"must be {column.type}{'' if column.has_gaps else ' without missing values'}, as in the pool's columns"
+            )
             yield Problem(f"data: {column.name}", rule, "no such column" if found is None else found.type)
             return
     if known:
-        yield Problem("data", "must have the pool's columns alone", ", ".join(known))
+        yield Problem("data", "must have only the pool's columns", ", ".join(known))
 
 
 def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[slice, BatchReply]]:
@@ -264,16 +266,19 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
         runner.load()
     if data.columns and runner.takes_numbers:
         cells = as_frame(data.x, [c for c in data.columns if c.name in runner.columns] or data.columns)
-        refuse_joined(f"member '{member.name}'", {name: cells[name].to_numpy(np.float64) for name in cells})
+        refuse_joined(f"model '{member.name}'", {name: cells[name].to_numpy(np.float64) for name in cells})
     is_ordered = (
         len(runner.inner.features) == len(data.features) and not data.columns
     )  # cells of records are found by name
     pairs = zip(data.features, runner.inner.features, strict=True) if is_ordered else ()
     other = [ours for ours, theirs in pairs if column_name(ours) != column_name(theirs)]
     if other:
-        rule, remedy = "was trained on other columns, or in another order", ", ".join(runner.inner.features)
+        rule, remedy = (
+            "was trained on different columns, or on a different column order",
+            ", ".join(runner.inner.features),
+        )
         raise InvalidInput(
-            Problem(f"member '{member.name}'", rule, ", ".join(other[:8]), f"name and order them so: {remedy}")
+            Problem(f"model '{member.name}'", rule, ", ".join(other[:8]), f"use these names in this order: {remedy}")
         )
     try:
         with blaming_cells(data, member.name):
@@ -308,7 +313,7 @@ def _asked(member: Member, runner: Checked, data: DataSet, rows: slice) -> Batch
     except CoeError:
         raise
     except Exception as error:
-        place = f"member '{member.name}'"
+        place = f"model '{member.name}'"
         rule = f"failed on the items '{data.items[rows.start]}' to '{data.items[rows.stop - 1]}'"
         if not runner.inner.only_answers and (alone := _fails_alone(runner, data, rows)) is not None:
             rule = f"failed on the item '{data.items[alone]}'"

@@ -38,7 +38,7 @@ def check_scheme(uri: str, where: str) -> None:
     """Raise `InvalidInput` for a URI with an unsupported scheme."""
     if uri.partition("://")[0].lower() not in SCHEMES:
         known = ", ".join(f"{name}://" for name in SCHEMES)
-        raise InvalidInput(Problem(where, "is a URI of a kind that is not read", uri, f"known are {known}"))
+        raise InvalidInput(Problem(where, "has an unsupported URI scheme", uri, f"supported: {known}"))
 
 
 def resolved(path: str, base_dir: Path) -> Path:
@@ -127,7 +127,7 @@ def opened(uri: str, mode: str) -> Any:
         from smart_open import open as smart_open
     except ImportError:
         raise Unavailable(
-            f"{uri}: needs smart_open, here and on every node: pip install 'smart-open[s3,gcs]'"
+            f"{uri}: needs smart_open, locally and on every node: pip install 'smart-open[s3,gcs]'"
         ) from None
     return smart_open(uri, mode)
 

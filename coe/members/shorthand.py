@@ -46,10 +46,9 @@ from coe.types import Count, FrozenModel, Member, NotNegative, Positive, Positiv
 from coe.types.pool import runner_called
 
 FORMS = (
-    "write a file (ridge.skops, churn.ubj, trees.onnx), a function ('mymodels:predict'), the address of an endpoint, "
-    "or one of {joblib: model.joblib}, {mlflow: FOLDER}, {torch: 'nets:small', weights: small.safetensors}, "
-    "{transformers: FOLDER}, "
-    "{openai: gpt-5.4-mini, key: OPENAI_API_KEY}"
+    "write a file (ridge.skops, churn.ubj, trees.onnx), a function ('mymodels:predict'), an endpoint URL, or one "
+    "of {joblib: model.joblib}, {mlflow: FOLDER}, {torch: 'nets:small', weights: small.safetensors}, "
+    "{transformers: FOLDER}, {openai: gpt-5.4-mini, key: OPENAI_API_KEY}"
 )
 OPTIONS = {
     "sklearn": ("classes", "trusted", "then", *pickles.OPTIONS),
@@ -92,37 +91,37 @@ _SAFETENSORS = (
 _ONNX = "export it to ONNX{how}, then write {{stem}}.onnx"
 _KERAS = _ONNX.format(how=' with model.export("{stem}.onnx", format="onnx")')
 _FUNCTION = (
-    "write a function from a batch to probabilities that calls it, in a module beside this file, "
-    'and name the file or folder that it reads: {{function: "mymodels:predict", weights: PATH}}'
+    "wrap it in a function that maps a batch to probabilities, in a module next to this file, and give the file "
+    'or folder that it loads: {{function: "mymodels:predict", weights: PATH}}'
 )
-_RUNS_CODE = "is a pickle, which may run any code when it is read"
-_PICKLE = (_RUNS_CODE, "if you trust it, write {{joblib: {file}}}; or, which is safer, " + _SKOPS)
+_RUNS_CODE = "is a pickle, which can run arbitrary code when loaded"
+_PICKLE = (_RUNS_CODE, "if you trust it, write {{joblib: {file}}}; or, more safely, " + _SKOPS)
 _TORCH_PICKLE = (
     _RUNS_CODE,
-    "for a whole module that you trust write {{pickle: {file}}}; or, which is safer, " + _SAFETENSORS,
+    "for a whole module that you trust, write {{pickle: {file}}}; or, more safely, " + _SAFETENSORS,
 )
 _BOOSTER = (
-    "does not say which library wrote it",
+    "does not identify the library that saved it",
     "write {{xgboost: {file}}}, {{lightgbm: {file}}} or {{catboost: {file}}}",
 )
 _SERVED = (
-    "runs in a server of its own",
+    "needs its own inference server",
     "start it with Ollama, vLLM or llama.cpp, then write {{openai: NAME, at: URL}}",
 )
 
 REFUSED = {
     **dict.fromkeys((ending[1:] for ending in pickles.ENDINGS), _PICKLE),
     **dict.fromkeys(("pt", "pth", "bin"), _TORCH_PICKLE),
-    **dict.fromkeys(("pt2", "torchscript"), ("may run any code when it is read", "if you trust it, write {{torch: {file}}}")),
-    "ckpt": ("holds weights without the code that they belong to", "write {{torch: 'module:function_that_builds_it', "
+    **dict.fromkeys(("pt2", "torchscript"), ("can run arbitrary code when loaded", "if you trust it, write {{torch: {file}}}")),
+    "ckpt": ("contains only weights, without the model's code", "write {{torch: 'module:function_that_builds_it', "
              "weights: {file}}}"),
-    "safetensors": ("holds weights without the code that they belong to", "write {{torch: 'module:function_that_builds_it', "
+    "safetensors": ("contains only weights, without the model's code", "write {{torch: 'module:function_that_builds_it', "
                     "weights: {stem}.safetensors}}, or {{transformers: FOLDER}}"),
-    **dict.fromkeys(("keras", "tensorflow", "tf", "h5", "hdf5", "pb"), ("is not run here as it is", _KERAS)),
-    **dict.fromkeys(("tflite", "openvino", "coreml", "tensorrt", "pmml"), ("is not run here as it is", _ONNX.format(how=""))),
+    **dict.fromkeys(("keras", "tensorflow", "tf", "h5", "hdf5", "pb"), ("cannot be run in this format", _KERAS)),
+    **dict.fromkeys(("tflite", "openvino", "coreml", "tensorrt", "pmml"), ("cannot be run in this format", _ONNX.format(how=""))),
     **dict.fromkeys(("model", "bst"), _BOOSTER),
     **dict.fromkeys(("gguf", "ggml", "llama.cpp"), _SERVED),
-    **dict.fromkeys(("jax", "flax", "spacy", "fasttext", "bentoml", "r"), ("has no runner of its own", _FUNCTION)),
+    **dict.fromkeys(("jax", "flax", "spacy", "fasttext", "bentoml", "r"), ("has no built-in runner", _FUNCTION)),
 }  # fmt: skip
 """Ending of a file or name of a kind that cannot be run directly -> the reason, and an alternative."""
 
@@ -137,7 +136,7 @@ def member_from(name: str, form: str | Mapping[str, Any], folder: Path) -> Membe
     if isinstance(form, str):
         form = {_kind_of_text(where, form, folder): form}
     if not isinstance(form, Mapping) or not all(isinstance(key, str) for key in form):
-        raise _invalid(where, "is no model", repr(form), FORMS)
+        raise _invalid(where, "is not a valid model entry", repr(form), FORMS)
     given = {key: value for key, value in form.items() if not key.startswith("usd_")}
     if "runner" in given:
         fields = given
@@ -155,7 +154,7 @@ def member_from(name: str, form: str | Mapping[str, Any], folder: Path) -> Membe
                 ".".join([where, *(str(part) for part in e["loc"])]),
                 e["msg"][:1].lower() + e["msg"][1:],
                 "" if e["type"] in ("value_error", "extra_forbidden") else repr(e["input"])[:60],  # it may hold a key
-                f"known: {', '.join(Member.model_fields)}" if e["type"] == "extra_forbidden" else "",
+                f"valid keys: {', '.join(Member.model_fields)}" if e["type"] == "extra_forbidden" else "",
             )
             for e in error.errors()
         ) from None
@@ -169,7 +168,9 @@ def refusal(kind: str, where: str, value: str = "") -> InvalidInput:
         near = difflib.get_close_matches(
             kind, [*OPTIONS, *HUB_KINDS, *PICKLE_KINDS, *KINDS, *ADDRESSES, "scikit-learn", "pytorch", "function"], n=1
         )
-        return _invalid(where, f"'{kind}' is no kind of model", value, f"did you mean {near[0]}?" if near else FORMS)
+        return _invalid(
+            where, f"'{kind}' is not a known model type", value, f"did you mean {near[0]}?" if near else FORMS
+        )
     rule, remedy = known
     stem = str(PurePosixPath(value).with_suffix("")) if value and ":" not in value else "model"
     return _invalid(where, rule, value or kind, remedy.format(stem=stem, file=value or "FILE"))
@@ -188,7 +189,7 @@ def _kind_of_text(where: str, text: str, folder: Path) -> str:
         if "/v2/models/" in text:
             return "endpoint"
         remedy = f"write {text.rstrip('/')}/v2/models/NAME, or {{openai: NAME, at: URL}} for a language model"
-        raise _invalid(where, "an address must say which model it is", text, remedy)
+        raise _invalid(where, "the URL must identify a model", text, remedy)
     if _FUNCTION_PATH.fullmatch(text):
         return "callable"
     if ending in _ENDINGS:
@@ -201,9 +202,12 @@ def _kind_of_text(where: str, text: str, folder: Path) -> str:
         raise refusal(ending, where, text)
     if re.fullmatch(r"[\w-]+/[\w.-]+", text):
         raise _invalid(
-            where, "is no file or folder here", f"'{text}'", f"for a model of the hub write {{transformers: {text}}}"
+            where,
+            "is not an existing file or folder",
+            f"'{text}'",
+            f"for a Hugging Face Hub model, write {{transformers: {text}}}",
         )
-    raise _invalid(where, "is no model that can be told by its name", f"'{text}'", FORMS)
+    raise _invalid(where, "the model type cannot be inferred from this name", f"'{text}'", FORMS)
 
 
 def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool) -> dict[str, Any]:
@@ -215,7 +219,7 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
         value = form.get(unknown)
         raise refusal(unknown, where, value if isinstance(value, str) else "")
     if len(kinds) > 1:
-        raise _invalid(where, "must be of one kind", " and ".join(kinds), "give each model a name of its own")
+        raise _invalid(where, "must have exactly one model type", " and ".join(kinds), "give each model its own entry")
     kind, value = kinds[0], form[kinds[0]]
     at = where if is_short else f"{where}.{kind}"
     rest = {key: entry for key, entry in form.items() if key != kind}
@@ -277,14 +281,14 @@ def _hub_model(where: str, kind: str, value: str, folder: Path) -> dict[str, str
     """The field that names a folder, an exported graph, or a model on the hub."""
     if is_uri(value):
         raise _invalid(
-            where, "must be a folder, or a name on the hub", value, "put the folder where every machine reads it"
+            where, "must be a folder or a Hugging Face Hub name", value, "put the folder where every node can read it"
         )
     path = folder / Path(value).expanduser()
     if path.is_file() and path.suffix != ".onnx":
         saving = (
             'timm.models.save_for_hf(model, "FOLDER", safe_serialization=True)' if kind == "timm" else "save_pretrained"
         )
-        raise _invalid(where, "must be a folder with the model's config", value, f"name the one that {saving} writes")
+        raise _invalid(where, "must be a folder with the model's config", value, f"use the folder that {saving} writes")
     if path.exists() or value.startswith((".", "/", "~")):
         return {"weights": value}
     name = re.sub("^hf[-_]hub:", "", value)
@@ -351,8 +355,8 @@ def _language_model(where: str, provider: str, model: str, rest: Mapping[str, An
 def _check_variable(where: str, key: object) -> None:
     """Refuse anything that is no name of an environment variable, without repeating it, since it may be a secret."""
     if not isinstance(key, str) or not _VARIABLE.fullmatch(key):
-        remedy = "put the key into a variable, and write its name here: OPENAI_API_KEY"
-        raise _invalid(where, "must name the environment variable that holds the key", remedy=remedy)
+        remedy = "put the API key in an environment variable, and write its name here: OPENAI_API_KEY"
+        raise _invalid(where, "must name the environment variable that holds the API key", remedy=remedy)
 
 
 def _refuse_unknown(where: str, rest: Mapping[str, Any], known: tuple[str, ...] | list[str], is_code: bool) -> None:
@@ -361,9 +365,11 @@ def _refuse_unknown(where: str, rest: Mapping[str, Any], known: tuple[str, ...] 
             near = difflib.get_close_matches(
                 key, [*known, "weights", "threshold", "columns", "description", "options"], n=1
             )
-            hint = f"did you mean {near[0]}?" if near else f"known: {', '.join([*known, 'options', 'description'])}"
-            remedy = f"arguments of your own code stand in options: {{{key}: ...}}" if is_code and not near else hint
-            raise _invalid(f"{where}.{key}", "is not a key of this kind of model", remedy=remedy)
+            hint = (
+                f"did you mean {near[0]}?" if near else f"valid keys: {', '.join([*known, 'options', 'description'])}"
+            )
+            remedy = f"arguments for your own code go under options: {{{key}: ...}}" if is_code and not near else hint
+            raise _invalid(f"{where}.{key}", "is not a valid key for this model type", remedy=remedy)
 
 
 def _weights(where: str, path: str, folder: Path, runner: str) -> str:
@@ -374,15 +380,14 @@ def _weights(where: str, path: str, folder: Path, runner: str) -> str:
         return _file(where, path, folder, None if is_any else ".safetensors")
     if runner == "torch":
         remedy = (
-            f'name the one in it; or load the folder in a function: {{function: "mymodels:predict", weights: {path}}}'
+            f'give the path of the file in it; or load the folder in a function: {{function: "mymodels:predict", '
+            f"weights: {path}}}"
         )
         raise _invalid(where, "must be a .safetensors file", f"the folder {path}", remedy)
     if folder.resolve().is_relative_to(place.resolve()):
-        raise _invalid(
-            where, "must not hold coe.yaml itself", path, "move the model's files into a folder of their own"
-        )
+        raise _invalid(where, "must not contain coe.yaml itself", path, "move the model's files into a separate folder")
     if not any(entry.is_file() for entry in place.rglob("*")):
-        raise _invalid(where, "must hold the model's files", f"the empty folder {path}")
+        raise _invalid(where, "must contain the model's files", f"the empty folder {path}")
     return path
 
 
@@ -403,8 +408,8 @@ def _file(where: str, path: str, folder: Path, ending: str | None) -> str:
         )
         remedy = f"did you mean {near[0]}?" if near else f"paths are relative to {folder.resolve()}"
         if (folder / Path(path).expanduser()).is_dir():
-            remedy = "that is a folder: name the model's file in it"
-        raise _invalid(where, "must be a file that exists", path, remedy)
+            remedy = "this is a folder: give the path of the model file in it"
+        raise _invalid(where, "must be an existing file", path, remedy)
     return path
 
 
@@ -414,10 +419,15 @@ def _function(where: str, path: str, folder: Path) -> str:
         ending = PurePosixPath(path).suffix.lower()
         if ending.lstrip(".") in REFUSED:
             raise refusal(ending, where, path)
-        raise _invalid(where, "must be a function as 'module:function'", f"'{path}'", "quote it: it holds a colon")
+        raise _invalid(
+            where,
+            "must be a function in the form 'module:function'",
+            f"'{path}'",
+            "quote it, because it contains a colon",
+        )
     package = path.partition(":")[0].partition(".")[0]
     if PathFinder.find_spec(package, [str(folder.resolve()), *sys.path]) is None:
-        raise _invalid(where, f"there is no module {package}", f"'{path}'", f"put {package}.py into {folder.resolve()}")
+        raise _invalid(where, f"there is no module {package}", f"'{path}'", f"put {package}.py in {folder.resolve()}")
     return path
 
 

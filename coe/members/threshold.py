@@ -53,11 +53,13 @@ def read_threshold(where: str, given: object) -> float | dict[str, float] | None
 
 def threshold_of(member: Member, pool: Pool) -> Threshold | None:
     """A member's threshold, if it has one; `InvalidInput` where its class is unknown or ambiguous."""
-    given, where = member.threshold, f"member '{member.name}'"
+    given, where = member.threshold, f"model '{member.name}'"
     if given is None:
         return None
     if member.runner == "openai":
-        raise InvalidInput(Problem(where, "gives no probabilities, so it takes no threshold", remedy="remove the key"))
+        raise InvalidInput(
+            Problem(where, "returns no probabilities, so it cannot have a threshold", remedy="remove the key")
+        )
     lower = [name.casefold() for name in pool.classes]
     if isinstance(given, dict):
         ((name, least),) = given.items()

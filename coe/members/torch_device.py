@@ -25,19 +25,19 @@ def gpu_problem(precision: Precision = "float32") -> str:
         is_there = torch.cuda.is_available()
     if not is_there:
         if torch.version.cuda is None:
-            return f"torch {torch.__version__} is a build without CUDA; install one with it, or, {SIMULATE}"
+            return f"torch {torch.__version__} was built without CUDA; install a CUDA build, or, {SIMULATE}"
         said = "; ".join(str(each.message) for each in warned) or "check CUDA_VISIBLE_DEVICES"
         return driver_problem(torch.version.cuda) or f"torch {torch.__version__} finds no GPU: {said}"
     capability = float("{}.{}".format(*torch.cuda.get_device_capability()))
     if capability < (least := LEAST_CAPABILITY[precision]):
-        return f"{precision} needs compute capability {least}, and this GPU has {capability}"
+        return f"{precision} needs compute capability {least}, but this GPU has {capability}"
     try:
         ones = torch.ones(2, 2, device="cuda", dtype=getattr(torch, precision))
         total = float((ones @ ones).sum().cpu())
     except RuntimeError as error:
         built = f"torch {torch.__version__} has kernels for {', '.join(torch.cuda.get_arch_list())}"
         return f"{str(error).splitlines()[0]} ({built}; this GPU has compute capability {capability})"
-    return "" if total == 8 else f"a matrix product gave {total} in place of 8"
+    return "" if total == 8 else f"a test matrix product returned {total} instead of 8"
 
 
 def build() -> str:
@@ -96,7 +96,7 @@ def left_on_cpu(module: Any, inputs: Any) -> str:
             tensors = [leaf for leaf in tree_leaves(value) if isinstance(leaf, torch.Tensor)]
             if any(each.untyped_storage() is mixing.tensor.untyped_storage() for each in tensors):
                 return f"the tensor {'.'.join(filter(None, (path, name)))}"
-    return f"a tensor of shape {list(mixing.tensor.shape)} that forward makes"
+    return f"a tensor of shape {list(mixing.tensor.shape)} created in forward"
 
 
 class _Mixing(TorchDispatchMode):  # type: ignore[misc]

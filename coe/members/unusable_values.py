@@ -30,9 +30,9 @@ def blaming_cells(data: DataSet, member: str) -> Iterator[None]:
             if (row := _culprit(table.columns[name], name, message)) is not None:
                 value = table.columns[name][row]
                 plain = _DECORATION.sub("", value)
-                remedy = "save numbers without separators between thousands, units or spaces"
+                remedy = "save numbers without thousands separators, units or spaces"
                 remedy = f"write {plain}, without spaces" if plain in TRUTHS else remedy
-                rule = f"must be a number or a truth value, as {member} takes it"
+                rule = f"must be a number or a boolean, as {member} expects"
                 raise InvalidInput(
                     Problem(cell_place(table.place, name, row), rule, f"{value!r:.80}", remedy)
                 ) from error

@@ -62,7 +62,7 @@ class View:
             raise InvalidInput(
                 Problem(
                     "features",
-                    "need probabilities, and these members only answer",
+                    "need probabilities, but these models return only labels",
                     remedy="use the feature 'vote_share'",
                 )
             )
@@ -183,7 +183,7 @@ def top(view: View) -> FloatArray:
 def probs(view: View) -> FloatArray:
     """(items, classes): the mean distribution itself, the input of both papers' gates."""
     if view.outputs.top is not None:
-        rule = "needs the probability of every class, and only the most probable are known"
+        rule = "needs the probability of every class, but only the top-k probabilities are recorded"
         raise InvalidInput(Problem("feature 'probs'", rule, remedy="use the feature 'top'"))
     return view.mean
 
@@ -209,7 +209,7 @@ def answers(view: View) -> FloatArray:
     With it a gate can learn that a service is often wrong about one class (Chen et al. 2020, FrugalML).
     """
     if view.classes > _MAX_CLASSES:
-        rule = f"is for at most {_MAX_CLASSES} classes"
+        rule = f"supports at most {_MAX_CLASSES} classes"
         raise InvalidInput(Problem("feature 'answers'", rule, f"{view.classes}", "use the feature 'top'"))
     given = view.outputs.answers[:, :, None] == np.arange(view.classes)[None, None]
     result: FloatArray = given.reshape(len(given), given.shape[1] * view.classes).astype(np.float64)

@@ -196,7 +196,7 @@ def prepared(stages: Stages, features: Sequence[str] | None) -> Prepared:
     Raises `InvalidInput` where there is no such item.
     """
     if not stages.complete.any():
-        raise InvalidInput(Problem("stages", "no item has the votes of all members", remedy="ask the models again"))
+        raise InvalidInput(Problem("stages", "no item has votes from all models", remedy="run the models again"))
     whole = stages.rows(stages.complete)
     names = tuple(tuple(features) if features is not None else default_features(o) for o in whole.outputs[:-1])
     columns = [torch.tensor(matrix(o, n)) for o, n in zip(whole.outputs[:-1], names, strict=True)]
@@ -261,5 +261,5 @@ def generator_of(seed: int, device: torch.device | str = "cpu") -> torch.Generat
 def check_trade(trade: float) -> None:
     """Refuse a price of cost that is negative or not a number."""
     if not (np.isfinite(trade) and trade >= 0):
-        rule = "must be a number >= 0: the price of relative cost in units of loss"
+        rule = "must be a number >= 0: the weight of relative cost against loss"
         raise InvalidInput(Problem("trade", rule, str(trade)))

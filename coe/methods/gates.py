@@ -72,7 +72,9 @@ class Gate:
     def __post_init__(self) -> None:
         width = len(self.mean)
         if self.scale.shape != self.mean.shape or self.mean.ndim != 1 or not (self.scale > 0).all():
-            raise ValueError(f"mean {self.mean.shape} and scale {self.scale.shape} must be alike, and scale positive")
+            raise ValueError(
+                f"mean {self.mean.shape} and scale {self.scale.shape} must have the same shape, and scale must be positive"
+            )
         for weight, bias in self.layers:
             if weight.ndim != 2 or weight.shape[1] != width or bias.shape != weight.shape[:1]:
                 raise ValueError(f"a layer of weight {weight.shape} and bias {bias.shape} does not take {width} inputs")
@@ -81,7 +83,7 @@ class Gate:
             raise ValueError("the last layer must have one output")
         for array in (self.mean, self.scale, *(a for layer in self.layers for a in layer)):
             if not np.isfinite(array).all():
-                raise ValueError("a gate must hold finite numbers only")
+                raise ValueError("a gate must contain only finite numbers")
             array.flags.writeable = False
 
     def log_odds(self, outputs: Outputs) -> FloatArray:
@@ -108,7 +110,7 @@ class Gate:
     def _check(self, outputs: Outputs) -> None:
         members = outputs.answers.shape[1]
         if self.members not in (None, members):
-            raise self._misfit(f"was trained on the outputs of {self.members} members", f"{members}")
+            raise self._misfit(f"was trained on the outputs of {self.members} models", f"{members}")
         if self.classes is not None and (self.classes, self.top_k) != (found := form(outputs)):
             trained = _form_in_words(self.classes, self.top_k)
             raise self._misfit(f"was trained on {trained}", _form_in_words(*found))
@@ -195,9 +197,9 @@ def _loaded(path: Path, digest: str, _mtime_ns: int, _size: int) -> Gate:
     true = _digest(content)
     if not digest:
         remedy = f"write {SCHEME}:{path}#{true}"
-        raise InvalidInput(Problem(f"gate {path}", "must be named with its digest", "none", remedy))
+        raise InvalidInput(Problem(f"gate {path}", "must be referenced with its digest", "none", remedy))
     if digest != true:
-        remedy = "calibrate and certify a cascade with the new gate, or bring the old file back"
+        remedy = "calibrate and certify a cascade with the new gate, or restore the old file"
         raise Stale(Problem(f"gate {path}", f"must be the file whose SHA-256 starts with {digest}", true, remedy))
     return _parsed(content, str(path))
 
@@ -221,7 +223,7 @@ def _parsed(content: bytes, where: str) -> Gate:
     except ValidationError as error:
         first = error.errors()[0]
         found = f"{dotted(first['loc'])}: {first['msg']}" if first["loc"] else first["msg"]
-        raise InvalidInput(Problem(f"gate {where}", "must be a gate of ours, version 1", found)) from None
+        raise InvalidInput(Problem(f"gate {where}", "must be a coe gate file, version 1", found)) from None
     try:
         return Gate(
             mean=tensors["mean"],
@@ -232,7 +234,7 @@ def _parsed(content: bytes, where: str) -> Gate:
             **about.model_dump(exclude={"kind", "version", "features"}),
         )
     except (KeyError, ValueError) as error:
-        raise InvalidInput(Problem(f"gate {where}", "is not a whole gate", str(error))) from None
+        raise InvalidInput(Problem(f"gate {where}", "is not a complete gate", str(error))) from None
 
 
 def _layers(tensors: dict[str, Any]) -> Iterator[Layer]:
@@ -252,9 +254,9 @@ def located(name: str) -> Path:
     for folder in dict.fromkeys(["", *sys.path]):
         if (Path(folder) / given).is_file():
             return Path(folder) / given
-    remedy = "train it, or start where the path leads to it; on a cluster every node needs the file"
+    remedy = "train it, or run from a directory where the path resolves; on a cluster, every node needs the file"
     raise InvalidInput(
-        Problem(f"gate '{name}'", "is not in the working directory nor on the import path", remedy=remedy)
+        Problem(f"gate '{name}'", "is neither in the working directory nor on the import path", remedy=remedy)
     )
 
 
@@ -262,5 +264,5 @@ def _safetensors() -> Any:
     try:
         import safetensors.numpy
     except ImportError as error:
-        raise Unavailable(f"gates are kept in safetensors files ({error}): pip install torch safetensors") from error
+        raise Unavailable(f"gates are stored in safetensors files ({error}): pip install torch safetensors") from error
     return safetensors.numpy

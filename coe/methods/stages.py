@@ -60,7 +60,7 @@ class Stages:
             problems.append(Problem("labels", "must have shape (items,), at least one", str(self.labels.shape)))
         for number, outputs in enumerate(self.outputs):
             if len(outputs.answers) != len(self.labels):
-                rule = f"must be about the {len(self.labels)} labelled items"
+                rule = f"must cover the {len(self.labels)} labeled items"
                 problems.append(Problem(f"stages[{number}]", rule, f"{len(outputs.answers)} items"))
         if problems:
             raise InvalidInput(problems)
@@ -126,8 +126,8 @@ class Stages:
 def _given(outputs: Outputs, labels: IntArray) -> FloatArray:
     """(items,): mean probability of the label over the members that voted; 0 where none did."""
     if outputs.probs is None:
-        rule = "needs probabilities, and these members only answer"
-        raise InvalidInput(Problem("loss 'log'", rule, remedy="take loss 'zero_one'"))
+        rule = "needs probabilities, but these models return only labels"
+        raise InvalidInput(Problem("loss 'log'", rule, remedy="use loss 'zero_one'"))
     voted = outputs.answers >= 0
     given = given_to(outputs, labels)
     if outputs.top is not None:
@@ -146,7 +146,9 @@ def stages_of(cascade: Cascade, table: PredictionTable, costs: Mapping[str, floa
     """
     lacking = sorted(set(cascade.members) - set(costs))
     if lacking:
-        raise InvalidInput(Problem("costs", f"lack the members {', '.join(lacking)}", remedy="give a cost per call"))
+        raise InvalidInput(
+            Problem("costs", f"have no entry for the models {', '.join(lacking)}", remedy="give a cost per call")
+        )
     cascade = for_table(cascade, table)
     check_against(cascade, table)
     prices = np.array([float(sum(costs[m] for m in tier.members)) for tier in cascade.tiers])
@@ -195,7 +197,7 @@ class ScoredGates:
 
     def __init__(self, rules: Sequence[Rule], stages: Stages) -> None:
         if len(rules) != len(stages.outputs) - 1:
-            rule = f"{len(rules)} gates serve {len(rules) + 1} stages"
+            rule = f"{len(rules)} gates need {len(rules) + 1} stages"
             raise InvalidInput(Problem("stages", rule, str(len(stages.outputs))))
         self._stages = stages
         self.scored = tuple(rule(o) for rule, o in zip(rules, stages.outputs[:-1], strict=True))
@@ -267,7 +269,7 @@ def cascade_of(
     the gates were trained on. Raises `InvalidInput` where the folder does not exist.
     """
     if len(shape.tiers) != len(gates.gates) + 1:
-        rule = f"must be {len(gates.gates) + 1}, one more than gates"
+        rule = f"must be {len(gates.gates) + 1}, one more than the number of gates"
         raise InvalidInput(Problem("tiers", rule, str(len(shape.tiers))))
     gated = []
     for number, (gate, tier) in enumerate(zip(gates.gates, shape.tiers[:-1], strict=True), start=1):

@@ -63,11 +63,11 @@ def _unpriced(
             continue
         known = None if pool is None else next((m for m in pool.members if m.name == member), None)
         if known is None:
-            rule = f"has a profile on {HOSTED}, so it is hosted, and nothing says which model it is"
+            rule = f"has a profile on {HOSTED}, so it is a hosted model, but its API model name is unknown"
             yield Problem(
-                f"profiles: {member}", rule, remedy="give the pool file with --pool, or what calls cost with --costs"
+                f"profiles: {member}", rule, remedy="pass the pool file with --pool, or the costs per call with --costs"
             )
         elif known.runner == HOSTED_RUNNER:
-            rule = f"has no price, and member '{member}' is hosted"
+            rule = f"has no price, but the hosted model '{member}' needs one"
             remedy = f"add it to {where} under apis: model, provider, price, source, date"
             yield Problem(f"{where}: apis: {known.options.get('model')}", rule, remedy=remedy)

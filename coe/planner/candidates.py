@@ -123,7 +123,7 @@ def candidate(cascade: Cascade, inputs: PlanningInputs) -> Candidate:
     mistakes = mistakes_usd(routing.answer, inputs.sample, inputs.workload.mistake_usd)
     stats = stats_of(cascade, routing, inputs.sample).model_copy(update={"mistakes_usd": mistakes})
     if stats.accuracy == 0:
-        rule = "has no correct answer on the certification split, so a correct answer has no price"
+        rule = "has no correct answer on the certification split, so the cost per correct answer is undefined"
         raise InvalidInput(
             Problem(f"cascade '{cascade.in_words}'", rule, remedy="are classes and labels in the same order?")
         )
@@ -250,7 +250,7 @@ def place_one(
 
 
 def _too_dear(incumbent_usd_per_hour: float) -> str:
-    return f"costs more than ${incumbent_usd_per_hour:.3f} per hour, or no placement keeps the promises"
+    return f"costs more than ${incumbent_usd_per_hour:.3f} per hour, or no placement meets the constraints"
 
 
 def _place(of: Candidate, incumbent_usd_per_hour: float, remaining: Remaining | None) -> Placed | str:
@@ -265,9 +265,9 @@ def _place(of: Candidate, incumbent_usd_per_hour: float, remaining: Remaining | 
     if solution is None and incumbent_usd_per_hour < float("inf"):
         return _too_dear(incumbent_usd_per_hour)
     if solution is None:
-        return "no placement keeps the promises"
+        return "no placement meets the constraints"
     if broken := check(of.problem, solution):
-        raise Unavailable(f"the solver's placement of {of.cascade.in_words} is wrong: {'; '.join(broken)}")
+        raise Unavailable(f"the solver's placement of {of.cascade.in_words} is invalid: {'; '.join(broken)}")
     placed = Placed(of.cascade, of.stats, of.problem, solution, workload=of.workload)
     routers = _routers_of(placed)
     if routers <= of.problem.router_replicas:
@@ -319,8 +319,8 @@ def _why_impossible(problem: PlacementProblem) -> str:
     least_s = least_latency_s(problem)
     if problem.latency_s < least_s < math.inf:
         enough = rounded_up(least_s - 1e-9)  # the search allows this much more
-        return f"needs a latency promise of at least {enough} s instead of {problem.latency_s:g} s"
-    return "no placement keeps the promises"
+        return f"needs a latency SLO of at least {enough} s instead of {problem.latency_s:g} s"
+    return "no placement meets the constraints"
 
 
 def dispatch_variants(cascade: Cascade) -> Iterator[Cascade]:
@@ -356,8 +356,8 @@ def hosted_members(members: Sequence[str], asked: Mapping[str, BoolArray], input
             continue
         profile = inputs.profiles.find(name, HOSTED)
         if profile is None:
-            remedy = f"add a profile with accelerator {HOSTED}: how long requests to {model} take"
-            raise InvalidInput(Problem(f"profiles: {name}", "is hosted, and has no profile of its latency", "", remedy))
+            remedy = f"add a profile with accelerator {HOSTED} that gives the latency of requests to {model}"
+            raise InvalidInput(Problem(f"profiles: {name}", "is a hosted model without a latency profile", "", remedy))
         usd = _mean_call_usd(name, inputs.prices.api(model), asked[name], inputs)
         found[name] = Hosted(model, usd, profile)
     return found
@@ -388,5 +388,5 @@ def usd_by_lengths(api: ApiPrice, workload: Workload | None) -> float:
         )
     remedy = "import predictions with token counts, or give tokens (lengths and shares) in the workload"
     raise InvalidInput(
-        Problem(f"prices: apis: {api.model}", "is priced by the token, and nobody counted them", remedy=remedy)
+        Problem(f"prices: apis: {api.model}", "is priced per token, but no token counts are available", remedy=remedy)
     )

@@ -157,7 +157,7 @@ def member_faults(problem: PlacementProblem, solution: Solution, member: str) ->
     broken = []
     for k, part in enumerate(problem.classes[member]):
         if sum(solution.flows_per_s[c][k] for c in own) < demand * part * (1 - TOLERANCE):
-            broken.append(f"{member} gets less traffic than its {significant(demand)}/s")
+            broken.append(f"{member} is assigned less than its load of {significant(demand)}/s")
     broken += [
         f"{member} is overloaded on {problem.columns[c].offer.node_type}"
         for c in own
@@ -179,7 +179,7 @@ def member_faults(problem: PlacementProblem, solution: Solution, member: str) ->
     if problem.survive_node_loss:
         left, lost = surviving_per_s(problem, own, member)
         if left * SURVIVING_UTILISATION < demand * (1 - TOLERANCE):
-            broken.append(f"{member} cannot carry its load after the loss of a {lost}")
+            broken.append(f"{member} cannot handle its load after the loss of a {lost}")
     return broken
 
 
@@ -225,7 +225,7 @@ def _link_faults(problem: PlacementProblem, solution: Solution) -> list[str]:
         rate = sum(r for c, r in solution.traffic_per_s.items() if problem.columns[c].site == site)
         if rate > limit * (1 + TOLERANCE):
             broken.append(
-                f"the link to {site} carries {significant(rate)} calls/s, and {significant(limit)}/s is its share"
+                f"the link to {site} carries {significant(rate)} calls/s, but its limit is {significant(limit)}/s"
             )
     return broken
 
@@ -235,4 +235,4 @@ def latency_faults(problem: PlacementProblem, solution: Solution) -> list[str]:
     total = sum(tier_latencies_s(problem, solution)[t] for t in problem.path)
     if total <= problem.latency_s + TOLERANCE:
         return []
-    return [f"the latency bound is {total:.3g} s, promised are {problem.latency_s:.3g} s"]
+    return [f"the latency bound is {total:.3g} s, but the SLO is {problem.latency_s:.3g} s"]

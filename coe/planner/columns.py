@@ -83,7 +83,7 @@ def classes_of(profile: Profile, workload: Workload) -> tuple[TokenLengths, ...]
         return ()
     if not workload.tokens:
         where = f"profile of {profile.member} on {profile.accelerator}"
-        rule = "goes by tokens, and the workload does not say how long requests are"
+        rule = "depends on token counts, but the workload does not give request lengths"
         raise InvalidInput(Problem(where, rule, remedy="give tokens (lengths and shares) in the workload"))
     return workload.tokens
 
@@ -170,7 +170,14 @@ def covering_rate(profile: Profile, part: TokenLengths) -> TokenRate:
     if not longer:
         where = f"profile of {profile.member} on {profile.accelerator}"
         found = f"{part.prompt_tokens} prompt and {part.completion_tokens} completion tokens"
-        raise InvalidInput(Problem(where, "has no rate for requests as long as the workload's", found, "measure them"))
+        raise InvalidInput(
+            Problem(
+                where,
+                "has no throughput for requests as long as the workload's",
+                found,
+                "profile requests of that length",
+            )
+        )
     return max(longer, key=lambda r: r.requests_per_s)
 
 

@@ -19,7 +19,7 @@ from coe.types.base import significant
 PROMISES = ("latency", "quota", "replicas", "floor", "survival", "rate")
 PRICE_S = 10.0
 """Seconds of the solver for each program in the search for a change's price."""
-_RENTED = "machines to rent in place of this one, such as `machines: [aws/c7i.xlarge]`"
+_RENTED = "rented instances instead of this machine, such as `machines: [aws/c7i.xlarge]`"
 
 
 def conflicts(problem: PlacementProblem) -> Infeasible:
@@ -58,9 +58,9 @@ def _promise(problem: PlacementProblem, promise: str) -> str:
     """A promise in words, with its value."""
     if promise == "latency":
         tiers = " + ".join(str(t + 1) for t in problem.path)
-        return f"the latency promise of {problem.latency_s:g} s, for tier {tiers}"
+        return f"the latency SLO of {problem.latency_s:g} s, for tier {tiers}"
     if promise == "quota" and _is_here(problem):
-        return "this machine is the only one"
+        return "this machine is the only node"
     if promise == "quota":
         router = problem.router_node_type
         quotas = (
@@ -70,13 +70,15 @@ def _promise(problem: PlacementProblem, promise: str) -> str:
         )
         return f"the quotas: {', '.join(quotas)}"
     if promise == "replicas":
-        return f"at least {problem.min_replicas} replicas of every member"
+        return f"at least {problem.min_replicas} replicas of every model"
     if promise == "floor":
-        return f"the on-demand floor: every member carries {problem.on_demand_floor:.0%} of its load without spot nodes"
+        return (
+            f"the on-demand floor: every model must handle {problem.on_demand_floor:.0%} of its load without spot nodes"
+        )
     if promise == "survival":
-        return "survival: after the loss of any one node every member still carries its load"
+        return "high availability: every model must handle its load after the loss of any one node"
     demand = ", ".join(f"{m} {significant(d)}/s" for m, d in problem.demand_per_s.items())
-    return f"the rate that members must carry within the target utilisation: {demand}"
+    return f"the load that the models must handle within the target utilization: {demand}"
 
 
 def _relaxations(problem: PlacementProblem) -> list[str]:
@@ -124,7 +126,7 @@ def _more_time(problem: PlacementProblem, rest: PlacementProblem) -> _Step | Non
     enough = _least_latency(problem.latency_s, rest)
     if enough is None:
         return None
-    words = f"a latency promise of {enough} s instead of {problem.latency_s:g} s"
+    words = f"a latency SLO of {enough} s instead of {problem.latency_s:g} s"
     return words, replace(problem, latency_s=float(enough))
 
 
@@ -182,7 +184,7 @@ def _less_load(problem: PlacementProblem, rest: PlacementProblem) -> _Step | Non
         low, high = (middle, high) if feasible(_with_part(rest, problem, middle)) else (low, middle)
     if low < 1:
         return None
-    return f"{low}% of the rate", _with_part(problem, problem, low)
+    return f"{low}% of the load", _with_part(problem, problem, low)
 
 
 def _with_part(problem: PlacementProblem, full: PlacementProblem, per_cent: int) -> PlacementProblem:
@@ -253,12 +255,12 @@ def no_hardware(problems: Sequence[PlacementProblem]) -> str:
         offers = [offer for problem in problems for offer in problem.offers if not offer.accelerators_per_node]
         verb = "runs" if len(here) == 1 else "run"
         reasons.append(
-            f"{_listed(here)} {verb} on CPUs only, and every machine for models has a GPU; add one without a GPU, such as "
-            f"{_named(offers)}"
+            f"{_listed(here)} {verb} on CPUs only, but every instance type for models has a GPU; add one without "
+            f"a GPU, such as {_named(offers)}"
         )
     if large := [m for m in homeless if m not in on_cpus]:
         verb = "needs" if len(large) == 1 else "need"
-        reasons.append(f"{_listed(large)} {verb} more memory than any offered accelerator with a quota has")
+        reasons.append(f"{_listed(large)} {verb} more memory than any available accelerator with a nonzero quota has")
     return "; ".join(reasons)
 
 

@@ -51,8 +51,8 @@ def diff(before: Plan, after: Plan, names: tuple[str, str] = ("before", "after")
 def _dollars(before: Plan, after: Plan) -> Iterator[PlanChange]:
     """Both bases, a month and per million queries."""
     for key, times, words in (
-        ("usd_per_hour_allocation", HOURS_PER_MONTH, "rented, a month"),
-        ("usd_per_hour_usage", HOURS_PER_MONTH, "used, a month"),
+        ("usd_per_hour_allocation", HOURS_PER_MONTH, "rented, per month"),
+        ("usd_per_hour_usage", HOURS_PER_MONTH, "used, per month"),
         ("usd_per_1k_allocation", 1000, "rented, per million queries"),
         ("usd_per_1k_usage", 1000, "used, per million queries"),
     ):
@@ -100,7 +100,7 @@ def _promises(before: Plan, after: Plan) -> Iterator[PlanChange]:
         ("gates", lambda p: ", ".join(f"{t.rule_in_words} {t.bar:g}" for t in p.cascade.tiers[:-1]) or "none"),
         ("load", lambda p: f"{p.workload.rate_per_s:g}/s"),
         (
-            "latency promise",
+            "latency SLO",
             lambda p: f"{p.workload.latency_quantile:.0%} within {p.workload.latency_s:g} s",
         ),
         ("latency bound", lambda p: f"{p.latency_bound_s:.3f} s"),
@@ -138,7 +138,7 @@ def _sections(found: PlanDiff) -> Iterator[tuple[str, tuple[PlanChange, ...]]]:
         ("Dollars", found.dollars),
         ("Rented", found.lines),
         ("Deployments", found.placements),
-        ("Promises and cascade", found.promises),
+        ("Targets and cascade", found.promises),
     ):
         if changes:
             yield title, changes
@@ -147,7 +147,7 @@ def _sections(found: PlanDiff) -> Iterator[tuple[str, tuple[PlanChange, ...]]]:
 def _increase(found: PlanDiff) -> str:
     change = found.cost_increase
     if abs(change) < 0.0005:
-        return "the same per query"
+        return "the same cost per query"
     return f"{abs(change):.1%} {'more' if change > 0 else 'less'} per query"
 
 
@@ -169,11 +169,11 @@ def reasons_to_redeploy(plan: Plan, served: Plan) -> list[str]:
         if p.deployment not in there:
             reasons.append(f"{p.deployment} is not deployed")
         elif there[p.deployment] != (p.replicas, p.share):
-            reasons.append(f"{p.deployment} has other replicas or shares")
+            reasons.append(f"{p.deployment} has a different replica count or resource share")
     known = {m.name: m for m in served.pool.members}
-    reasons += [f"member {m.name} is another one" for m in plan.pool.members if known.get(m.name, m) != m]
+    reasons += [f"model {m.name} has changed" for m in plan.pool.members if known.get(m.name, m) != m]
     if {(n.node_type, n.count) for n in plan.nodes} != {(n.node_type, n.count) for n in served.nodes}:
-        reasons.append("it rents other nodes")
+        reasons.append("it rents different nodes")
     elif plan.router.replicas != served.router.replicas:
-        reasons.append("it has another number of routers")
+        reasons.append("it has a different number of routers")
     return reasons

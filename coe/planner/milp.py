@@ -37,7 +37,7 @@ from coe.types import SURVIVING_UTILISATION
 
 _INFEASIBLE = (2, 4)
 """SciPy's statuses for infeasible, and (from HiGHS's presolve) infeasible or unbounded; no problem here is unbounded."""
-_UNKNOWN = "the solver neither found a plan nor showed that there is none"
+_UNKNOWN = "the solver neither found a plan nor proved that none exists"
 _MIN_TIME_S = 1e-3
 
 

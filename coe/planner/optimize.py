@@ -72,7 +72,9 @@ def place(
         raise _infeasible(candidates)
     best = min(placed, key=lambda p: p.rank)
     rejected += [
-        f"{p.cascade.in_words}: {p.in_dollars}, the one chosen {best.in_dollars}" for p in placed if p is not best
+        f"{p.cascade.in_words}: {p.in_dollars}, versus {best.in_dollars} for the chosen plan"
+        for p in placed
+        if p is not best
     ]
     baseline, unproven = alternatives(
         best, given, lambda: _AT_LEAST_S if remaining is None else max(_AT_LEAST_S, remaining())
@@ -111,7 +113,7 @@ def _placed(
             if not placed:
                 raise
             open_bounds.append((lower_bound_usd_per_hour(each.problem) or 0.0) + each.mistakes_usd_per_hour)
-            found = f"not searched for lack of time; costs at least ${open_bounds[-1]:.3f} per hour"
+            found = f"not searched within the time limit; costs at least ${open_bounds[-1]:.3f} per hour"
         if isinstance(found, Placed):
             placed.append(found)
         else:
@@ -193,12 +195,15 @@ def _check_certificates(cascades: Sequence[Cascade], table: PredictionTable, wor
         certified = {each.name: each.epsilon for each in certificate.classes}
         for name, limit in (workload.max_class_loss or {}).items():
             if certified.get(name, 1.0) > limit + 1e-12:
-                promised = f"must be certified to lose at most {limit:.2%} of class '{name}'"
-                found = f"{certified[name]:.2%}" if name in certified else "no limit for it"
+                promised = f"must be certified for a recall loss of at most {limit:.2%} on class '{name}'"
+                found = f"{certified[name]:.2%}" if name in certified else "no limit for this class"
                 problems.append(Problem(where, promised, found, "search with max_class_loss, and certify"))
     if (total := sum(deltas.values())) > workload.delta + 1e-12:
         each = workload.delta / len(cascades)
-        rule = f"choosing among {len(cascades)} cascades, their certificates' deltas must add up to at most {workload.delta:g}"
+        rule = (
+            f"to choose among {len(cascades)} cascades, the deltas of their certificates must sum to at most "
+            f"{workload.delta:g} (Bonferroni correction)"
+        )
         problems.append(Problem("certificates", rule, f"{total:g}", f"calibrate each with --delta {each:g}"))
     if problems:
         raise InvalidInput(problems)

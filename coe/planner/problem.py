@@ -197,8 +197,8 @@ def router_offers(offers: tuple[Offer, ...], workload: Workload) -> list[Offer]:
     if workload.router_node_type is not None:
         named = Prices(offers=offers).offer(workload.router_node_type)
         if named.quota == 0:
-            remedy = "raise it, or name another with router_node_type in the workload"
-            rule = "the router needs a node, so a quota of at least 1"
+            remedy = "raise it, or set another router_node_type in the workload"
+            rule = "the router needs a node, so the quota must be at least 1"
             raise InvalidInput(Problem(f"prices: {named.node_type}", rule, str(named.quota), remedy))
         return [named]
     here = ("",) if workload.sites is None else ("", workload.sites.ingress)
@@ -212,15 +212,15 @@ def router_offers(offers: tuple[Offer, ...], workload: Workload) -> list[Offer]:
     ]
     if not suited:
         at = "" if workload.sites is None else f" at {workload.sites.ingress}, where the queries arrive,"
-        remedy = "add one, or name another with router_node_type in the workload"
+        remedy = "add one, or set another router_node_type in the workload"
         raise InvalidInput(
-            Problem("prices: offers", f"the router needs a CPU-only offer{at} and there is none", remedy=remedy)
+            Problem("prices: offers", f"the router needs a CPU-only instance type{at} but there is none", remedy=remedy)
         )
     enough = [o for o in suited if o.quota is None or o.quota >= workload.router_replicas]
     if not enough and workload.survive_node_loss and workload.router_replicas == 2:
         there = ", ".join(f"{o.quota} x {o.node_type}" for o in suited)
-        rule = "2 routers need as many machines of one type without accelerators"
-        remedy = "add some, or plan with one router: leave out survive_node_loss"
+        rule = "2 routers need 2 CPU-only nodes of the same type"
+        remedy = "add nodes, or remove survive_node_loss to plan with one router"
         raise InvalidInput(Problem("prices: offers", rule, there, remedy))
     if not enough:
         return [max(suited, key=lambda o: o.quota or 0)]
@@ -242,8 +242,8 @@ def _classes(member: str, profiles: Profiles, offers: Iterable[Offer], workload:
     if by_tokens and len(by_tokens) < len(known):
         other = next(p for p in known if not p.token_rates)
         where = f"profile of {member} on {other.accelerator}"
-        remedy = "measure it by tokens too, or leave this accelerator out"
-        raise InvalidInput(Problem(where, "has no token_rates, and others of this member have", remedy=remedy))
+        remedy = "measure its token rates, too, or remove this accelerator"
+        raise InvalidInput(Problem(where, "has no token_rates, but other profiles of this model do", remedy=remedy))
     if not by_tokens:
         return (1.0,)
     return tuple(part.share for part in classes_of(by_tokens[0], workload))

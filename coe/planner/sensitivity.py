@@ -55,7 +55,7 @@ def _looser(best: Placed) -> Iterator[tuple[str, str, PlacementProblem]]:
             yield "quota", f"one more {node_type}", replace(problem, quota=raised)
     if problem.target_utilisation < 0.8:
         busier = min(0.95, problem.target_utilisation + 0.1)
-        words = f"a target utilisation of {busier:.0%} instead of {problem.target_utilisation:.0%}"
+        words = f"a target utilization of {busier:.0%} instead of {problem.target_utilisation:.0%}"
         yield "utilisation", words, replace(problem, target_utilisation=busier)
     if problem.on_demand_floor > 0 and any(c.is_spot for c in problem.columns):
         floor = max(0.0, problem.on_demand_floor - 0.5)

@@ -79,8 +79,8 @@ def _with_key(workload: Workload, key: str, value: float | str, prices: Prices) 
         workload, key = workload.model_copy(update={"latency_quantile": LATENCIES[key]}), "latency"
     name = _SHORT.get(key, key)
     if name in _CERTIFIED:
-        remedy = "promise it and search again: in coe.yaml `accuracy: within 2% of best`, then coe check"
-        rule = "needs a certificate of its own, and so cannot be tried here"
+        remedy = "set it in coe.yaml, such as `accuracy: within 2% of best`, then run coe check"
+        rule = "needs a new certificate, so it cannot be changed in a what-if"
         raise InvalidInput(Problem(f"{_WHERE} {key}={value}", rule, remedy=remedy))
     known = [k for k in Workload.model_fields if k not in ("kind", "version", *_CERTIFIED)]
     if name not in known:
@@ -90,8 +90,10 @@ def _with_key(workload: Workload, key: str, value: float | str, prices: Prices) 
         near = difflib.get_close_matches(key.removeprefix(_QUOTA), names, n=1, cutoff=0.4)
         remedy = f"did you mean {near[0]}?" if near else f"known: {', '.join(names[:20])}"
         if key in ("price", "cost", "usd") and prices.offers:
-            remedy = f"name the machine whose price it is: {name_of(prices.offers[0])}={value}"
-        raise InvalidInput(Problem(f"{_WHERE} {key}={value}", "is neither a machine nor a promise", remedy=remedy))
+            remedy = f"name the instance type that the price applies to: {name_of(prices.offers[0])}={value}"
+        raise InvalidInput(
+            Problem(f"{_WHERE} {key}={value}", "is neither an instance type nor a `promise` key", remedy=remedy)
+        )
     try:
         return Workload.model_validate({**workload.model_dump(), name: value}, strict=False)
     except pydantic.ValidationError as error:

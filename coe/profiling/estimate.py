@@ -117,13 +117,13 @@ def profiles_on(times: Sequence[CoreTimes], prices: Prices, today: str | None = 
             elif speed is not None and (one.uses_gpu or not offer.accelerators_per_node):
                 profiles.setdefault(offer.accelerator, estimated(one, offer, speed, today))
         if not profiles:
-            rule = "runs on CPUs only, and no machine without accelerators is offered"
+            rule = "runs on CPUs only, but no CPU-only instance type is listed"
             if len(able) < len(prices.offers) and one.uses_gpu:
-                rule = f"runs in {one.variant}, which no offered GPU supports, and no machine without one is offered"
-            problems.append(Problem(f"member '{one.member}'", rule, remedy="add one, for example aws/c7i.xlarge"))
+                rule = f"runs in {one.variant}, which no listed GPU supports, and no CPU-only instance type is listed"
+            problems.append(Problem(f"model '{one.member}'", rule, remedy="add one, for example aws/c7i.xlarge"))
         found += profiles.values()
     if not times:
-        problems.append(Problem("pool", "has no member that runs on a machine: all are hosted models"))
+        problems.append(Problem("pool", "has no model that runs on a node: all are hosted models"))
     if problems:
         raise InvalidInput(problems)
     return Profiles(profiles=tuple(found))

@@ -49,8 +49,8 @@ def profile_hosted(
     """
     members = [m for m in pool.members if hosted_model(m, prices) is not None]
     if not members:
-        remedy = "list their models under apis, and name them in the members' option `model`"
-        raise InvalidInput(Problem("pool", "has no member that the price list sells", remedy=remedy))
+        remedy = "list the hosted models under apis, and set each model's option `model` to one of them"
+        raise InvalidInput(Problem("pool", "has no hosted model that is in the price list", remedy=remedy))
     profiles = []
     limit = SpendingLimit(most_usd)
     for done, member in enumerate(members, start=1):
@@ -106,9 +106,7 @@ def _profile(
         limit.pay(member.name, price, reply)
         failed = np.isnan(reply.probs).any(axis=1)
         if failed.any():
-            raise Unavailable(
-                f"member '{member.name}': {failed.sum()} of {len(batch)} requests failed while being timed"
-            )
+            raise Unavailable(f"model '{member.name}': {failed.sum()} of {len(batch)} requests failed during profiling")
 
     runner.load()
     try:

@@ -54,7 +54,7 @@ def measure(
     """
     sizes = sorted(batch_sizes)
     if not sizes or sizes[0] < 1 or len(set(sizes)) < len(sizes):
-        raise InvalidInput(Problem("batch sizes", "must be different whole numbers from 1", str(list(batch_sizes))))
+        raise InvalidInput(Problem("batch sizes", "must be distinct positive integers", str(list(batch_sizes))))
     series = [_Series(size, make_batch(size)) for size in sizes]
     for one in series:
         for _ in range(warm_up_runs):

@@ -42,10 +42,11 @@ class Quote:
 
     def __str__(self) -> str:
         """One line: requests, dollars, and the assumptions behind them."""
-        completion = "max_tokens" if self.is_bounded else "assumed, since the member sets no max_tokens"
+        completion = "max_tokens" if self.is_bounded else "assumed, since the model sets no max_tokens"
         return (
             f"{self.member}: {self.requests} requests to {self.model}, about ${self.usd:.4f} "
-            f"({self.prompt_tokens:.0f} prompt tokens each by length, {self.completion_tokens} of completion: {completion})"
+            f"({self.prompt_tokens:.0f} prompt tokens each, estimated from length; {self.completion_tokens} "
+            f"completion tokens: {completion})"
         )
 
 
@@ -65,8 +66,8 @@ def quotes(
 
 def _quote(member: Member, pool: Pool, base_dir: Path, price: ApiPrice, sample: NDArray[Any], requests: int) -> Quote:
     if member.options.get("count_tokens") is False and price.is_by_token:
-        where, rule = f"prices: apis: {price.model}", "is priced by the token, and the endpoint does not count them"
-        remedy = "give usd_per_call, or leave out count_tokens: false"
+        where, rule = f"prices: apis: {price.model}", "is priced per token, but the endpoint does not count tokens"
+        remedy = "set usd_per_call, or remove count_tokens: false"
         raise InvalidInput(Problem(where, rule, remedy=remedy))
     from coe.members.runners.openai_runner import OpenAIRunner  # imported here, for nodes that time members without it
 
@@ -107,12 +108,12 @@ class SpendingLimit:
         self.spent_usd += float(fees_usd.sum())
         if self._most_usd is not None and unpriced.any():
             raise Unavailable(
-                f"member '{member}': a request timed out and may have been billed, so the limit cannot be kept"
+                f"model '{member}': a request timed out and may have been billed, so the spending limit cannot be enforced"
             )
         if self._most_usd is not None and self.spent_usd > self._most_usd:
             raise Unavailable(
-                f"member '{member}': stopped at ${self.spent_usd:.4f}, since the limit is ${self._most_usd:g}; "
-                "what was timed before is kept, and --resume goes on from there"
+                f"model '{member}': stopped at ${self.spent_usd:.4f}, since the limit is ${self._most_usd:g}; "
+                "completed timings are kept, and --resume continues from there"
             )
 
 
@@ -131,12 +132,11 @@ def _unlisted(pool: Pool, prices: Prices, source: str) -> Iterator[Problem]:
     for number, member in enumerate(pool.members):
         url = str(member.options.get("base_url", ""))
         if member.runner == HOSTED_RUNNER and hosted_model(member, prices) is None and not _is_here(url):
-            rule = (
-                f"is not among the apis of {source}, so every node type would send it requests, and each may be billed"
-            )
+            rule = f"is not listed under apis in {source}, so every node type would send it requests, and each may be billed"
             remedy = (
-                f"list it in {source} under apis (model, provider, price, source, date; 0 dollars for a server of yours); a "
-                "fleet file has no apis: give a file of kind prices with the fleet's offers"
+                f"list it in {source} under apis (model, provider, price, source, date; 0 dollars for a "
+                "self-hosted server); a fleet file has no apis, so use a file of kind prices with the fleet's "
+                "offers"
             )
             found = f"{member.options.get('model')} at {url}"
             yield Problem(f"pool: members[{number}] '{member.name}': options.model", rule, found, remedy)

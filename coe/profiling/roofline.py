@@ -124,7 +124,7 @@ def peak_of(accelerator: Accelerator, precision: Precision) -> Peak:
     """Datasheet rates of an accelerator; `InvalidInput` where its maker publishes none at that precision."""
     flops, bandwidth = accelerator.peak_flops_per_s(precision), accelerator.bandwidth_bytes_per_s
     if flops is None or bandwidth is None:
-        rule = f"has no published {precision} rate, so nothing can be estimated on it"
+        rule = f"has no published {precision} throughput, so no estimate is possible"
         raise InvalidInput(Problem(f"accelerator {accelerator.name}", rule, remedy="choose another precision"))
     return Peak(accelerator.name, flops, bandwidth)
 
@@ -138,8 +138,8 @@ def fit(measured: Sequence[MeasuredBatch]) -> Roofline:
     _check(measured)
     devices = tuple(dict.fromkeys(m.peak.device for m in measured))
     if len(devices) < 2:
-        rule = "must come from at least two devices, so that the error on another one is known"
-        remedy = "import a public table of another device beside them"
+        rule = "must come from at least two devices, so that the error on an unseen device can be estimated"
+        remedy = "also import a public table for another device"
         raise InvalidInput(Problem("measurements", rule, ", ".join(devices) or "none", remedy))
     factors = _fitted(measured)
     cold = np.concatenate([_log_errors(measured, d, anchored=False) for d in devices])

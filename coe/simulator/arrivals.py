@@ -41,14 +41,16 @@ def gamma(rng: np.random.Generator, rate_per_s: float, duration_s: float, bursti
 def replay(times_s: FloatArray, scale: float = 1.0) -> FloatArray:
     """A trace with times from 0, `scale` times as fast. `InvalidInput` where it is empty or its times are not in order."""
     if len(times_s) == 0:
-        raise InvalidInput(Problem("trace", "holds no request"))
+        raise InvalidInput(Problem("trace", "contains no requests"))
     if not np.all(np.isfinite(times_s)):
-        raise InvalidInput(Problem("trace", "holds a time that is no number"))
+        raise InvalidInput(Problem("trace", "contains a time that is not a finite number"))
     back = np.flatnonzero(np.diff(times_s) < 0)
     if len(back):
         row = int(back[0]) + 1
         found = f"{times_s[row]:g} s after {times_s[row - 1]:g} s"
-        raise InvalidInput(Problem(f"trace: request {row + 1}", "goes back in time", found, "sort the trace"))
+        raise InvalidInput(
+            Problem(f"trace: request {row + 1}", "is earlier than the previous request", found, "sort the trace")
+        )
     if scale <= 0:
         raise InvalidInput(Problem("scale", "must be above 0", f"{scale:g}"))
     replayed: FloatArray = (times_s - times_s[0]) / scale
@@ -71,7 +73,8 @@ class TraceSummary:
         mean, peak = significant(self.mean_per_s), significant(self.peak_per_s)
         return (
             f"{self.requests} requests in {self.duration_s:.0f} s, {mean}/s on average, {peak}/s in the busiest "
-            f"{self.peak_s:g} s; the gaps vary {self.burstiness:.2g} times their mean (Poisson: 1)"
+            f"{self.peak_s:g} s; inter-arrival times have a coefficient of variation of {self.burstiness:.2g} "
+            "(Poisson: 1)"
         )
 
 
@@ -81,7 +84,9 @@ def summary(times_s: FloatArray, peak_s: float) -> TraceSummary:
     Raises `InvalidInput` for fewer than two requests, or all at one moment.
     """
     if len(times_s) < 2 or times_s[-1] <= 0:
-        raise InvalidInput(Problem("trace", "must hold two requests at different moments", f"{len(times_s)} requests"))
+        raise InvalidInput(
+            Problem("trace", "must contain at least two requests at different times", f"{len(times_s)} requests")
+        )
     duration_s = float(times_s[-1])
     window_s = min(peak_s, duration_s)
     ends = np.searchsorted(times_s, times_s + window_s)

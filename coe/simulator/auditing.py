@@ -38,7 +38,7 @@ class Account:
         drifted = self._sums.drift_since_s is not None
         self._sums.add(record)
         if not drifted and self._sums.drift_since_s is not None:
-            self._tell("drift is shown")
+            self._tell("drift detected")
         if isinstance(record, Audit) and self._tightening is not None:
             gates: Gates | None = self._tightening.audited(self._clock())
             if gates is not None:

@@ -74,7 +74,7 @@ class Machines:
             return None
         node = self._ordered(offer)
         self._put(node, station, 0)
-        self._tell(f"{node.name} ordered for {placement.deployment}")
+        self._tell(f"{node.name} requested for {placement.deployment}")
         return self._begin(self._life(node, self._scenario.node_start_s, False))
 
     def add_router(self, offer: Offer) -> Node | None:
@@ -82,7 +82,7 @@ class Machines:
         if offer.quota is not None and len(self._present(offer.node_type)) >= offer.quota:
             return None
         node = self._ordered(offer, is_router=True)
-        self._tell(f"{node.name} ordered for a router")
+        self._tell(f"{node.name} requested for a router")
         self._begin(self._life(node, self._scenario.node_start_s, False))
         return node
 
@@ -101,7 +101,7 @@ class Machines:
         for node in self.nodes:
             is_empty = node.is_up and not node.replicas and not node.is_router and node.gone_s is None
             if is_empty and not node.is_leaving and now - node.empty_since_s >= idle_s:
-                self._tell(f"{node.name} given back: idle")
+                self._tell(f"{node.name} released: idle")
                 self._gone(node)
 
     def replicas_of(self, station: Station) -> int:
@@ -133,7 +133,7 @@ class Machines:
         """Take a node of this type away, the one with most replicas, and order its replacement at once."""
         there = [n for n in self._present(node_type) if not n.is_router and not n.is_leaving]
         if not there:
-            self._tell(f"no {node_type} is there to lose")
+            self._tell(f"no {node_type} node is running, so none is lost")
             return
         self._begin(self._taken_away(max(there, key=lambda n: (len(n.replicas), -n.number)), notice_s, "lost"))
 
@@ -204,7 +204,7 @@ class Machines:
         node.is_leaving = True
         self._replace(node)
         if notice_s:
-            self._tell(f"{node.name} will be {what} in {notice_s:g} s; a replacement is ordered")
+            self._tell(f"{node.name} will be {what} in {notice_s:g} s; a replacement is requested")
             await asyncio.sleep(max(0.0, notice_s - DRAIN_S))
             for replica in node.replicas:
                 replica.stop_taking()

@@ -74,7 +74,7 @@ class QueryLoad:
         if len(self.arrival_s) != len(self.item):
             raise ValueError("every arrival needs an item")
         if np.any(np.diff(self.arrival_s) < 0):
-            raise InvalidInput(Problem("arrivals", "go back in time"))
+            raise InvalidInput(Problem("arrivals", "must be in chronological order"))
 
 
 def network_of(plan: Plan, profiles: Profiles) -> Network:
@@ -138,7 +138,7 @@ def profile_of(plan: Plan, placement: Placement, profiles: Profiles) -> Profile:
     accelerator = HOSTED if placement.api else plan.offer(placement.node_type).accelerator
     profile = profiles.find(placement.member, accelerator)
     if profile is None:
-        rule, remedy = f"has no profile on {accelerator}", "give the profiles that the plan was made from"
+        rule, remedy = f"has no profile on {accelerator}", "use the profiles that the plan was made from"
         raise InvalidInput(Problem(f"profiles: {placement.member}", rule, remedy=remedy))
     return profile if placement.api else on_node(profile, plan.offer(placement.node_type), placement.share)
 
@@ -151,8 +151,8 @@ def service_times(placement: Placement, profile: Profile, needed: int, largest: 
     known = profile.timings[-1].batch_size
     if needed > known:
         where, found = f"profile of {placement.member} on {profile.accelerator}", f"batches of at most {known}"
-        rule = f"must hold the plan's batches of {needed}"
-        raise InvalidInput(Problem(where, rule, found, "give the profiles that the plan was made from"))
+        rule = f"must cover the plan's batch size of {needed}"
+        raise InvalidInput(Problem(where, rule, found, "use the profiles that the plan was made from"))
     return [service_s(profile, max(1, n)) / placement.share for n in range(min(largest, known) + 1)]
 
 

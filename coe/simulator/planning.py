@@ -96,7 +96,7 @@ def verified(plan_at: PlanAt, workload: Workload, profiles: Profiles, sample: Pr
         return found
     missed = found.worst_s / workload.latency_s - 1
     promise = f"{workload.latency_quantile:.0%} of answers within {workload.latency_s:g} s"
-    conflict = f"{promise}: simulated, the best plan needs {found.worst_s:.3g} s ({missed:.0%} more)"
+    conflict = f"{promise}: in simulation, the best plan needs {found.worst_s:.3g} s ({missed:.0%} more)"
     raise Infeasible([conflict], _looser_promise(plan_at, workload, profiles, sample, found.worst_s))
 
 
@@ -116,12 +116,12 @@ def _first_that_holds(
         except Unavailable as error:
             if best is None:
                 raise
-            near = f"the best one so far takes {best.worst_s:.3g} s, promised are {best.promised_s:g} s"
-            raise Unavailable(f"no time left to find a plan that keeps its latency promise; {near}") from error
+            near = f"the best plan so far takes {best.worst_s:.3g} s, but the SLO is {best.promised_s:g} s"
+            raise Unavailable(f"timed out before finding a plan that meets the latency SLO; {near}") from error
         verdict, tiers = judged(plan, profiles, sample), plan.cascade.tiers
         if verdict.kept:
             usual = workload.target_utilisation
-            lowered = f"; target utilisation lowered from {usual:.0%}" if tiers in utilisations else ""
+            lowered = f"; target utilization lowered from {usual:.0%}" if tiers in utilisations else ""
             return plan.model_copy(update={"simulated": f"{verdict}{lowered}"})
         best = verdict if best is None or verdict.worst_s < best.worst_s else best
         utilisations[tiers] = _lower_utilisation(plan)
@@ -149,7 +149,7 @@ def _looser_promise(
             return []
         if isinstance(found, Plan):
             usd = found.cost.usd_per_hour_allocation
-            return [f"a latency promise of {latency_s:g} s instead of {workload.latency_s:g} s (${usd:.3f} per hour)"]
+            return [f"a latency SLO of {latency_s:g} s instead of {workload.latency_s:g} s (${usd:.3f} per hour)"]
     return []
 
 

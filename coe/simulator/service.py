@@ -135,7 +135,7 @@ def _scale_to(service: SimulatedService, station: Station, current: int, wanted:
         service.machines.remove_replica(station)
     for _ in range(wanted - current):
         if service.machines.add_replica(service.setting.plan, station) is None:
-            tell(f"{placement.node_type}: its quota is used up")
+            tell(f"{placement.node_type}: quota exhausted")
             break
     for router in service.routers:
         router.core.resize(placement.deployment, service.machines.replicas_of(station))

@@ -35,7 +35,7 @@ DURATION_S = 300.0
 SECONDS_PER_HOUR = 3600.0
 ROUTER_S = 0.0005
 """Seconds that the router's own code takes to simulate a query on a slow core."""
-SILENT_AT_ZERO = ("unanswered", "of them refused", "degraded")
+SILENT_AT_ZERO = ("unanswered", "of which rejected", "degraded")
 SHOWN = 12
 """The most events of a run that are printed."""
 
@@ -55,7 +55,9 @@ class Trial:
 
     def __post_init__(self) -> None:
         if self.engine == "compiled" and (what := self.needs_router):
-            raise InvalidInput(Problem("engine", f"the compiled engine does not know {what}", "compiled", "use router"))
+            raise InvalidInput(
+                Problem("engine", f"the compiled engine does not support {what}", "compiled", "use router")
+            )
 
     @property
     def needs_router(self) -> str:
@@ -65,7 +67,7 @@ class Trial:
         if self.scenario is not None:
             return "a scenario"
         if self.plan.workload.hedge_after is not None:
-            return "calls that are made again (hedge_after)"
+            return "hedged requests (hedge_after)"
         return beyond_compiled(self.plan, self.profiles)
 
     @property
@@ -193,10 +195,10 @@ def _figures_in_words(figures: Sequence[Simulated], measure: str) -> str:
         ("latency, mean", "s", [f.latency_mean_s for f in figures]),
         ("latency, p50", "s", [f.latency_p50_s for f in figures]),
         ("latency, p99", "s", [f.latency_p99_s for f in figures]),
-        ("within the promise", "", [f.goodput for f in figures]),
+        ("within the SLO", "", [f.goodput for f in figures]),
         (measure, "", [f.accuracy for f in figures]),
         ("unanswered", "", [f.unanswered for f in figures]),
-        ("of them refused", "", [f.refused for f in figures]),
+        ("of which rejected", "", [f.refused for f in figures]),
         ("degraded", "", [f.degraded for f in figures]),
         ("$ per million, used", "", [1000 * f.usd_per_1k_usage for f in figures]),
         ("$ per million, rented", "", [1000 * f.usd_per_1k_allocation for f in figures]),
@@ -209,7 +211,7 @@ def _figures_in_words(figures: Sequence[Simulated], measure: str) -> str:
         mean, half = interval(values)
         spread = f" ± {half:.2g}" if np.isfinite(half) else ""
         lines.append(f"  {name:<24}{significant(mean, 4)}{spread} {unit}".rstrip())
-    lines.append("  tier  reach    batch   filling  replica  service  network   (mean s per query, the first run)")
+    lines.append("  tier  reach    batch  batching    queue  service  network   (mean s per query, first run)")
     lines += [
         f"  {t.tier + 1:<4}{t.reach:>7.1%}{t.mean_batch:>9.2f}{t.batch_wait_s:>10.4f}{t.replica_wait_s:>9.4f}"
         f"{t.service_s:>9.4f}{t.network_s:>9.4f}"
@@ -217,7 +219,7 @@ def _figures_in_words(figures: Sequence[Simulated], measure: str) -> str:
     ]
     lines += [f"  {name}: {busy:.0%} busy" for name, busy in {**first.utilisation, "router": first.router_busy}.items()]
     if first.saved_items:
-        lines.append(f"  decided early: {first.saved_items} calls of an item were not needed (the first run)")
+        lines.append(f"  decided early: {first.saved_items} per-item calls were not needed (first run)")
     return "\n".join(lines) + "\n"
 
 
@@ -238,18 +240,18 @@ def _audits_in_words(figures: Sequence[Simulated], breach: float | None) -> str:
     )
     left_out = {name: sum(getattr(a, name) for a in runs) for name in ("unpaid", "busy", "dropped", "failed")}
     return (
-        f"  audits of {first.share:.4g} of the early answers, for at most ${first.usd_per_hour:.4g} per hour\n"
-        f"    planned               {planned:.4g} per hour, ${planned_usd:.4g} at ${first.usd_each:.4g} each\n"
-        f"    made                  {per_hour:.4g} per hour, ${usd:.4g}; {_counts(left_out)}\n"
-        f"    differ, of all        {first.low:.2%} to {first.high:.2%} at {1 - first.delta:.0%}, by "
-        f"{first.observed} audits: {first.verdict}; alarm above {first.alarm_above:.2%} (the first run)\n"
-        f"    {_shown(first, runs, breach, per_hour)}\n"
+        f"  audits of {first.share:.4g} of the early answers, for at most ${first.usd_per_hour:.4g} per hour\n    "
+        f"planned               {planned:.4g} per hour, ${planned_usd:.4g} at ${first.usd_each:.4g} each\n    "
+        f"made                  {per_hour:.4g} per hour, ${usd:.4g}; {_counts(left_out)}\n    disagreement "
+        f"rate     {first.low:.2%} to {first.high:.2%} at {1 - first.delta:.0%}, from {first.observed} audits: "
+        f"{first.verdict}; alert above {first.alarm_above:.2%} (first run)\n    "
+        f"{_shown(first, runs, breach, per_hour)}\n"
     )
 
 
 def _counts(left_out: dict[str, int]) -> str:
     counts = ", ".join(f"{count} {name}" for name, count in left_out.items() if count)
-    return f"left out: {counts}" if counts else "none left out"
+    return f"skipped: {counts}" if counts else "none skipped"
 
 
 def _shown(first: SimulatedAudits, runs: Sequence[SimulatedAudits], breach: float | None, per_hour: float) -> str:
@@ -259,17 +261,15 @@ def _shown(first: SimulatedAudits, runs: Sequence[SimulatedAudits], breach: floa
     early = float(np.mean([a.early or 0.0 for a in runs]))
     share = min(2 * first.alarm_above, early) if breach is None else breach
     if share <= first.alarm_above:
-        return f"a breach of {share:.2%} is not above the alarm, so nothing would show it"
+        return f"a breach of {share:.2%} is not above the alert threshold, so it would not be detected"
     chosen = sum(a.chosen for a in runs)
     audited = first.share * (sum(a.observed for a in runs) / chosen if chosen else 1.0)
     if not audited:
-        return f"a breach of {share:.2%} would not be shown: no audit was made"
+        return f"a breach of {share:.2%} would not be detected: no audits were run"
     found = audits_until_shown(share, first.alarm_above, first.delta, early=early, audited=audited)
     if found.half is None:
-        return f"a breach of {share:.2%} would take more than {LONGEST:,} audits to show"
-    mean = "" if found.mean is None else f"{found.mean:,.0f} audits in the mean, "
+        return f"a breach of {share:.2%} would take more than {LONGEST:,} audits to detect"
+    mean = "" if found.mean is None else f"{found.mean:,.0f} audits on average, "
     most = f"more than {LONGEST:,}" if found.most is None else f"{found.most:,}"
     took = f" ({found.half / per_hour:.3g} hours)" if per_hour else ""
-    return (
-        f"a breach of {share:.2%} is shown after {mean}{found.half:,}{took} in half of all cases, {most} in nine of ten"
-    )
+    return f"a breach of {share:.2%} is detected after {mean}{found.half:,}{took} at the median, {most} at the 90th percentile"

@@ -33,10 +33,10 @@ class Verdict:
     busiest: float
 
     def __str__(self) -> str:
-        outcome = "keeps" if self.kept else "MISSES"
+        outcome = "meets" if self.kept else "MISSES"
         return (
-            f"simulated, the plan {outcome} its latency promise of {self.promised_s:g} s: {self.worst_s:.3g} s at worst, the "
-            f"busiest deployment {self.busiest:.0%} busy"
+            f"in simulation, the plan {outcome} its latency SLO of {self.promised_s:g} s: {self.worst_s:.3g} s at "
+            f"worst, with the busiest deployment at {self.busiest:.0%} utilization"
         )
 
 
@@ -94,5 +94,5 @@ def beyond_compiled(plan: Plan, profiles: Profiles) -> str:
             return f"the bandwidth of the link to {link.to_site}"
         profile = profiles.find(p.member, plan.offer(p.node_type).accelerator)
         if profile is not None and profile.token_rates:
-            return f"{p.member}, which goes by tokens"
+            return f"{p.member}, whose latency depends on token counts"
     return ""

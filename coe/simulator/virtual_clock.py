@@ -38,7 +38,7 @@ class _Jump(selectors.SelectSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Let `timeout` seconds pass. Raises `RuntimeError` where every task waits for an event that will never come."""
         if timeout is None:
-            raise RuntimeError("every task of the simulation waits, and nothing is due to happen")
+            raise RuntimeError("the simulation is deadlocked: every task is waiting, and no event is scheduled")
         if timeout > 0:
             self._advance(timeout)
         return []

@@ -34,7 +34,7 @@ def first_trees(estimator: Any) -> Any:
     elif kind == "HistGradientBoostingClassifier":
         cut._predictors = estimator._predictors[: _kept(estimator.n_iter_, BOOSTED_SHARE)]
     else:
-        raise Unsuitable(f"{kind} is no ensemble of trees")
+        raise Unsuitable(f"{kind} is not a tree ensemble")
     return cut
 
 
@@ -77,7 +77,7 @@ class FirstTrees(Recipe):
 
             own = save_estimator(first_trees(read_estimator(reference, lesson.folder)), Path(target))
             if untrusted := sorted(set(own) - set(reference.options.get("trusted", ()))):
-                raise Unsuitable(f"its file would hold code: {', '.join(untrusted)}")
+                raise Unsuitable(f"its file would contain code: {', '.join(untrusted)}")
 
     def member(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
         options = {key: value for key, value in reference.options.items() if key not in pickles.OPTIONS}

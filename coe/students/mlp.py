@@ -55,7 +55,7 @@ def _encoder(rows: Any) -> Any:
     numeric = [name for name in rows if rows[name].dtype.kind in "iuf"]
     others = [name for name in rows if rows[name].dtype.kind in "bOU"]
     if not numeric and not others:
-        raise Unsuitable("the table has only dates")
+        raise Unsuitable("the table has only date columns")
     return ColumnTransformer([("numbers", numbers, numeric), ("categories", categories, others)])
 
 

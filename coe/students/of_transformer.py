@@ -48,7 +48,7 @@ class _OfTransformer(EncoderRecipe):
                 tokenizer = checkpoint.read_tokenizer(source, model.config)
                 max_tokens = checkpoint.most_tokens(model.config, tokenizer, model)
         if not hasattr(tokenizer, "backend_tokenizer"):
-            raise Unsuitable("its tokenizer is none of the library tokenizers")
+            raise Unsuitable("its tokenizer is not a fast tokenizer (from the tokenizers library)")
         save_tokenizer(tokenizer.backend_tokenizer, min(max_tokens, source.options.max_length or max_tokens), folder)
         return network, tokenizer
 

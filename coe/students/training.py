@@ -45,8 +45,10 @@ def recipes_for(reference: Member, pool: Pool, wanted: Collection[str] = ()) -> 
     """The recipes that apply. wanted: their names, by default all; raises `InvalidInput` for a name that does not apply."""
     usable = [recipe for recipe in RECIPES if recipe.applies(reference, pool)]
     if unknown := [name for name in wanted if all(name != recipe.name for recipe in usable)]:
-        remedy = f"choose among: {', '.join(recipe.name for recipe in usable)}" if usable else "write `students: false`"
-        raise InvalidInput(Problem("coe.yaml: students", f"is no recipe for {reference.name}", unknown[0], remedy))
+        remedy = f"choose from: {', '.join(recipe.name for recipe in usable)}" if usable else "write `students: false`"
+        raise InvalidInput(
+            Problem("coe.yaml: students", f"is not a recipe that applies to {reference.name}", unknown[0], remedy)
+        )
     return [recipe for recipe in usable if not wanted or recipe.name in wanted]
 
 

@@ -34,11 +34,11 @@ def import_path(path: str, what: str) -> T:  # type: ignore[type-var]  # the cal
     except CoeError:  # it explains itself
         raise
     except ImportError as error:
-        remedy = "is the package installed, here and on the cluster?"
+        remedy = "is the package installed, both locally and on the cluster?"
         raise InvalidInput(Problem(f"{what} '{path}'", "cannot be imported", str(error), remedy)) from error
     except Exception as error:  # a user's module may raise anything while it is imported
         found_error = f"{type(error).__name__}: {error}"
-        remedy = f"mend {module_name}: importing it must not fail"
+        remedy = f"fix the error that {module_name} raises on import"
         raise InvalidInput(Problem(f"{what} '{path}'", "cannot be imported", found_error, remedy)) from error
     try:
         found: T = getattr(module, attribute)

@@ -306,5 +306,5 @@ def test_a_reference_that_did_not_answer_is_no_yardstick() -> None:
     answers = table.answers.copy()
     answers[250, MEMBERS.index("large")] = -1
     gappy = replace(table, answers=answers)
-    with pytest.raises(InvalidInput, match="'large'.*an answer for every item.*none for 1 of 100.*item-00250"):
+    with pytest.raises(InvalidInput, match="'large'.*an answer for every item.*no answer for 1 of 100.*item-00250"):
         calibrate(factories.cascade(), gappy, "large", 0.1, 0.1, "loss")

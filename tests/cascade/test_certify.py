@@ -128,7 +128,7 @@ def test_certificates_notice_changes() -> None:
     looser = certified.model_copy(update={"tiers": factories.cascade(threshold=0.5).tiers})
     with pytest.raises(Stale, match="tiers changed"):
         verify_certificate(looser)
-    with pytest.raises(Stale, match="predictions changed"):
+    with pytest.raises(Stale, match="predictions have changed"):
         verify_certificate(certified, factories.table(n=2000, seed=1))
     with pytest.raises(InvalidInput, match="no certificate.*coe.certify"):
         verify_certificate(factories.cascade())

@@ -117,5 +117,7 @@ def test_59_rows_without_a_loss_prove_five_points() -> None:
 
 
 def test_a_class_that_no_row_has_is_refused() -> None:
-    with pytest.raises(InvalidInput, match="names a class that no row has, got 'frod'. classes with rows: fine, fraud"):
+    with pytest.raises(
+        InvalidInput, match="names a class that has no rows, got 'frod'. classes with rows: fine, fraud"
+    ):
         coe.search(table(n=300), COSTS, "large", max_class_loss={"frod": 0.05})

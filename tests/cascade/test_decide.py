@@ -195,7 +195,7 @@ def test_a_score_is_at_most_one_even_where_probabilities_add_up_to_a_hair_more()
 
 
 def test_outputs_of_other_members_are_a_mistake_of_ours() -> None:
-    with pytest.raises(ValueError, match="2 members for a tier of 3"):
+    with pytest.raises(ValueError, match="2 models for a tier of 3"):
         decide(tier(3, quorum=2), one([0, 1]))
 
 

@@ -114,7 +114,7 @@ def test_unknown_members_are_named() -> None:
 @pytest.mark.parametrize(
     ("tier", "classes", "reason"),
     [
-        (Tier(members=("a", "b", "c"), quorum=2), 2, "quorum 2 of 3 members always accepts with 2 classes"),
+        (Tier(members=("a", "b", "c"), quorum=2), 2, "quorum 2 of 3 models always accepts with 2 classes"),
         (Tier(members=("a", "b"), rule="score", threshold=0.1), 5, "threshold 0.1 always accepts"),
         (Tier(members=("a", "b", "c"), quorum=3), 2, ""),
         (Tier(members=("a", "b", "c"), quorum=2), 3, ""),

@@ -182,7 +182,7 @@ def test_a_group_is_not_certified_on_where_it_was_searched() -> None:
         replace(predictions, splits=np.roll(predictions.splits, 1))
     front = coe.search(predictions, COSTS, "large", 0.02)
     other_rows = replace(predictions, items=np.char.add("new", predictions.items), splits=predictions.splits[::-1])
-    with pytest.raises(InvalidInput, match="must hold no item that cascades were chosen on"):
+    with pytest.raises(InvalidInput, match="must not contain items that were used to select the cascades"):
         coe.certify(front, other_rows)
 
 

@@ -211,7 +211,7 @@ def test_somebody_elses_similarity_by_dotted_path() -> None:
     exact = rule("similarity:operator:eq")
     outputs = Outputs(np.array([[0, 0, 1]]), texts=("x", "y"))
     assert exact(outputs).score[0] == pytest.approx(1 / 3)
-    with pytest.raises(InvalidInput, match="needs the texts"):
+    with pytest.raises(InvalidInput, match="needs the text"):
         rule("similarity")(Outputs(np.array([[0, 0]])))
 
 

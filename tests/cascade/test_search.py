@@ -46,7 +46,7 @@ def test_when_the_small_models_cost_as_much_one_model_is_best() -> None:
     dear = {**COST, "small": 1.9, "middle": 1.9, "other": 1.9}
     front = search(factories.table(n=2000), constant(dear), "large", 0.03, DELTA, PLAIN, claim="loss")
     assert front.chosen.cascade.in_words == "large"
-    assert front.verdict.startswith("Nothing cheaper than large ($2,000.00 per 1,000 queries)")
+    assert front.verdict.startswith("No cascade cheaper than large ($2,000.00 per 1,000 queries)")
 
 
 def test_the_result_names_both_prices() -> None:
@@ -58,7 +58,7 @@ def test_the_result_names_both_prices() -> None:
 def test_the_reference_is_chosen_where_the_sample_is_too_small() -> None:
     front = search(factories.table(n=80), PRICES, "large", 0.01, 0.05, PLAIN, claim="loss")
     assert front.chosen == front.alone
-    assert front.explain().startswith("Nothing cheaper than large")
+    assert front.explain().startswith("No cascade cheaper than large")
 
 
 @pytest.mark.parametrize("claim", ["excess", "loss", "disagreement"])

@@ -68,7 +68,9 @@ def test_a_front_is_not_certified_on_the_items_it_was_searched_on(known: bool) -
 def test_a_cascade_does_not_compete_on_items_that_it_was_chosen_on() -> None:
     table = factories.table(n=2000)
     known = factories.cascade().model_copy(update={"chosen_on": (items_of(table.split("calibration")),)})
-    with pytest.raises(InvalidInput, match="the calibration split must hold no item.*got 500 of 500.*train the gates"):
+    with pytest.raises(
+        InvalidInput, match="the calibration split must not contain items.*got 500 of 500.*retrain the gates"
+    ):
         search(table, COST, "large", max_loss=0.05, extra=[known])
 
 
@@ -99,5 +101,5 @@ def test_a_cascade_remembers_what_it_was_chosen_on() -> None:
     table = factories.table(n=2000)
     certified = calibrate(factories.cascade(), table, "large", 0.05, 0.05)
     assert calibrate(certified, table, "large", 0.05, 0.05).chosen_on == certified.chosen_on
-    with pytest.raises(InvalidInput, match="must hold no item that cascades were chosen on"):
+    with pytest.raises(InvalidInput, match="must not contain items that were used to select the cascades"):
         calibrate(certified, swapped(table), "large", 0.05, 0.05)

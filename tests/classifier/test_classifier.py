@@ -124,7 +124,7 @@ def test_labels_with_a_space_behind_them_are_no_class_of_their_own() -> None:
     x, y = make_classification(1500, random_state=0)
     labels = np.where(np.arange(1500) % 2, np.array(["no", "yes"])[y], np.array(["no ", "yes "])[y])
     with pytest.warns(
-        UserWarning, match="y has labels that differ only in spaces or in forms of a letter: 'no ', 'yes '"
+        UserWarning, match="y has labels that differ only in surrounding spaces or Unicode normalization: 'no ', 'yes '"
     ):
         fitted = CascadeClassifier(ESTIMATORS, max_loss=0.1, costs=COSTS, random_state=0).fit(x, labels)
     assert fitted.classes_.tolist() == ["no", "yes"]
@@ -144,7 +144,7 @@ def test_an_estimator_that_never_finds_a_rare_class_is_not_chosen() -> None:
 def test_too_few_rows_leave_the_reference_alone(tmp_path: Path) -> None:
     x, y = make_classification(200, random_state=0)
     with pytest.warns(
-        UserWarning, match="200 rows are too few to certify a loss of at most 1.00%: it takes at least 871."
+        UserWarning, match="200 rows are too few to certify a loss of at most 1.00%: at least 871 are needed."
     ):
         fitted = CascadeClassifier(ESTIMATORS, costs=COSTS).fit(x, y)
     assert fitted.certificate_ is None
@@ -181,10 +181,10 @@ def test_estimators_without_names_are_called_after_their_class(digits: Any) -> N
     [
         ({"estimators": []}, "at least one classifier"),
         ({"estimators": [GaussianNB]}, "estimators must be classifiers"),
-        ({"estimators": [("a", GaussianNB()), ("a", GaussianNB())]}, "two estimators are called 'a'"),
-        ({"reference": "rigde"}, "'rigde' is none of the estimators: bayes, ridge, neighbours"),
-        ({"costs": {"bayes": 1.0}}, "costs lack ridge, neighbours"),
-        ({"max_loss": 1}, "max_loss must lie between 0 and 1"),
+        ({"estimators": [("a", GaussianNB()), ("a", GaussianNB())]}, "two estimators are named 'a'"),
+        ({"reference": "rigde"}, "'rigde' is not one of the estimators: bayes, ridge, neighbours"),
+        ({"costs": {"bayes": 1.0}}, "costs has no entry for ridge, neighbours"),
+        ({"max_loss": 1}, "max_loss must be between 0 and 1"),
     ],
 )
 def test_wrong_parameters_are_named(changes: dict[str, Any], message: str, digits: Any) -> None:
@@ -235,7 +235,7 @@ def test_saving_again_keeps_the_promises_of_the_folder(model: CascadeClassifier,
     model.save(tmp_path)
     assert "7/s" in path.read_text()
     path.write_text(path.read_text().replace("bayes:", "other:"))
-    with pytest.raises(InvalidInput, match="names other models"):
+    with pytest.raises(InvalidInput, match="lists different models"):
         model.save(tmp_path)
 
 
@@ -285,7 +285,7 @@ def test_mixed_columns_with_gaps_are_fitted_saved_and_answered_alike(tmp_path: P
 def test_rows_that_no_file_holds_are_not_saved(model: CascadeClassifier, tmp_path: Path) -> None:
     fitted = copy(model)
     fitted._held_back = np.array([["Rome", {}]] * len(model._held_back[1].labels), dtype=object), model._held_back[1]
-    with pytest.raises(InvalidInput, match="column 'x1': must hold one value in each cell"):
+    with pytest.raises(InvalidInput, match="column 'x1': must contain one value per cell"):
         fitted.save(tmp_path / "saved")
     assert not (tmp_path / "saved").exists()
 
@@ -336,9 +336,9 @@ def test_a_rare_class_is_promised_certified_and_saved(tmp_path: Path) -> None:
     promise = coe.open(model.save(tmp_path)).file.promise
     assert promise is not None
     assert promise.each_class == {"no": 0.05}
-    with pytest.raises(ValueError, match="max_class_loss names 'yes', which is no label in y: fine, no"):
+    with pytest.raises(ValueError, match="max_class_loss names 'yes', which is not a label in y: fine, no"):
         CascadeClassifier(ESTIMATORS, max_class_loss={"yes": 0.05}, **options).fit(x, y)
-    with pytest.raises(ValueError, match="max_class_loss must lie between 0 and 1, got 5"):
+    with pytest.raises(ValueError, match="max_class_loss must be between 0 and 1, got 5"):
         CascadeClassifier(ESTIMATORS, max_class_loss=5, **options).fit(x, y)
 
 

@@ -62,7 +62,7 @@ def test_the_groups_reach_the_certificate_and_the_saved_project(tmp_path: Path, 
     assert model.certificate_.items == 3 * model.certificate_.groups.number
     held_out = coe.open(model.save(tmp_path)).predictions().split("certification")
     assert held_out.group_count == model.certificate_.groups.number
-    with pytest.raises(InvalidInput, match="must name the groups that `fit` got"):
+    with pytest.raises(InvalidInput, match="must name the groups that were passed to `fit`"):
         model.fit(frame, y).save(tmp_path)
 
 
@@ -70,7 +70,7 @@ def test_the_groups_reach_the_certificate_and_the_saved_project(tmp_path: Path, 
 def test_too_few_groups_are_told_with_the_number_that_it_takes(reference: str) -> None:
     x, y, patient = visits(40, 50)
     with pytest.warns(
-        UserWarning, match="40 groups are too few to certify a loss of at most 5.00%: it takes at least 169"
+        UserWarning, match="40 groups are too few to certify a loss of at most 5.00%: at least 169 are needed"
     ):
         model = cascade(KNeighborsClassifier(1), reference=reference).fit(x, y, groups=patient)
     assert model.cascade_.members == ("large",)
@@ -109,7 +109,7 @@ def test_frozen_estimators_leave_all_rows_to_search_and_certificate(tmp_path: Pa
     x, y, _ = visits(400, 1)
     model = cascade(FrozenEstimator(FITTED), FrozenEstimator(FITTED)).fit(x, y)
     assert len(coe.open(model.save(tmp_path)).predictions()) == 400
-    with pytest.raises(ValueError, match="small was fitted on classes that y does not have: 0"):
+    with pytest.raises(ValueError, match="small was fitted on classes that are not in y: 0"):
         model.fit(x, y + 1)
 
 

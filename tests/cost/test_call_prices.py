@@ -68,18 +68,18 @@ def test_without_tokens_the_workloads_lengths_count_and_a_price_per_call_needs_n
     per_call = PRICE.model_copy(update={"usd_per_million_prompt_tokens": 0.0, "usd_per_million_completion_tokens": 0.0})
     found = call_prices(table(tokens=False), pool(), profiles(), prices(per_call), None, 4.0)
     assert found.mean()["large"] == pytest.approx(0.001)
-    with pytest.raises(InvalidInput, match="apis: big-1: is priced by the token, and nobody counted them"):
+    with pytest.raises(InvalidInput, match="apis: big-1: is priced per token, but no token counts are available"):
         call_prices(table(tokens=False), pool(), profiles(), prices(), factories.workload(), 4.0)
 
 
 def test_a_hosted_member_that_nobody_prices_is_refused_with_file_key_and_remedy() -> None:
-    with pytest.raises(InvalidInput, match=r"profiles: large: has a profile on API.*give the pool file with --pool"):
+    with pytest.raises(InvalidInput, match=r"profiles: large: has a profile on API.*pass the pool file with --pool"):
         call_prices(table(), None, profiles(), prices(), None, 4.0)
     other = PRICE.model_copy(update={"model": "other-1"})
     with pytest.raises(InvalidInput, match=r"my.yaml: apis: big-1: has no price.*add it to my.yaml under apis"):
         call_prices(table(), pool(), profiles(), prices(other), None, 4.0, "my.yaml")
     both = Profiles(profiles=(*profiles().profiles, factories.profile("large", "T4", 0.02)))
-    with pytest.raises(InvalidInput, match="nothing says which model it is"):  # not silently at the price of a node
+    with pytest.raises(InvalidInput, match="its API model name is unknown"):  # not silently at the price of a node
         call_prices(table(), None, both, prices(), None, 4.0)
 
 

@@ -30,7 +30,9 @@ def test_service_time_is_linear_between_what_was_measured() -> None:
 
 
 def test_nothing_is_extrapolated() -> None:
-    with pytest.raises(InvalidInput, match="ends at batch size 16, got a batch of 17; profile larger batches"):
+    with pytest.raises(
+        InvalidInput, match="covers batch sizes only up to 16, got a batch of 17; profile larger batches"
+    ):
         service_s(LINEAR, 17)
 
 

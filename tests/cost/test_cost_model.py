@@ -66,8 +66,8 @@ def test_members_that_cannot_be_priced_are_all_named() -> None:
     with pytest.raises(InvalidInput) as caught:
         unit_costs(["m", "other"], profiles, Prices(offers=(T4,)))
     big, unknown = caught.value.problems
-    assert "profiles: m: fits on no offered accelerator that has a quota, got 17 GiB" in str(big)
-    assert "profiles: other: has no profile on any offered accelerator" in str(unknown)
+    assert "profiles: m: does not fit on any available accelerator with a nonzero quota, got 17 GiB" in str(big)
+    assert "profiles: other: has no profile on any available accelerator" in str(unknown)
 
 
 def test_a_usage_line_is_hours_times_price() -> None:

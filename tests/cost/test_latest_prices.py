@@ -89,7 +89,7 @@ def test_a_later_release_ships_newer_prices_than_those_fetched_before(published:
 def test_what_is_no_such_list_changes_nothing(published: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (published / "initial-prices.json").write_text('{"prices": []}')
     assert renew(published / "initial-prices.json") == InvalidInput.exit_code
-    assert "has no prices of machines" in capsys.readouterr().err
+    assert "contains no instance prices" in capsys.readouterr().err
     (published / "mine.csv").write_text("a,b")
     assert renew(published / "mine.csv") == InvalidInput.exit_code
     assert "keep their names: model_prices_and_context_window.json" in capsys.readouterr().err

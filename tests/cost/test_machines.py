@@ -34,15 +34,15 @@ def test_a_machine_of_ones_own_is_described() -> None:
 @pytest.mark.parametrize(
     ("machines", "said"),
     [
-        pytest.param(["aws/g6.xlrge"], "is no machine of the price list, got 'aws/g6.xlrge'; did you mean", id="typo"),
+        pytest.param(["aws/g6.xlrge"], "is not an instance type in the price list, got 'aws/g6.xlrge'; did you mean", id="typo"),
         pytest.param(["g6.xlarge"], "did you mean aws/g6.xlarge", id="without-provider"),
-        pytest.param(["my-box"], "describe a machine of your own: {my-box: {vcpus: 8", id="unlisted"),
+        pytest.param(["my-box"], "describe a custom instance type: {my-box: {vcpus: 8", id="unlisted"),
         pytest.param([{"aws/c7i.large": "cheap"}], "must be a price in dollars per hour, got 'cheap'", id="no-price"),
         pytest.param([{"aws/c7i.large": -1}], "machines[0].aws/c7i.large: usd_per_hour", id="negative"),
         pytest.param([{"aws/c7i.large": {"quto": 3}}], "quto", id="unknown-key"),
-        pytest.param(["aws/c7i.large", "aws/c7i.large"], "'c7i.large' is there twice", id="twice"),
-        pytest.param(["laptop", "aws/c7i.large"], "'laptop' stands alone", id="mixed"),
-        pytest.param([], "must name at least one", id="none"),
+        pytest.param(["aws/c7i.large", "aws/c7i.large"], "'c7i.large' is listed twice", id="twice"),
+        pytest.param(["laptop", "aws/c7i.large"], "'laptop' cannot be combined with other entries", id="mixed"),
+        pytest.param([], "must list at least one", id="none"),
     ],
 )  # fmt: skip
 def test_what_cannot_be_resolved_is_refused_with_a_remedy(machines: list, said: str) -> None:
@@ -99,5 +99,8 @@ def test_no_router_is_added_in_another_region() -> None:
         {name: {"usd_per_hour": 1.0, "region": "eu-central-1"}} for name in ("aws/g6.xlarge", "aws/c7i.xlarge")
     )
     assert [offer.node_type for offer in offers([gpu, plain]).offers] == ["g6.xlarge", "c7i.xlarge"]
-    with pytest.raises(InvalidInput, match=r"machines: need one in eu-central-1 for the router.*add it with its price"):
+    with pytest.raises(
+        InvalidInput,
+        match=r"machines: the router needs an on-demand, CPU-only instance type in eu-central-1.*add one with its price",
+    ):
         offers([gpu])

@@ -71,7 +71,7 @@ def test_skypilot_zones_at_one_price_are_one_offer() -> None:
     }
     assert offers["1x_A100-80GB_SECURE-spot-US"].usd_per_hour == 1.19
     assert offers["8x_A100-80GB-SXM_SECURE"].accelerator == "A100-80GB"
-    assert "2 rows say the same" in notes
+    assert "2 duplicate rows were merged" in notes
 
 
 def test_skypilot_zones_with_prices_of_their_own_keep_their_names() -> None:
@@ -144,7 +144,7 @@ def test_full_stack_tables() -> None:
     assert offers["p4d.24xlarge"].accelerator == "A100-40GB"
     assert offers["p4d.24xlarge-spot"].usd_per_hour == 9.83
     assert offers["runpod-8xA40"].provider == "RunPod"
-    assert "4 x $0.29 against $1.44" in notes
+    assert "4 x $0.29 versus $1.44" in notes
     assert offers["cudo-compute-4xA4000"].usd_per_hour == 1.44
     serverless, _, _ = read("fullstack-serverless", "fullstack_serverless.csv")
     assert {o.market for o in serverless.values()} == {"serverless"}
@@ -252,12 +252,12 @@ def test_what_is_imported_can_be_written_and_read_again(kind: str, name: str, as
 @pytest.mark.parametrize(
     ("kind", "name", "old", "new", "told"),
     [
-        ("skypilot", "skypilot_lambda_vms.csv", "Price,Region", "Cost,Region", "lacks the columns Price"),
+        ("skypilot", "skypilot_lambda_vms.csv", "Price,Region", "Cost,Region", "is missing the columns Price"),
         ("skypilot", "skypilot_lambda_vms.csv", "16.0,0.2,", "16.0,-0.2,", "vms.csv:2: Price: must be > 0, got -0.2"),
         ("skypilot", "skypilot_lambda_vms.csv", "16.0,0.2,", "16.0,0,", "Price: must be > 0, got 0"),
         ("skypilot", "skypilot_lambda_vms.csv", "16.0,0.2,", "16.0,€0.2,", "'€0.2'; prices must be in US dollars"),
         ("skypilot", "skypilot_lambda_vms.csv", "16.0,0.2,", "16.0,nan,", "Price: must be a finite number, got nan"),
-        ("skypilot", "skypilot_lambda_vms.csv", ",V100,8.0", ",V100,8.5", "must be a whole number, got 8.5"),
+        ("skypilot", "skypilot_lambda_vms.csv", ",V100,8.0", ",V100,8.5", "must be an integer, got 8.5"),
         ("skypilot", "skypilot_lambda_vms.csv", "A6000,1.0", "A60OO,1.0", "'A60OO'; did you mean A6000"),
         ("skypilot", "skypilot_lambda_vms.csv", "0.2,us-east-1,,", "0.2,us-east-1,", "must have 9 cells"),
         ("gpuhunt", "gpuhunt_lambdalabs.csv", "i1,us,0.5", "i1,us,", "price: is missing"),
@@ -269,7 +269,7 @@ def test_what_is_imported_can_be_written_and_read_again(kind: str, name: str, as
             "True or False, got 'no'",
         ),
         ("gpuhunt", "gpuhunt_lambdalabs.csv", "i2,us,1.0,30,240,2", "i1,us,0.7,30,240,1", "'i1' has 2 prices"),
-        ("fullstack", "fullstack.csv", "GPU RAM", "Name", "every column needs its own name"),
+        ("fullstack", "fullstack.csv", "GPU RAM", "Name", "every column needs a unique name"),
         ("fullstack", "fullstack.csv", "Volta,1,16", "Volta,0.5,16", "GPUs: must be >= 1, got 0.5"),
         ("litellm", "litellm.json", "6e-08", "-6e-08", "must be a number >= 0, got -6e-08"),
         ("litellm", "litellm.json", "6e-08", '"free"', "must be a number >= 0"),
@@ -335,9 +335,9 @@ def test_a_damaged_file_is_read_or_refused_and_never_breaks_us(
 @pytest.mark.parametrize(
     ("asked", "told"),
     [
-        (PriceOptions(providers=("lambda",)), "give --date"),
-        (PriceOptions(day="yesterday", providers=("lambda",)), "--date: must be a day"),
-        (PriceOptions(day="2026-11-01"), "give --provider once"),
+        (PriceOptions(providers=("lambda",)), "pass --date"),
+        (PriceOptions(day="yesterday", providers=("lambda",)), "--date: must be a date"),
+        (PriceOptions(day="2026-11-01"), "pass --provider once"),
         (PriceOptions(day="2026-11-01", providers=("lambda",), regions=("mars",)), "--region mars"),
         (PriceOptions(day="2026-11-01", providers=("lambda",), accelerators=("H200",)), "--accelerator H200"),
     ],
@@ -357,7 +357,7 @@ def test_choosing_rows() -> None:
 def test_unknown_names_beside_those_asked_for_are_told() -> None:
     offers, _, notes = read(CLOUDS, "cloud_vm.csv", accelerators=("T4",), skip_unusable=True)
     assert set(offers) == {"g4dn.xlarge"}
-    assert "not known were left out, too: inferentia" in notes
+    assert "unknown accelerators were also skipped: inferentia" in notes
 
 
 # --- Names and helpers ------------------------------------------------------------------------------------------------
@@ -425,8 +425,8 @@ def test_own_machines_are_amortised(tmp_path: Path) -> None:
     assert cpu.usd_per_hour == pytest.approx(400 / 8766)
     for old, new, told in (
         ("10000,4", "10000,0", "years: must be > 0, got 0"),
-        ("NVIDIA L4,2", "NVIDIA L4,1.5", "must be a whole number, got 1.5"),
-        ("NVIDIA L4,2", ",2", "must be named exactly where"),
+        ("NVIDIA L4,2", "NVIDIA L4,1.5", "must be an integer, got 1.5"),
+        ("NVIDIA L4,2", ",2", "must be set if and only if"),
         ("NVIDIA L4", "L5", "'L5'; did you mean"),
     ):
         (tmp_path / "bad.csv").write_text(path.read_text().replace(old, new, 1))
@@ -437,9 +437,9 @@ def test_own_machines_are_amortised(tmp_path: Path) -> None:
 def test_two_files_with_the_same_names_are_not_mixed_up(tmp_path: Path) -> None:
     _, prices, _ = read("litellm", "litellm.json")
     files.write(tmp_path / "a.yaml", prices)
-    with pytest.raises(InvalidInput, match="two prices of the hosted model 'ai21.j2-mid-v1 of bedrock'"):
+    with pytest.raises(InvalidInput, match="two prices for the hosted model 'ai21.j2-mid-v1 of bedrock'"):
         import_prices("yaml", [tmp_path / "a.yaml", tmp_path / "a.yaml"], PriceOptions())
-    with pytest.raises(InvalidInput, match="two offers of the name '"):
+    with pytest.raises(InvalidInput, match="two offers named '"):
         import_prices("yaml", [SNAPSHOT, SNAPSHOT], PriceOptions())
 
 
@@ -584,13 +584,13 @@ def test_import_prices_from_the_command_line(tmp_path: Path, capsys: pytest.Capt
     out = tmp_path / "prices.yaml"
     sample = str(SAMPLES / "skypilot_lambda_vms.csv")
     assert run(["import", "prices", "skypilot", sample, "--provider", "lambda", "-o", str(out)]) == 2
-    assert "give --date" in capsys.readouterr().err
+    assert "pass --date" in capsys.readouterr().err
     asked = ["--provider", "lambda", "--date", "2026-11-01", "--accelerator", "A6000", "--market", "on_demand"]
     assert run(["import", "prices", "skypilot", sample, *asked, "-o", str(out)]) == 0
     assert "2 offers" in capsys.readouterr().err
     assert {o.accelerator for o in files.read_prices(out).offers} == {"A6000"}
     assert run(["import", "prices", "skypilot", sample, *asked[:4], "--accelerator", "a100"]) == 2
-    assert "which one: A100-40GB or A100-80GB" in capsys.readouterr().err
+    assert "is ambiguous: specify A100-40GB or A100-80GB" in capsys.readouterr().err
     assert (
         run(["import", "prices", "skypilot", sample, *asked[:4], "--accelerator", "a100-sxm-40gb", "-o", str(out)]) == 0
     )

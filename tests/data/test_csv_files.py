@@ -49,18 +49,18 @@ def test_names_may_be_numbers_that_count(tmp_path: Path, header: str) -> None:
     [
         (
             "7,8.5,yes\n" + table(),
-            "d.csv:1: needs a line that names the columns, got 7,8.5,yes; .* such as f1,f2,label",
+            "d.csv:1: needs a header line, got 7,8.5,yes; .* such as f1,f2,label",
         ),
-        ("0,0,1\n0,1,0\n1,1,1\n", "needs a line that names the columns, got 0,0,1; .* such as f1,f2,label"),
-        ("1,14.2,1.7\n2,13.2,1.8\n1,13.1,2.3\n", "needs a line that names the columns, .* such as label,f2,f3"),
+        ("0,0,1\n0,1,0\n1,1,1\n", "needs a header line, got 0,0,1; .* such as f1,f2,label"),
+        ("1,14.2,1.7\n2,13.2,1.8\n1,13.1,2.3\n", "needs a header line, .* such as label,f2,f3"),
         (
             "Report of May,,\na,b,label\n" + table(),
-            "d.csv:1: must name the columns, and looks like a title, got Report of May",
+            "d.csv:1: must be the header, but looks like a title, got Report of May",
         ),
-        ("Report of May\na,b,label\n" + table(), "d.csv:2: must have 1 cells.*remove the lines above the names"),
+        ("Report of May\na,b,label\n" + table(), "d.csv:2: must have 1 cells.*remove the lines above the header"),
         (
             ",,b,label\n" + table(rows=[["7", *r] for r in ROWS]),
-            "must name every column, and numbers 1, 2 have no name",
+            "must name every column, but columns 1, 2 have no name",
         ),
     ],
     ids=["a class below", "indicators", "the label first", "title in a table", "title alone", "no names"],

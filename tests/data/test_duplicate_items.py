@@ -82,7 +82,7 @@ def test_copies_in_an_import_count_once_and_splits_are_drawn_among_contents(tmp_
     lines = [f"{i},a,{'a' if i % 5 else 'b'},hash{i % 100}" for i in range(1000)]
     (tmp_path / "answers.csv").write_text("item,label,answer:m,content\n" + "\n".join(lines))
     found = import_predictions("plain", tmp_path / "answers.csv", PredictionOptions())
-    assert "900 of 1000 rows are copies: each distinct content counts once" in found.notes
+    assert "900 of 1000 rows are duplicates: each distinct row counts once" in found.notes
     assert [int((found.table.splits == name).sum()) for name in SPLITS] == [0, 50, 25, 25]
     whole = import_predictions("plain", tmp_path / "answers.csv", PredictionOptions(sample="traffic")).table
     assert (len(whole), whole.sample) == (1000, "traffic")
@@ -93,7 +93,7 @@ def test_a_question_that_was_asked_twice_counts_once(tmp_path: Path) -> None:
     (tmp_path / "answers.csv").write_text("item_id,m\nq1,7\nq2,8\nq3,7\n")
     found = import_predictions("benchmarks.recorded.texts:read", tmp_path, PredictionOptions())
     assert found.table.items.tolist() == ["q1", "q2"]
-    assert "1 of 3 rows are copies: each distinct content counts once" in found.notes
+    assert "1 of 3 rows are duplicates: each distinct row counts once" in found.notes
 
 
 ROWS = st.lists(st.tuples(st.integers(0, 5), st.integers(0, 2), st.sampled_from(SPLITS)), min_size=1, max_size=30)

@@ -79,7 +79,7 @@ def test_other_rows_of_a_group_in_the_training_are_left_out(tmp_path: Path, endi
     path, training = saved(visits(), tmp_path / f"rows.{ending}"), tmp_path / f"train.{ending}"
     data = read_data(path, group="patient", trained_on=[saved(visits(30, first=50), training)])
     assert {int(group) for group, _ in split_of_groups(data)} == set(range(50))
-    assert "50 rows left out: a model was trained on them or their group" in str(data.found)
+    assert "50 rows excluded: a model was trained on them or their group" in str(data.found)
     with pytest.raises(InvalidInput, match=f"train.{ending}: needs the column 'patient'"):
         read_data(path, group="patient", trained_on=[saved(visits().drop(columns="patient"), training)])
 
@@ -88,7 +88,7 @@ def test_other_rows_of_a_group_in_the_training_are_left_out(tmp_path: Path, endi
     ("changes", "options", "message"),
     [
         ({}, {"group": "patients"}, "has no column 'patients' of groups; did you mean 'patient'"),
-        ({}, {"group": "label", "label": "label"}, "cannot have its labels as groups"),
+        ({}, {"group": "label", "label": "label"}, "cannot use the label column as the group column"),
         ({"patient": [1, 2, None] * 100}, {"group": "patient"}, "rows.csv:4: patient: every row needs a group"),
         ({"split": ["test", "certification"] * 150}, {"group": "patient"}, "got '0' in test and in certification"),
     ],

@@ -56,6 +56,6 @@ def test_the_likeliest_is_proposed_in_yaml(tmp_path: Path, table: str, label: st
 def test_a_text_that_would_fill_the_memory_is_refused_by_its_row(tmp_path: Path) -> None:
     (tmp_path / "d.csv").write_text("text,label\nshort,a\n" + "x" * 1_000_001 + ",b\n")
     with pytest.raises(
-        InvalidInput, match=r"d.csv:3: text: must be a text of at most 1,000,000 characters, got 1,000,001"
+        InvalidInput, match=r"d.csv:3: text: must be text of at most 1,000,000 characters, got 1,000,001"
     ):
         read_rows(tmp_path / "d.csv")

@@ -134,7 +134,7 @@ def test_indicators_lists_of_one_label_and_excels_first_line_are_read(tmp_path: 
     data = read_data(written(tmp_path / "d.jsonl", "\n".join(map(json.dumps, rows))))
     assert data.classes == ("negative", "positive")
     rows[1]["label"] = ["negative", "short"]
-    with pytest.raises(InvalidInput, match=r"d.jsonl:2: label: every row needs one label, got 2 of them"):
+    with pytest.raises(InvalidInput, match=r"d.jsonl:2: label: every row needs exactly one label, got 2 labels"):
         read_data(written(tmp_path / "d.jsonl", "\n".join(map(json.dumps, rows))))
 
 
@@ -231,7 +231,7 @@ def test_classes_that_may_be_one_are_named(tmp_path: Path) -> None:
 def test_a_misspelt_label_is_named(tmp_path: Path) -> None:
     rows = "".join(f"{n},1,{'loyal' if n % 2 else 'new'}\n" for n in range(20))
     found = read_data(written(tmp_path / "d.csv", f"f,g,segment\n{rows}20,1,loyall\n")).found
-    assert "classes with one row alone: loyall\n" in str(found)
+    assert "classes with only one row: loyall\n" in str(found)
 
 
 def test_an_empty_cell_makes_no_column_of_labels(tmp_path: Path) -> None:
@@ -243,53 +243,53 @@ REFUSED = {
     "no label": (
         "f0,f1\n1,2\n3,4",
         {},
-        "d.csv: has no column that is plainly the labels, got f0, f1; rows without labels need the promise differs; "
-        "if it has labels, name it: `data: {file: d.csv, label: f1}`",
+        "d.csv: has no obvious label column, got f0, f1; unlabeled data needs `differs` under `promise`; "
+        "if it has labels, select one: `data: {file: d.csv, label: f1}`",
     ),
     "the likeliest labels": (
         "age,left,city,size\n30,0,1,2\n40,1,2,2\n50,0,3,2",
         {},
-        "name it: `data: {file: d.csv, label: left}`",
+        "select one: `data: {file: d.csv, label: left}`",
     ),
     "a kind of goods": (
         "category,price,churn\n0,1.5,0\n1,2.5,1\n2,3.5,0",
         {},
-        "several columns that may hold the labels, got churn, category; name it: `data: {file: d.csv, label: churn}`",
+        "several columns that could be the labels, got churn, category; select one: `data: {file: d.csv, label: churn}`",
     ),
     "no header": (
         "5.1,rose,3\n4.9,lily,2\n6.3,rose,1",
         {},
-        "d.csv:1: needs a line that names the columns, got 5.1,rose,3; put one before the first row, such as f1,label,f3",
+        "d.csv:1: needs a header line, got 5.1,rose,3; add one before the first row, such as f1,label,f3",
     ),
-    "two labels": ("class,target,f\na,b,1", {}, "several columns that may hold the labels, got target, class"),
+    "two labels": ("class,target,f\na,b,1", {}, "several columns that could be the labels, got target, class"),
     "wrong name": ("f0,kind\n1,a", {"label": "kinds"}, "has no column 'kinds' of labels; did you mean 'kind'?"),
     "not a number": (
         "f,label\n" + "1,a\n2,b\n" * 40 + "l2,a",
         {},
-        "d.csv:82: f: must be a number, as nearly all of the column, got 'l2'; correct it, or remove the row",
+        "d.csv:82: f: must be a number, like almost all values in this column, got 'l2'; correct it, or remove the row",
     ),
     "infinite": ("f,label\n1,a\ninf,b", {}, "d.csv:3: f: must be a finite number, got 'inf'"),
     "no label in a row": ("f,label\n1,a\n2,", {}, "d.csv:3: label: every row needs a label, got an empty cell"),
-    "a quantity": ("f,label\n1,0.5\n2,0.7", {}, "d.csv:2: label: labels are names or whole numbers, got '0.5'"),
+    "a quantity": ("f,label\n1,0.5\n2,0.7", {}, "d.csv:2: label: labels must be names or integers, got '0.5'"),
     "thousands or decimals": (
         "f;g;kind\n1,500;2;a\n2;0;b",
         {},
-        "d.csv:2: f: numbers have a decimal point, got '1,500'",
+        "d.csv:2: f: numbers must use a decimal point, got '1,500'",
     ),
     "points between thousands": (
         "f;g;kind\n987;0,5;a\n1.234;1,5;b",
         {},
-        "d.csv:3: f: numbers have no points where others have decimal commas, as those in g, got '1.234'; save them",
+        "d.csv:3: f: numbers must not contain points, because g uses decimal commas, got '1.234'; save them",
     ),
-    "short row": ("f,label\n1,a\n2", {}, "d.csv:3: must have 2 cells, as line 1 has, got 1"),
+    "short row": ("f,label\n1,a\n2", {}, "d.csv:3: must have 2 cells, like line 1, got 1"),
     "open quote": ('f,label\n1,a\n2,"b\n3,c', {}, "is not valid CSV, got unexpected end of data; is a quotation mark"),
-    "column twice": ("f,f,label\n1,2,a", {}, "d.csv:1: every column needs its own name, got 'f' more than once"),
+    "column twice": ("f,f,label\n1,2,a", {}, "d.csv:1: every column needs a unique name, got 'f' more than once"),
     "split": (
         "f,label,split\n1,a,dev",
         {},
-        "d.csv:2: split: must be among train, calibration, certification, test, got 'dev'",
+        "d.csv:2: split: must be one of train, calibration, certification, test, got 'dev'",
     ),
-    "nothing": ("", {}, "needs a line that names the columns, and at least one row, got an empty file"),
+    "nothing": ("", {}, "needs a header line and at least one row, got an empty file"),
 }
 
 
@@ -302,7 +302,7 @@ def test_what_cannot_be_read_is_named(tmp_path: Path, text: str, options: dict[s
 
 def test_an_unknown_format_lists_the_known(tmp_path: Path) -> None:
     with pytest.raises(
-        InvalidInput, match=r"in no format that is read as data, got '.ods'; known are .csv, .tsv, .parquet"
+        InvalidInput, match=r"not in a supported data format, got '.ods'; supported: .csv, .tsv, .parquet"
     ):
         read_data(written(tmp_path / "d.ods", "f,label"))
     with pytest.raises(InvalidInput, match="did you mean .*d.ods"):
@@ -322,11 +322,13 @@ def test_copies_and_training_rows_are_left_out_and_told(tmp_path: Path) -> None:
     assert data.found is not None
     assert (data.found.rows, data.found.trained_on, data.found.copies) == (3500, 1500, 0)
     assert str(read_data(whole).found).startswith(
-        "d.csv: 3,500 rows of 3 numbers, 2 classes in column 'label'\n500 copies left out: each distinct content counts once\n"
+        "d.csv: 3,500 rows of 3 numbers, 2 classes in column 'label'\n500 duplicates excluded: each distinct row counts once\n"
     )
-    with pytest.raises(InvalidInput, match="has no row that no model was trained on; hold labelled rows back"):
+    with pytest.raises(
+        InvalidInput, match="has no held-out rows: a model was trained on every row; hold out labeled rows"
+    ):
         read_data(trained, trained_on=[whole])
-    with pytest.raises(InvalidInput, match=r"needs the columns of the data, and lacks width"):
+    with pytest.raises(InvalidInput, match=r"must have the same columns as the data, but is missing width"):
         read_data(whole, trained_on=[written(tmp_path / "other.csv", "height,depth,label\n1,2,a")])
 
 

@@ -17,22 +17,22 @@ POOL = Pool(classes=("cat", "dog"), input_shape=(1,), members=(Member(name="m", 
     [
         (
             ["tench", "cock", "hen"],
-            "take a model that was trained for these: it has 3 classes, none of them in the data",
+            "use a model trained on these classes: none of this model's 3 classes is in the data",
         ),
         (["cat", "dog", "hen"], "add rows with these labels"),
-        (["chat", "chien"], "name them in the model's own order"),
+        (["chat", "chien"], "list them in the model's order"),
     ],
 )
 def test_each_kind_of_mismatch_has_its_remedy(found: list[str], remedy: str) -> None:
-    with pytest.raises(InvalidInput, match=f"must have the classes of the data: cat, dog.*{remedy}"):
-        pool_classes(found, POOL, "member 'm'")
+    with pytest.raises(InvalidInput, match=f"must have the same classes as the data: cat, dog.*{remedy}"):
+        pool_classes(found, POOL, "model 'm'")
 
 
 def test_unnamed_classes_of_transformers_are_the_numbers_of_the_data() -> None:
     digits = POOL.model_copy(update={"classes": ("0", "1", "2")})
-    assert pool_classes(["LABEL_2", "LABEL_0", "LABEL_1"], digits, "member 'm'").tolist() == [2, 0, 1]
-    with pytest.raises(InvalidInput, match="must have the classes of the data: 1, 2"):
-        pool_classes(["LABEL_0", "LABEL_1"], POOL.model_copy(update={"classes": ("1", "2")}), "member 'm'")
+    assert pool_classes(["LABEL_2", "LABEL_0", "LABEL_1"], digits, "model 'm'").tolist() == [2, 0, 1]
+    with pytest.raises(InvalidInput, match="must have the same classes as the data: 1, 2"):
+        pool_classes(["LABEL_0", "LABEL_1"], POOL.model_copy(update={"classes": ("1", "2")}), "model 'm'")
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_unnamed_classes_of_transformers_are_the_numbers_of_the_data() -> None:
     ids=["names", "numbers from 0", "numbers from 1 are names already"],
 )
 def test_numbers_of_classes_become_names(names: list[str], said: list[str]) -> None:
-    assert with_names(np.array([1, 0]), names, "member 'm'").astype(str).tolist() == said
+    assert with_names(np.array([1, 0]), names, "model 'm'").astype(str).tolist() == said
 
 
 @pytest.mark.parametrize(
@@ -78,9 +78,11 @@ def test_letters_that_look_different_stay_different() -> None:
 
 
 def test_answers_in_several_spellings_are_one_class() -> None:
-    assert named(np.array(["cat", "cat ", "dog"]), POOL, "member 'm'").argmax(axis=1).tolist() == [0, 0, 1]
+    assert named(np.array(["cat", "cat ", "dog"]), POOL, "model 'm'").argmax(axis=1).tolist() == [0, 0, 1]
 
 
 def test_a_model_trained_on_two_spellings_of_a_class_is_refused() -> None:
-    with pytest.raises(InvalidInput, match="spelled alike.*'cat', 'cat '; train it on labels without them"):
-        pool_classes(["cat", "cat ", "dog"], POOL, "member 'm'")
+    with pytest.raises(
+        InvalidInput, match="differ only in surrounding spaces.*'cat', 'cat '; train it on cleaned labels"
+    ):
+        pool_classes(["cat", "cat ", "dog"], POOL, "model 'm'")

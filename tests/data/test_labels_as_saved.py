@@ -29,7 +29,7 @@ def test_a_class_label_keeps_its_indices_and_has_no_class_minus_one(tmp_path: Pa
     data = read_data(exported(tmp_path, [2, -1, 0, 2, -1], ["low", "medium", "high"]))
     assert data.classes == ("0", "2")
     assert (data.items.tolist(), data.y.tolist()) == (["1", "3", "4"], [1, 0, 1])
-    assert "2 rows left out: their label is -1" in str(data.found)
+    assert "2 rows excluded: their label is -1" in str(data.found)
 
 
 def test_names_do_not_replace_the_indices_that_earlier_releases_answered(tmp_path: Path) -> None:
@@ -44,7 +44,7 @@ def test_a_model_s_option_classes_may_still_hold_the_indices() -> None:
 
 @pytest.mark.parametrize(
     ("labels", "message"),
-    [([-1, -1], "is -1 in every row, which means unlabelled"), ([0, 2], "row 2: label: must be -1 or")],
+    [([-1, -1], "is -1 in every row, which means unlabeled"), ([0, 2], "row 2: label: must be -1 or")],
 )
 def test_a_class_label_without_usable_labels_is_refused(tmp_path: Path, labels: list[int], message: str) -> None:
     with pytest.raises(InvalidInput, match=message):
@@ -55,7 +55,7 @@ def test_minus_one_is_a_class_elsewhere(tmp_path: Path) -> None:
     np.savez(tmp_path / "signs.npz", x=np.eye(3), y=[1, -1, 1])
     for data in (read_data(tmp_path / "signs.npz"), read_data(exported(tmp_path, [1, -1, 1], None))):
         assert (data.classes, data.y.tolist()) == (("-1", "1"), [1, 0, 1])
-        assert "unlabelled" not in str(data.found)
+        assert "unlabeled" not in str(data.found)
     beside_zero = read_data(exported(tmp_path, [1, -1, 0], None))
     assert len(beside_zero) == 3
     assert "label -1 counts as a class" in str(beside_zero.found)
@@ -80,7 +80,7 @@ def test_texts_in_a_column_called_item_are_not_lost(tmp_path: Path) -> None:
 
     assert read("item,label", "red chair {n},{label}") == ("item",)
     assert read("item,text,label", "red chair {n},text {n},{label}") == ("text",)
-    with pytest.raises(InvalidInput, match="has texts in the column 'item'.*give it another name"):
+    with pytest.raises(InvalidInput, match="has text in the column 'item'.*rename the column"):
         read("item,state,label", "red chair {n},new,{label}")
 
 

@@ -25,7 +25,7 @@ def test_indicators_are_one_label(tmp_path: Path, truths: tuple[str, str], stem:
 
 def test_a_row_of_two_classes_is_refused(tmp_path: Path) -> None:
     (tmp_path / "d.csv").write_text("size,label_a,label_b\n1.5,1,0\n2.5,1,1\n")
-    with pytest.raises(InvalidInput, match="d.csv:3: label_a: every row needs one label, got label_a, label_b"):
+    with pytest.raises(InvalidInput, match="d.csv:3: label_a: every row needs exactly one label, got label_a, label_b"):
         read_rows(tmp_path / "d.csv")
 
 
@@ -40,7 +40,7 @@ def test_an_object_with_all_indicators(tmp_path: Path, label: str | None) -> Non
         assert [rows.classes[number] for number in rows.y] == ["up", "down"]
         assert rows.x.tolist() == [["good"], ["bad"]]
     (tmp_path / "d.jsonl").write_text(lines.replace('"up": 0.0', '"up": 1.0'))
-    with pytest.raises(InvalidInput, match="d.jsonl:2: cats: every row needs one label, got up, down"):
+    with pytest.raises(InvalidInput, match="d.jsonl:2: cats: every row needs exactly one label, got up, down"):
         read_rows(tmp_path / "d.jsonl", label)
 
 
@@ -56,5 +56,5 @@ def test_a_label_that_is_no_name_is_refused(tmp_path: Path) -> None:
     (tmp_path / "d.jsonl").write_text(
         '{"text": "Ann", "label": [[0, 3, "PER"]]}\n{"text": "Bob", "label": [[0, 3, "PER"]]}\n'
     )
-    with pytest.raises(InvalidInput, match="labels are names or whole numbers"):
+    with pytest.raises(InvalidInput, match="labels must be names or integers"):
         read_rows(tmp_path / "d.jsonl")

@@ -105,18 +105,24 @@ def test_times_are_times_where_the_file_says_so(tmp_path: Path) -> None:
 
 
 MISTAKES: dict[str, tuple[dict[str, Any], str]] = {
-    "missing": ({"city": None}, "i.city: must have a value, as in all rows of the data, got null"),
+    "missing": (
+        {"city": None},
+        "i.city: must have a value, because this column has no missing values in the data, got null",
+    ),
     "text for a number": ({"price": "cheap"}, 'i.price: must be a number, got "cheap"'),
-    "fraction": ({"number": 1.5}, "i.number: must be a whole number, as in the data, got 1.5"),
-    "65 bits": ({"number": 2**63}, "i.number: must be a whole number of at most 64 bits, got 9223372036854775808"),
+    "fraction": ({"number": 1.5}, "i.number: must be an integer, as in the data, got 1.5"),
+    "65 bits": ({"number": 2**63}, "i.number: must be an integer of at most 64 bits, got 9223372036854775808"),
     "truth for a number": ({"price": True}, "i.price: must be a number, got true"),
     "number for a truth": ({"is_new": 2}, "i.is_new: must be true or false, got 2"),
-    "number for a text": ({"city": 4}, "i.city: must be a text, got 4"),
+    "number for a text": ({"city": 4}, "i.city: must be a string, got 4"),
     "no date": ({"since": "soon"}, "i.since: must be a date or time such as 2024-03-01"),
-    "NaN": ({"price": float("nan")}, "i.price: must have a value, as in all rows of the data, got NaN"),
+    "NaN": (
+        {"price": float("nan")},
+        "i.price: must have a value, because this column has no missing values in the data, got NaN",
+    ),
     "infinity": ({"income": float("inf")}, "i.income: must be a finite number, got Infinity"),
-    "unknown": ({"town": "Rome"}, "i.town: is no column of the data"),
-    "half a letter": ({"city": "\ud800"}, "i.city: must hold no half of a surrogate pair"),
+    "unknown": ({"town": "Rome"}, "i.town: is not a column of the data"),
+    "half a letter": ({"city": "\ud800"}, "i.city: must not contain an unpaired surrogate"),
 }
 
 
@@ -152,7 +158,7 @@ def test_a_category_that_a_model_has_never_seen_is_told_with_its_row(tmp_path: P
     members = (Member(name="city", runner="sklearn", weights="city.skops"),)
     pool = Pool(classes=("0", "1"), input_shape=(1,), input_dtype="record", columns=data.columns, members=members)
     with pytest.raises(
-        InvalidInput, match=r"failed on the item '42', got ValueError: .*Turin.*; requests will have new"
+        InvalidInput, match=r"failed on the item '42', got ValueError: .*Turin.*; requests will also contain unseen"
     ):
         coe.predict(pool, tmp_path, data)
 
@@ -184,7 +190,7 @@ def test_members_get_what_they_were_trained_on(tmp_path: Path) -> None:
         np.testing.assert_array_equal(found.probs[:, number], model.predict_proba(parsed[columns]).astype(np.float32))
     net = Member(name="net", runner="torch", model="nets:small")
     with pytest.raises(
-        InvalidInput, match="runner 'torch' reads rows of numbers, and the data have others in city, sin"
+        InvalidInput, match="runner 'torch' needs numeric columns, but these are not numeric: city, sin"
     ):
         make_runner(net, pool, tmp_path)
     language = Member(name="mini", runner="openai", options={"model": "m", "base_url": "http://127.0.0.1"})

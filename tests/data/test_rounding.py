@@ -39,7 +39,7 @@ def test_a_column_whose_numbers_would_become_one_is_named(name: str, tmp_path: P
     write(tmp_path / name)
     with pytest.raises(
         InvalidInput,
-        match=f"{name}: {column}: has different numbers that would be one.*got 1700000... and 1700000...; subtract",
+        match=f"{name}: {column}: has distinct numbers that become equal.*got 1700000... and 1700000...; subtract",
     ):
         coe.read_data(tmp_path / name)
 
@@ -62,7 +62,7 @@ def test_numbers_over_a_wide_range_are_split_into_two_columns(tmp_path: Path) ->
     with pytest.raises(InvalidInput) as caught:
         coe.read_data(arrays(tmp_path / "d.npz", values))
     found = re.search(
-        r"make two columns of it, x\[:, 0\] // (\d+) and x\[:, 0\] % (\d+), for training", str(caught.value)
+        r"split it into two columns, x\[:, 0\] // (\d+) and x\[:, 0\] % (\d+), both in training", str(caught.value)
     )
     assert found is not None
     parts = np.stack([values // int(found[1]), values % int(found[2])], axis=1)
@@ -109,7 +109,7 @@ def test_data_made_in_python_are_checked_when_models_are_asked(tmp_path: Path) -
     pool = Pool(classes=("0", "1"), input_shape=(1,), members=(Member(name="m", runner="callable", model="late:late"),))
     ids = SECONDS.astype(str)
     data = coe.DataSet(SECONDS[:, None], SECONDS % 2, ids, np.full(300, "test"), features=("time",))
-    with pytest.raises(InvalidInput, match="data: time: has different numbers that would be one"):
+    with pytest.raises(InvalidInput, match="data: time: has distinct numbers that become equal"):
         coe.predict(pool, tmp_path, data)
 
 
@@ -137,5 +137,5 @@ def test_an_estimator_learns_from_times_and_is_saved_with_them_whole(tmp_path: P
 
 def test_a_row_number_that_may_be_another_ones_is_refused() -> None:
     assert row_numbers(np.array([[2**24 - 1]], dtype=np.float32), 2**25, "m").tolist() == [2**24 - 1]
-    with pytest.raises(InvalidInput, match=r"whole and in 0\.\.16777215, got 16777216"):
+    with pytest.raises(InvalidInput, match=r"integers in 0\.\.16777215, got 16777216"):
         row_numbers(np.array([[2**24 + 1]], dtype=np.float32), 2**25, "m")

@@ -46,5 +46,5 @@ def test_the_test_split_of_a_hugging_face_data_set_is_unlabelled(tmp_path):
 
 def test_where_labels_are_needed_the_refusal_names_the_way_without(tmp_path):
     (tmp_path / "a.csv").write_text("a,b\n1,2\n3,4\n")
-    with pytest.raises(InvalidInput, match="no labels; .*`differs: at most 1%`"):
+    with pytest.raises(InvalidInput, match="no label column; .*`differs: at most 1%`"):
         read_data(tmp_path / "a.csv", read_by=[["a", "b"]])

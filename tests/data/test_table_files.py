@@ -85,15 +85,15 @@ def test_a_mistake_in_a_part_is_shown_with_that_part(tmp_path: Path) -> None:
     with pytest.raises(InvalidInput, match="part-1.csv:3: label: every row needs a label"):
         read_data(tmp_path)
     plain_csv(TABLE.drop(columns="year"), tmp_path / "part-1.csv")
-    with pytest.raises(InvalidInput, match="part-1.csv: must have the columns of the other parts"):
+    with pytest.raises(InvalidInput, match="part-1.csv: must have the same columns as the other parts"):
         read_data(tmp_path)
 
 
 @pytest.mark.parametrize(
     ("names", "message"),
     [
-        (["train-00000-of-00001.parquet", "test-00000-of-00001.parquet"], "of one split"),
-        (["train/0.parquet", "rest/0.parquet"], "of one split"),
+        (["train-00000-of-00001.parquet", "test-00000-of-00001.parquet"], "from one split"),
+        (["train/0.parquet", "rest/0.parquet"], "from one split"),
         (["part-0.parquet", "_delta_log/0.json"], "deleted and outdated rows"),
     ],
 )
@@ -109,7 +109,7 @@ def test_a_workbook_of_several_sheets_is_refused(tmp_path: Path) -> None:
     with pd.ExcelWriter(tmp_path / "t.xlsx") as book:
         for sheet in ("train", "test"):
             TABLE.to_excel(book, sheet_name=sheet)
-    with pytest.raises(InvalidInput, match="one sheet with content, got train, test"):
+    with pytest.raises(InvalidInput, match="one non-empty sheet, got train, test"):
         read_data(tmp_path / "t.xlsx")
 
 
@@ -140,8 +140,8 @@ def test_labels_of_savetxt_are_whole_numbers(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("cells", "message"),
     [
-        ([[1.0], [1.0, 2.0]], "lengths from 1 to 2; pad or cut"),
-        ([{"bytes": b"RIFF\0\0\0\0WAVE", "path": None}] * 2, "holds audio files.*from a function"),
+        ([[1.0], [1.0, 2.0]], "lengths from 1 to 2; pad or truncate sequences"),
+        ([{"bytes": b"RIFF\0\0\0\0WAVE", "path": None}] * 2, "contains audio files.*from a function"),
         ([{"a": 1}, {"a": 2}], "json_normalize"),
     ],
 )
@@ -155,5 +155,5 @@ def test_a_folder_of_audio_files_is_refused_as_that(tmp_path: Path) -> None:
     for name in ("yes", "no"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "1.wav").touch()
-    with pytest.raises(InvalidInput, match="holds audio files"):
+    with pytest.raises(InvalidInput, match="contains audio files"):
         read_data(tmp_path)

@@ -51,7 +51,7 @@ def test_a_replica_does_not_start_and_nothing_is_measured(tmp_path: Path, monkey
     with pytest.raises(Unavailable, match=OLD):
         loaded(function, placement(), str(tmp_path), device)
     monkeypatch.setattr(torch.version, "cuda", None)
-    with pytest.raises(Unavailable, match="is a build without CUDA.*COE_CPU_SHARE=1"):
+    with pytest.raises(Unavailable, match="was built without CUDA.*COE_CPU_SHARE=1"):
         loaded(pool, placement(), str(tmp_path), device)
 
 

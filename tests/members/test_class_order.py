@@ -52,7 +52,7 @@ def test_the_remedy_for_numbers_in_another_order_works_when_pasted(tmp_path: Pat
     numbers = np.digitize(X[:, 0], np.linspace(-0.5, 0.5, len(names) - 1))
     skops.io.dump(LogisticRegression(C=100).fit(X, numbers), tmp_path / "risk.skops")
     member = member_from("risk", "risk.skops", tmp_path)
-    with pytest.raises(InvalidInput, match="right answers") as refused:
+    with pytest.raises(InvalidInput, match="correct answers") as refused:
         accuracy(member, tmp_path, data)
     line = re.search(r"risk: \{.*\}", str(refused.value))
     assert line is not None
@@ -80,7 +80,7 @@ def test_an_order_is_doubted_only_where_another_is_plainly_right() -> None:
     ask(np.where(RNG.random(3000) < 0.45, labels, (labels + 1) % 3))  # weak
     ask((labels + 1) % 3, own=())  # wrong by the classes' own names
     ask((labels[:12] + 1) % 3, labels[:12])  # too few rows to tell
-    with pytest.raises(InvalidInput, match="0% right answers, and 100% in another"):
+    with pytest.raises(InvalidInput, match="0% correct answers, and 100% with another"):
         ask((labels + 1) % 3)
     swapped = np.where(labels == 2, 2, 1 - labels)
     with pytest.raises(InvalidInput, match=re.escape("classes: [low, high, medium]")):

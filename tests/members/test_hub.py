@@ -68,7 +68,7 @@ def test_a_model_on_this_machine_needs_no_hub(
     monkeypatch.setattr(type(get_session()), "send", away)
     model = runner(tmp_path, revision=commit if is_noted else commit[:7], engine="torch")
     model.load()
-    assert model.compare().startswith("answers as its pipeline")
+    assert model.compare().startswith("matches its pipeline")
     assert away.call_count == (0 if is_noted else 1)
 
 

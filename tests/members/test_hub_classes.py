@@ -12,7 +12,7 @@ from coe.types import Member, Pool
 
 def matched(labels: str, classes: str) -> ClassMap:
     pool = Pool(classes=classes.split("|"), input_shape=(1,), members=(Member(name="m"),))
-    return ClassMap.of(labels.split("|"), pool, "member 'm'")
+    return ClassMap.of(labels.split("|"), pool, "model 'm'")
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_labels_are_read_as_classes(labels: str, classes: str, read: str) -> Non
     ],
 )
 def test_labels_that_may_mean_several_things_are_refused(labels: str, classes: str) -> None:
-    with pytest.raises(InvalidInput, match="in the model's own order"):
+    with pytest.raises(InvalidInput, match="in the model's order"):
         matched(labels, classes)
 
 

@@ -75,7 +75,7 @@ def test_groups_cost_as_little_as_the_best_of_all_cuts(lengths: list[int], call:
 @pytest.mark.parametrize("problem", ["multi_label_classification", "regression"])
 def test_scores_that_are_no_choice_of_one_class_need_consent(tmp_path: Path, problem: str) -> None:
     model = saved(tmp_path / "m", problem_type=problem)
-    with pytest.raises(InvalidInput, match=f"must pick one class.*{problem}.*`top_label: true`"):
+    with pytest.raises(InvalidInput, match=f"must predict one class.*{problem}.*`top_label: true`"):
         answers(tmp_path, "m")
     assert answers(tmp_path, {"transformers": "m", "top_label": True}) == close(alone(*model))
 
@@ -85,7 +85,7 @@ def test_the_folder_of_a_training_is_refused_with_its_best_checkpoint(tmp_path: 
         saved(tmp_path / f"run/checkpoint-{step}")
     state = transformers.TrainerState(best_model_checkpoint="/elsewhere/checkpoint-500")
     state.save_to_json(str(tmp_path / "run/checkpoint-1000/trainer_state.json"))
-    with pytest.raises(InvalidInput, match="name the best: run/checkpoint-500"):
+    with pytest.raises(InvalidInput, match="use the best checkpoint: run/checkpoint-500"):
         answers(tmp_path, "run")
 
 
@@ -100,7 +100,7 @@ def test_zero_shot_scores_are_those_of_its_pipeline(tmp_path: Path, kind: str, c
     said = pipeline(TEXTS, list(words.values()), hypothesis_template="a {} film")
     expected = np.array([[one["scores"][one["labels"].index(word)] for word in words.values()] for one in said])
     assert answers(tmp_path, {"zero-shot": "m", "hypothesis": "a {} film", "classes": words}) == close(expected)
-    with pytest.raises(InvalidInput, match="needs words of its own for each class of the data: 0, 1"):
+    with pytest.raises(InvalidInput, match="needs a distinct description for each class of the data: 0, 1"):
         answers(tmp_path, {"zero-shot": "m"}, classes=("0", "1"))
 
 
@@ -127,7 +127,7 @@ def test_embeddings_with_a_head_answer_as_in_their_training(tmp_path: Path, pool
     before = fingerprint(member_from("m", form, tmp_path), tmp_path)
     skops.io.dump(head.fit(vectors[:, :4], np.resize(NAMES, len(TEXTS))), tmp_path / "head.skops")
     assert fingerprint(member_from("m", form, tmp_path), tmp_path) != before
-    with pytest.raises(InvalidInput, match="takes embeddings of 4 numbers, got 6"):
+    with pytest.raises(InvalidInput, match="takes embeddings of dimension 4, got 6"):
         answers(tmp_path, form | {"engine": "torch"})
 
 
@@ -200,7 +200,7 @@ def test_an_export_with_token_inputs_answers_as_its_original(tmp_path: Path, for
     together, first = (answers(tmp_path, "m/onnx/small.onnx", items)[0] for items in (TEXTS, TEXTS[:1]))
     assert together == pytest.approx(first, abs=1e-5)
     shutil.copy(graph, tmp_path)
-    with pytest.raises(InvalidInput, match="reads tokens, so it needs its tokenizer and config"):
+    with pytest.raises(InvalidInput, match="takes token ids, so it needs its tokenizer and config"):
         answers(tmp_path, "model.onnx")
 
 
@@ -222,7 +222,7 @@ def test_a_fast_engine_with_other_outputs_is_not_taken(tmp_path: Path, monkeypat
     monkeypatch.setattr(engines, "EXPORTED_BYTES", range(2**31))
     saved(tmp_path / "m")
     assert "(in torch)" in loaded(tmp_path, "m").compare()
-    with pytest.raises(InvalidInput, match="cannot run with `engine: onnxruntime`, got other outputs"):
+    with pytest.raises(InvalidInput, match="cannot run with `engine: onnxruntime`, got its outputs"):
         loaded(tmp_path, {"transformers": "m", "engine": "onnxruntime"})
 
 

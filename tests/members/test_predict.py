@@ -92,8 +92,8 @@ def test_predictions_are_the_members_own_words(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("function", "message"),
     [
-        ("logits", "member 'bad': must not return negative|member 'bad': must return rows that sum to 1"),
-        ("broken", "member 'bad': failed on the items 'i0' to 'i149', got KeyError: 'no such layer'"),
+        ("logits", "model 'bad': must not return negative|model 'bad': must return rows that sum to 1"),
+        ("broken", "model 'bad': failed on the items 'i0' to 'i149', got KeyError: 'no such layer'"),
     ],
 )
 def test_a_member_that_fails_is_named(folder: Path, function: str, message: str) -> None:
@@ -105,13 +105,13 @@ def test_a_member_that_fails_is_named(folder: Path, function: str, message: str)
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"x": None}, "lacks the arrays x.*data are x and y, and optionally items, splits and classes"),
+        ({"x": None}, "is missing the arrays x.*the file needs x and y, and may have items, splits and classes"),
         ({"y": np.zeros(3, dtype=np.int64)}, r"y: must have shape \(150,\)"),
-        ({"y": np.full(150, 0.5)}, "must hold class indices"),
+        ({"y": np.full(150, 0.5)}, "must contain class indices"),
         ({"y": np.full(150, -1)}, "must not be negative"),
         ({"items": np.array(["same"] * 150)}, "'same' more than once"),
-        ({"splits": np.array(["dev"] * 150)}, "must be among train, calibration, certification, test, got dev"),
-        ({"x": np.full((150, 2), np.nan)}, "must not hold NaN or infinity, got one in item 'i0'"),
+        ({"splits": np.array(["dev"] * 150)}, "must be one of train, calibration, certification, test, got dev"),
+        ({"x": np.full((150, 2), np.nan)}, "must not contain NaN or infinity, got one in item 'i0'"),
         ({"x": np.zeros((0, 2))}, "at least one item"),
         ({"x": np.zeros(150)}, "at least one item"),
     ],
@@ -134,7 +134,7 @@ def test_data_that_do_not_fit_the_pool_are_refused(folder: Path) -> None:
     with pytest.raises(InvalidInput) as caught:
         predict(pool(member("m", "by_feature", column=0)), folder, texts)
     assert [p.rule.partition(":")[0] for p in caught.value.problems] == [
-        "must hold numbers",
+        "must contain numbers",
         "items must have the pool's input_shape [2]",
     ]
     with pytest.raises(InvalidInput, match=r"labels must be in 0\.\.1: the pool has 2 classes, got 2"):
@@ -159,7 +159,7 @@ def test_a_split_of_the_data(folder: Path) -> None:
     assert isinstance(test, DataSet)
     assert set(test.splits.tolist()) == {"test"}
     only_train = read_data(saved(folder, splits=np.array(["train"] * 150)))
-    with pytest.raises(InvalidInput, match="the split 'test' has no items; splits there: train"):
+    with pytest.raises(InvalidInput, match="the split 'test' has no items; available splits: train"):
         only_train.split("test")
 
 

@@ -50,7 +50,7 @@ def test_texts_become_a_table_with_prices_by_token(tmp_path: Path) -> None:
     usd = call_costs(found.costs, table).of(table.members, 3)
     assert usd[0].tolist() == pytest.approx([(100 * 0.1 + 10 * 0.2) / 1e6, (100 * 5 + 20 * 10) / 1e6])
     assert usd[2, 1] == pytest.approx(50 * 5 / 1e6)  # no completion was recorded
-    assert any("'small@host' is called small-host" in note for note in found.notes)
+    assert any("'small@host' was renamed to small-host" in note for note in found.notes)
 
 
 def test_gzipped_files_and_the_better_extraction_are_preferred(tmp_path: Path) -> None:
@@ -88,9 +88,9 @@ def test_gzipped_files_and_the_better_extraction_are_preferred(tmp_path: Path) -
         (
             {"answers.csv": "item_id,small@host,large\nq1,-,4\nq2,-,7\nq3,-,9\n"},
             {},
-            "'small-host': has no answer to any item",
+            "'small-host': has no answer for any item",
         ),
-        ({}, {"splits": {"calibration": 0.5}}, "add up to 1"),
+        ({}, {"splits": {"calibration": 0.5}}, "sum to 1"),
         ({}, {"extract": "lettre"}, "not a known extractor"),
     ],
 )
@@ -133,7 +133,7 @@ def test_most_probable_classes_become_a_table(tmp_path: Path) -> None:
         ({"prob": np.zeros((2, 2, 3))}, "prob must have the shape of cls"),
         ({"cls": np.zeros((3, 2, 2), dtype=np.int16)}, "items must be those of labels.npz"),
         ({"cls": np.array([[[1, 1], [0, 2]], [[2, 0], [2, 1]]])}, "a class must be listed once"),
-        ({"models": np.array(["a", "a"])}, "a name of its own"),
+        ({"models": np.array(["a", "a"])}, "a unique name"),
     ],
 )
 def test_what_is_wrong_with_arrays_is_said(changed: dict[str, np.ndarray], said: str, tmp_path: Path) -> None:
@@ -217,7 +217,7 @@ def test_labels_and_answers_are_compared_in_one_spelling(tmp_path: Path) -> None
     assert found.table.classes == ("Eau", "eau", "th\u00e9")
     assert found.table.answers[:, 0].tolist() == [2, 2, 1, 0, ABSTAINED]
     assert found.table.labels.tolist() == [2, 2, 1, 1, 1]
-    assert found.notes == ("counted as different classes: Eau, eau; to make them one: --normalise words",)
+    assert found.notes == ("counted as different classes: Eau, eau; to merge them, use --normalise words",)
     found = import_predictions("plain", tmp_path / "p.csv", PredictionOptions(normalise="words"))
     assert found.table.classes == ("eau", "th\u00e9")
     assert not found.notes

@@ -102,5 +102,5 @@ def answers(folder: Path, form: Any, items: Sequence[Any] = TEXTS, classes: Sequ
     """Its probabilities for one batch, after the comparison with its pipeline."""
     runner = loaded(folder, form, classes, "text" if isinstance(items[0], str) else "picture")
     batch = np.array(items)[:, None]
-    assert runner.compare(batch).startswith("answers as")
+    assert runner.compare(batch).startswith("matches")
     return runner.predict(batch)

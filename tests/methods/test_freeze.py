@@ -92,8 +92,8 @@ def test_exits_learn_what_a_block_returned_though_the_next_one_overwrites_it() -
     ("change", "said"),
     [
         pytest.param({"held_out": np.zeros((3, 8, 8))}, "held_out: must be at least 100", id="few"),
-        pytest.param({"held_out": items()["known"][100:300]}, "must be new to the exits", id="overlap"),
-        pytest.param({"blocks": ["0+1", "2"]}, "compute together", id="blocks"),
+        pytest.param({"held_out": items()["known"][100:300]}, "must not overlap with the training items", id="overlap"),
+        pytest.param({"blocks": ["0+1", "2"]}, "compute the same outputs as", id="blocks"),
         pytest.param({"max_disagreement": 1.5}, "must be between", id="disagreement"),
     ],
 )
@@ -138,9 +138,9 @@ def test_a_member_of_a_pool_by_its_weights_alone(tmp_path: Path) -> None:
     ("spoil", "blocks", "said"),
     [
         pytest.param(lambda path: path.write_bytes(b"not tensors"), BLOCKS, "not a safetensors file", id="damaged"),
-        pytest.param(lambda path: save_file({"w": torch.zeros(3)}, path), BLOCKS, "does not fit", id="other tensors"),
+        pytest.param(lambda path: save_file({"w": torch.zeros(3)}, path), BLOCKS, "does not match", id="other tensors"),
         pytest.param(Path.unlink, BLOCKS, "cannot be read", id="missing"),
-        pytest.param(Path.exists, BLOCKS + 1, "does not fit", id="other blocks"),
+        pytest.param(Path.exists, BLOCKS + 1, "does not match", id="other blocks"),
     ],
 )
 def test_a_file_that_is_not_of_this_network_is_refused(

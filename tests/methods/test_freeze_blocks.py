@@ -80,7 +80,7 @@ def test_a_model_without_an_obvious_order_must_be_told() -> None:
         pytest.param(
             ["conv1+bn1+maxpool", "layer1", "layer2", "layer3", "layer4", "avgpool+flatten+fc"], "compute", id="no relu"
         ),
-        pytest.param(["conv1", "fc"], "one after the other", id="shapes"),
+        pytest.param(["conv1", "fc"], "cannot be run in sequence", id="shapes"),
         pytest.param(["conv1", "layer1"], "compute", id="no logits"),
     ],
 )

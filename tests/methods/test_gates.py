@@ -215,15 +215,15 @@ def test_refusals() -> None:
         neural_gates.train(stages, -1)
     with pytest.raises(InvalidInput, match="objective: must be one of cost_aware, cross_entropy, got hinge"):
         neural_gates.train(stages, 1, objective="hinge")  # type: ignore[arg-type]
-    with pytest.raises(InvalidInput, match="costs: lack the members large"):
+    with pytest.raises(InvalidInput, match="costs: have no entry for the models large"):
         stages_of(TWO, table, {"small": 1.0})
     with pytest.raises(InvalidInput, match="costs: must be 2 positive numbers"):
         stages_of(TWO, table, COSTS | {"small": 0.0})
-    with pytest.raises(InvalidInput, match="no item has the votes of all members"):
+    with pytest.raises(InvalidInput, match="no item has votes from all models"):
         neural_gates.train(stages_of(TWO, factories.table(n=40, missing=1.0), COSTS), 1)
-    with pytest.raises(InvalidInput, match="loss 'log'.*only answer"):
+    with pytest.raises(InvalidInput, match="loss 'log'.*only labels"):
         neural_gates.train(
             stages_of(shape(("small",), ("large",)), factories.table(n=40, probs=False), COSTS), 1, loss="log"
         )
-    with pytest.raises(InvalidInput, match="1 gates serve 2 stages, got 3"):
+    with pytest.raises(InvalidInput, match="1 gates need 2 stages, got 3"):
         ScoredGates([rule("score")], stages_of(THREE, table, COSTS))

@@ -92,7 +92,7 @@ def test_answers_alone_have_a_vote_share_and_nothing_else() -> None:
     assert default_features(said) == ("vote_share",)
     assert value(said, "vote_share") == pytest.approx(2 / 3)
     for name in set(FEATURES) - {"vote_share"}:
-        with pytest.raises(InvalidInput, match="only answer"):
+        with pytest.raises(InvalidInput, match="only labels"):
             matrix(said, [name])
 
 

@@ -118,11 +118,11 @@ def test_what_is_no_gate_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidInput, match=r"other\.safetensors: is not a safetensors file"):
         read(path)
     safetensors.numpy.save_file({"a": np.zeros(2)}, path)
-    with pytest.raises(InvalidInput, match="must be a gate of ours, version 1, got features"):
+    with pytest.raises(InvalidInput, match="must be a coe gate file, version 1, got features"):
         read(path)
     for about in ("[]", '"text"', "{"):
         path.write_bytes(safetensors.numpy.save({"a": np.zeros(2)}, metadata={"coe": about}))
-        with pytest.raises(InvalidInput, match="must be a gate of ours"):
+        with pytest.raises(InvalidInput, match="must be a coe gate file"):
             read(path)
     save(path, gate())
     tensors = safetensors.numpy.load_file(path)
@@ -132,12 +132,12 @@ def test_what_is_no_gate_file_is_refused(tmp_path: Path) -> None:
         ({"mean": None}, "mean"),
         ({"weight1": np.zeros((1, 7))}, "does not take 4 inputs"),
         ({"weight0": np.full((4, 3), np.nan)}, "finite"),
-        ({"scale": np.zeros(3)}, "scale positive"),
+        ({"scale": np.zeros(3)}, "scale must be positive"),
         ({"weight1": None}, "one output"),
     ):
         changed = {k: v for k, v in {**tensors, **change}.items() if v is not None}
         path.write_bytes(safetensors.numpy.save(changed, metadata=metadata))
-        with pytest.raises(InvalidInput, match=f"is not a whole gate.*{rule_broken}"):
+        with pytest.raises(InvalidInput, match=f"is not a complete gate.*{rule_broken}"):
             read(path)
 
 
@@ -146,7 +146,7 @@ def test_a_gate_refuses_a_tier_of_another_form() -> None:
     strict = gate(("vote_share",), members=2, classes=5, where="gate g")
     assert form(table.outputs(("small",))) == (5, None)
     strict(table.outputs(("small", "middle")))
-    with pytest.raises(InvalidInput, match="gate g: was trained on the outputs of 2 members, got 1"):
+    with pytest.raises(InvalidInput, match="gate g: was trained on the outputs of 2 models, got 1"):
         strict(table.outputs(("small",)))
     with pytest.raises(InvalidInput, match="trained on all of 5 classes, got answers without probabilities"):
         strict(factories.table(n=10, probs=False).outputs(("small", "middle")))

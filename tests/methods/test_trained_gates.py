@@ -68,5 +68,7 @@ def test_items_of_the_training_certify_nothing(tmp_path: Path) -> None:
     front = coe.search(TABLE, {m: COSTS.get(m, 2.0) for m in TABLE.members}, "large", max_loss=0.1, extra=[gated])
     assert gated.tiers in [point.cascade.tiers for point in front.candidates]
     for certify in (lambda: calibrate(gated, moved, "large", 0.1, 0.05), lambda: coe.certify(front, moved)):
-        with pytest.raises(InvalidInput, match="must hold no item that cascades were chosen on, got 500 of"):
+        with pytest.raises(
+            InvalidInput, match="must not contain items that were used to select the cascades, got 500 of"
+        ):
             certify()

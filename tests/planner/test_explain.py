@@ -19,7 +19,7 @@ from coe.types import Offer, Prices, Profiles
 from tests import factories
 from tests.plan_case import planned
 
-WORDS = {"latency promise": "latency", "quotas": "quota", "replicas": "replicas", "rate that": "rate"}
+WORDS = {"latency SLO": "latency", "quotas": "quota", "replicas": "replicas", "load that": "rate"}
 
 
 def problem_of(quotas: dict[str, int] | None = None, members: tuple[str, ...] = (), **work: float) -> PlacementProblem:
@@ -45,11 +45,11 @@ def loosened(problem: PlacementProblem, change: str) -> PlacementProblem:
     if ", together with " in change:
         first, _, others = change.partition(", together with ")
         return loosened(loosened(problem, first), others)
-    if found := re.match(r"a latency promise of (\S+) s", change):
+    if found := re.match(r"a latency SLO of (\S+) s", change):
         return replace(problem, latency_s=float(found[1]))
     if found := re.match(r"at least (\d+) replicas", change):
         return replace(problem, min_replicas=int(found[1]))
-    if found := re.match(r"(\d+)% of the rate", change):
+    if found := re.match(r"(\d+)% of the load", change):
         part = int(found[1]) / 100
         return replace(problem, demand_per_s={m: d * part for m, d in problem.demand_per_s.items()})
     raised = {t: int(count) for count, t in re.findall(r"(\d+) (\S+) instead of \d+", change)}
@@ -62,7 +62,7 @@ def test_an_impossible_latency_conflicts_alone_and_its_relaxation_is_the_least()
     problem = problem_of(latency_s=0.01)
     found = conflicts(problem)
     assert named(found) == ["latency"]
-    assert "the latency promise of 0.01 s, for tier 1 + 2" in found.conflict[0]
+    assert "the latency SLO of 0.01 s, for tier 1 + 2" in found.conflict[0]
     (change,) = found.nearest
     enough = loosened(problem, change)
     assert branch_and_bound.feasible(enough)
@@ -117,7 +117,7 @@ def test_a_quota_that_the_router_uses_up_is_advised_with_the_routers_node() -> N
 
 def test_members_that_fit_nowhere_are_named() -> None:
     (said,) = conflicts(problem_of(members=("large", "small"))).conflict
-    assert said == "small and large need more memory than any offered accelerator with a quota has"
+    assert said == "small and large need more memory than any available accelerator with a nonzero quota has"
 
 
 def test_a_model_for_cpus_beside_gpus_alone_is_told_the_machine_that_it_lacks() -> None:
@@ -131,7 +131,7 @@ def test_a_model_for_cpus_beside_gpus_alone_is_told_the_machine_that_it_lacks() 
     usd = HOURS_PER_MONTH * router.usd_per_hour
     (said,) = conflicts(problem).conflict
     assert said.startswith(
-        "small runs on CPUs only, and every machine for models has a GPU; add one without a GPU, such as "
+        "small runs on CPUs only, but every instance type for models has a GPU; add one without a GPU, such as "
     )
     assert said.endswith(f"/{router.node_type} (${usd:,.0f} a month)")
 
@@ -152,8 +152,8 @@ def test_nobody_is_told_to_have_more_of_this_machine() -> None:
         router_node_type="here-router",
     )
     found = conflicts(here)
-    assert "this machine is the only one" in found.conflict
-    assert "machines to rent in place of this one, such as `machines: [aws/c7i.xlarge]`" in found.nearest
+    assert "this machine is the only node" in found.conflict
+    assert "rented instances instead of this machine, such as `machines: [aws/c7i.xlarge]`" in found.nearest
     assert not any("quota" in change for change in found.nearest)
 
 

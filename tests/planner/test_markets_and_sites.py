@@ -202,14 +202,14 @@ def test_a_hosted_model_needs_no_node_and_is_billed_by_the_token() -> None:
 
 def test_tokens_that_nobody_counted_are_not_guessed() -> None:
     world = {**hosted_world(), "tokens": ()}
-    with pytest.raises(InvalidInput, match="apis: big-1: is priced by the token, and nobody counted them"):
+    with pytest.raises(InvalidInput, match="apis: big-1: is priced per token, but no token counts are available"):
         planned(factories.cascade(), **world)
 
 
 def test_a_hosted_model_without_a_latency_is_named() -> None:
     world = hosted_world()
     world["profiles"] = Profiles(profiles=tuple(p for p in world["profiles"].profiles if p.accelerator != "API"))
-    with pytest.raises(InvalidInput, match="profiles: large: is hosted, and has no profile of its latency"):
+    with pytest.raises(InvalidInput, match="profiles: large: is a hosted model without a latency profile"):
         planned(factories.cascade(), **world)
 
 
@@ -247,9 +247,9 @@ def test_requests_go_where_their_length_is_cheapest() -> None:
 def test_requests_longer_than_anything_measured_are_refused() -> None:
     profiles = Profiles(profiles=(by_tokens("T4", 10.0, 1.0),))
     long = (TokenLengths(prompt_tokens=9000, completion_tokens=10, share=1.0),)
-    with pytest.raises(InvalidInput, match="no rate for requests as long as the workload's, got 9000 prompt"):
+    with pytest.raises(InvalidInput, match="no throughput for requests as long as the workload's, got 9000 prompt"):
         planned(profiles=profiles, tokens=long)
-    with pytest.raises(InvalidInput, match="goes by tokens, and the workload does not say how long requests are"):
+    with pytest.raises(InvalidInput, match="depends on token counts, but the workload does not give request lengths"):
         planned(profiles=profiles)
 
 

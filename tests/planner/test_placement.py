@@ -45,12 +45,12 @@ def test_a_solution_is_judged_without_the_solver() -> None:
     fewer = replace(solved, replicas={c: n for c, n in solved.replicas.items() if c != busy})
     assert any(f"{member} has fewer than 1 replicas" in line for line in check(problem, fewer))
     unserved = replace(solved, flows_per_s={**solved.flows_per_s, busy: (0.0,)})
-    assert any(f"{member} gets less traffic" in line for line in check(problem, unserved))
+    assert any(f"{member} is assigned less" in line for line in check(problem, unserved))
     packed = replace(solved, nodes={**solved.nodes, node_type: 0})
     assert any(f"{node_type} is packed beyond its 0 nodes" in line for line in check(problem, packed))
     assert any("exceeds its quota of 10" in line for line in check(problem, replace(solved, nodes={"t4-node": 11})))
     hasty = replace(problem, latency_s=0.001)
-    assert any("promised are 0.001 s" in line for line in check(hasty, solved))
+    assert any("but the SLO is 0.001 s" in line for line in check(hasty, solved))
     busier = replace(problem, demand_per_s={m: 100 * d for m, d in problem.demand_per_s.items()})
     served = replace(solved, flows_per_s={c: (100 * sum(f),) for c, f in solved.flows_per_s.items()})
     assert any("is overloaded on" in line for line in check(busier, served))
@@ -81,7 +81,7 @@ def test_nodes_that_cost_nothing_are_not_rented_for_nothing() -> None:
 
 
 def test_a_solver_without_time_says_so_instead_of_claiming_that_there_is_no_plan() -> None:
-    with pytest.raises(Unavailable, match="neither found a plan nor showed that there is none"):
+    with pytest.raises(Unavailable, match="neither found a plan nor proved that none"):
         branch_and_bound.solve(problem_of(rate_per_s=300.0), time_limit_s=1e-9)
 
 
@@ -213,7 +213,7 @@ def test_a_cascade_that_is_too_slow_is_not_called_too_dear() -> None:
         cascade = found.cascade.model_copy(update={"compared": compared})
         return Check("example", found.model_copy(update={"cascade": cascade}), None).accuracy()
 
-    assert "large: needs a latency promise of at least 0.0458 s instead of 0.04 s" in verdict(0.04)
+    assert "large: needs a latency SLO of at least 0.0458 s instead of 0.04 s" in verdict(0.04)
     assert "A cascade is certified, too, but costs no less at this load." in verdict(0.0458)
 
 
@@ -238,7 +238,9 @@ def test_of_two_cascades_the_cheaper_is_planned_and_they_share_delta() -> None:
     assert found.solver.candidates == 2
     assert any(line.startswith("large: $") for line in found.rejected)
     full = calibrate(factories.cascade(), table, "large", 0.04, 0.05)
-    with pytest.raises(InvalidInput, match="deltas must add up to at most 0.05, got 0.075"):
+    with pytest.raises(
+        InvalidInput, match="deltas of their certificates must sum to at most 0.05 .Bonferroni correction., got 0.075"
+    ):
         planned(cascades=[full, dear], table=table)
 
 
@@ -246,7 +248,7 @@ def test_uncertified_and_stale_cascades_are_refused() -> None:
     with pytest.raises(InvalidInput, match="has no certificate"):
         planned(cascades=[factories.cascade()])
     assert planned(cascades=[factories.cascade()], uncertified=True).cascade.certificate is None
-    with pytest.raises(Stale, match="predictions changed"):
+    with pytest.raises(Stale, match="predictions have changed"):
         planned(table=factories.table(n=4000, seed=9))
 
 
@@ -256,7 +258,7 @@ def test_a_certificate_for_a_looser_promise_is_not_enough() -> None:
 
 
 def test_a_member_without_a_profile_is_named() -> None:
-    with pytest.raises(InvalidInput, match=r"profiles: large: has no profile on any offered accelerator.*A100"):
+    with pytest.raises(InvalidInput, match=r"profiles: large: has no profile on any available accelerator.*A100"):
         planned(profiles=factories.profiles({"small": 0.001, "middle": 0.001, "other": 0.001}))
 
 
@@ -268,7 +270,7 @@ def test_an_accelerator_of_another_name_is_suggested() -> None:
             if p.accelerator == "A100"
         )
     )
-    with pytest.raises(InvalidInput, match="got profiles on A100-SXM alone; is A100-SXM for A100 another name"):
+    with pytest.raises(InvalidInput, match="got profiles only on A100-SXM; check whether A100-SXM is an alias of A100"):
         planned(profiles=misnamed)
 
 
@@ -327,7 +329,7 @@ def test_where_no_candidate_has_a_plan_each_says_why() -> None:
     with pytest.raises(Infeasible) as caught:
         planned(cascades=[first, second], table=table, workload=work, uncertified=True)
     assert [line.split(":")[0] for line in caught.value.conflict] == [first.in_words, second.in_words]
-    assert any(line.startswith(f"for {second.in_words}, a latency promise of ") for line in caught.value.nearest)
+    assert any(line.startswith(f"for {second.in_words}, a latency SLO of ") for line in caught.value.nearest)
 
 
 def test_a_reference_without_predictions_is_named() -> None:
@@ -339,10 +341,10 @@ def test_a_router_without_a_node_to_run_on_is_refused() -> None:
     none_left = tuple(
         o.model_copy(update={"quota": 0}) if o.node_type == "cpu-node" else o for o in factories.prices().offers
     )
-    with pytest.raises(InvalidInput, match="the router needs a CPU-only offer"):
+    with pytest.raises(InvalidInput, match="the router needs a CPU-only instance type"):
         planned(prices=Prices(offers=none_left))
     named = factories.workload(max_accuracy_loss=0.04, router_node_type="cpu-node")
-    with pytest.raises(InvalidInput, match="cpu-node: the router needs a node, so a quota of at least 1, got 0"):
+    with pytest.raises(InvalidInput, match="cpu-node: the router needs a node, so the quota must be at least 1, got 0"):
         planned(prices=Prices(offers=none_left), workload=named)
 
 
@@ -350,7 +352,7 @@ def test_two_routers_are_told_how_many_machines_there_are() -> None:
     one = tuple(
         o.model_copy(update={"quota": 1}) if o.accelerators_per_node == 0 else o for o in factories.prices().offers
     )
-    with pytest.raises(InvalidInput, match=r"2 routers need as many machines .* got 1 x cpu-node; .*survive_node_loss"):
+    with pytest.raises(InvalidInput, match=r"2 routers need 2 CPU-only nodes .* got 1 x cpu-node; .*survive_node_loss"):
         planned(prices=Prices(offers=one), workload=factories.workload(router_replicas=2, survive_node_loss=True))
 
 
@@ -361,7 +363,7 @@ def test_a_placement_that_breaks_a_promise_is_never_planned(monkeypatch: pytest.
 
     monkeypatch.setattr("coe.planner.candidates.solve", too_few_nodes)
     with pytest.raises(
-        Unavailable, match="the solver's placement of .*, then large is wrong: .* is packed beyond its 0 nodes"
+        Unavailable, match="the solver's placement of .*, then large is invalid: .* is packed beyond its 0 nodes"
     ):
         planned()
 

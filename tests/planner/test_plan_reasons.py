@@ -99,13 +99,13 @@ def test_a_price_per_accelerator_counts_every_accelerator_of_a_node() -> None:
     ("setting", "message"),
     [
         ("rate", "must be KEY=VALUE, got rate"),
-        ("rats=5", "is neither a machine nor a promise; did you mean rate"),
+        ("rats=5", "is neither an instance type nor a `promise` key; did you mean rate"),
         ("rate=fast", "rate=fast: .*number"),
         ("rate=-5", "greater than 0"),
-        ("A10=1", "is neither a machine nor a promise; did you mean A100"),
+        ("A10=1", "is neither an instance type nor a `promise` key; did you mean A100"),
         ("A100=-1", "must be a number >= 0"),
         ("A100=inf", "must be a number >= 0"),
-        ("max_accuracy_loss=0.05", "max_accuracy_loss=0.05: needs a certificate of its own"),
+        ("max_accuracy_loss=0.05", "max_accuracy_loss=0.05: needs a new certificate"),
     ],
 )
 def test_what_if_refuses_what_it_does_not_know(setting: str, message: str) -> None:
@@ -120,12 +120,12 @@ def test_a_diff_adds_up() -> None:
         after.cost.usd_per_1k_allocation / before.cost.usd_per_1k_allocation - 1
     )
     assert any(c.what == "load" and (c.before, c.after) == ("50/s", "400/s") for c in found.promises)
-    assert "rented, a month" in as_text(found)
+    assert "rented, per month" in as_text(found)
     same = diff(before, before)
     assert not same.lines
     assert not same.placements
     assert not same.promises
-    assert "the same per query" in as_text(same)
+    assert "the same cost per query" in as_text(same)
 
 
 def test_without_time_the_best_so_far_is_given_with_its_gap() -> None:

@@ -124,7 +124,7 @@ def test_another_number_of_routers_needs_another_deployment() -> None:
     busier = plan.model_copy(update={"router": plan.router.model_copy(update={"utilisation": 0.5})})
     assert reasons_to_redeploy(busier, plan) == []
     more = plan.model_copy(update={"router": plan.router.model_copy(update={"replicas": 2})})
-    assert reasons_to_redeploy(more, plan) == ["it has another number of routers"]
+    assert reasons_to_redeploy(more, plan) == ["it has a different number of routers"]
 
 
 def test_files_of_earlier_releases_keep_their_fingerprints() -> None:

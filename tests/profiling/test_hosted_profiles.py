@@ -71,7 +71,7 @@ def test_the_limit_holds_while_requests_are_sent(tmp_path: Path, asked: dict[str
     limit = 1.5 * SENT * USD_PER_CALL
     assert quoted < limit < 2 * SENT * USD_PER_CALL
     kept: list[Profile] = []
-    with pytest.raises(Unavailable, match=r"member 'two': stopped at \$"):
+    with pytest.raises(Unavailable, match=r"model 'two': stopped at \$"):
         profile_hosted(cheap, tmp_path, PRICES, TEXTS, runs=RUNS, today=factories.DAY, most_usd=limit, keep=kept.append)
     assert asked["one"] == SENT
     assert asked["two"] * USD_PER_CALL <= limit - SENT * USD_PER_CALL + max(BATCH_SIZES) * USD_PER_CALL
@@ -81,7 +81,9 @@ def test_the_limit_holds_while_requests_are_sent(tmp_path: Path, asked: dict[str
 
 
 def test_models_without_a_price_are_refused_with_the_file_that_should_have_it() -> None:
-    with pytest.raises(InvalidInput, match=r"members\[0\] 'one': options.model: is not among the apis of") as refused:
+    with pytest.raises(
+        InvalidInput, match=r"members\[0\] 'one': options.model: is not listed under apis in"
+    ) as refused:
         refuse_unlisted(TWO, factories.prices(), "fleet.yaml")
     assert "list it in fleet.yaml under apis" in str(refused.value)
     assert "members[1] 'two'" in str(refused.value)
@@ -112,9 +114,9 @@ def test_a_quote_counts_the_prompts_and_the_longest_replies(tmp_path: Path) -> N
     assert one.prompt_tokens == pytest.approx((45 + 1 + 3) / BYTES_PER_TOKEN)
     assert one.usd == pytest.approx(12 * (one.prompt_tokens * 2e-6 + 100 * 8e-6 + 0.01))
     assert two.completion_tokens == 1000
-    assert "assumed, since the member sets no max_tokens" in str(two)
+    assert "assumed, since the model sets no max_tokens" in str(two)
 
 
 def test_a_price_by_the_token_that_nobody_counts_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(InvalidInput, match="priced by the token, and the endpoint does not count them"):
+    with pytest.raises(InvalidInput, match="priced per token, but the endpoint does not count tokens"):
         quotes(pool(member("one", count_tokens=False)), tmp_path, Prices(apis=(price("one"),)), TEXTS, (1,), 3)

@@ -69,10 +69,10 @@ def test_mlperf_logs(tmp_path: Path) -> None:
     found, _ = read("mlperf-log", tmp_path / "s.txt", **LOG)
     assert found["resnet50", "A2"].timings[0].latency_p50_s == 0.0005
     for old, new, told in (
-        ("VALID", "INVALID", "must be a run that LoadGen calls VALID, got 'INVALID'"),
+        ("VALID", "INVALID", "must be a run that LoadGen reports as VALID, got 'INVALID'"),
         ("Offline", "Server", "must be Offline or SingleStream"),
         ("5202.88", "0", "Samples per second: must be > 0, got 0"),
-        ("MLPerf Results", "Some Results", "is not a summary of MLPerf LoadGen"),
+        ("MLPerf Results", "Some Results", "is not an MLPerf LoadGen summary"),
     ):
         (tmp_path / "bad.txt").write_text(text.replace(old, new, 1))
         with pytest.raises(InvalidInput, match=re.escape(told)):
@@ -142,7 +142,7 @@ def test_between_batch_sizes_time_never_falls_and_beyond_them_nothing_is_said(ti
     predicted = [service_s(profile, float(b)) for b in grid]
     assert np.all(np.diff(predicted) >= -1e-12)
     assert all(service_s(profile, t.batch_size) >= t.latency_p50_s for t in timings)
-    with pytest.raises(InvalidInput, match="ends at batch size"):
+    with pytest.raises(InvalidInput, match="covers batch sizes only up to"):
         service_s(profile, sizes[-1] + 1)
 
 
@@ -152,17 +152,17 @@ def test_between_batch_sizes_time_never_falls_and_beyond_them_nothing_is_said(ti
 @pytest.mark.parametrize(
     ("kind", "name", "asked", "told"),
     [
-        ("timm", "timm_rtx3090.csv", TIMM | {"accelerator": None}, "give --accelerator"),
+        ("timm", "timm_rtx3090.csv", TIMM | {"accelerator": None}, "pass --accelerator"),
         ("timm", "timm_rtx3090.csv", TIMM | {"accelerator": "RTX 3091"}, "did you mean RTX-3090"),
-        ("timm", "timm_rtx3090.csv", TIMM | {"precision": None}, "give --precision"),
-        ("timm", "timm_rtx3090.csv", TIMM | {"p99_factor": None}, "has no p99; give --p99-factor"),
-        ("timm", "timm_rtx3090.csv", TIMM | {"day": None}, "give --date"),
-        ("timm", "timm_rtx3090.csv", TIMM | {"where": {"torch": "pt240"}}, "--where torch: is no column"),
+        ("timm", "timm_rtx3090.csv", TIMM | {"precision": None}, "pass --precision"),
+        ("timm", "timm_rtx3090.csv", TIMM | {"p99_factor": None}, "has no p99; pass --p99-factor"),
+        ("timm", "timm_rtx3090.csv", TIMM | {"day": None}, "pass --date"),
+        ("timm", "timm_rtx3090.csv", TIMM | {"where": {"torch": "pt240"}}, "--where torch: is not a column"),
         ("timm", "timm_rtx3090.csv", TIMM | {"members": ("vit*",)}, "no usable measurement"),
         ("timm", "perf_analyzer.csv", TIMM, "is not a timm benchmark"),
         ("batch-latency", "batch_latency.csv", TABLE | {"rename": {}}, "--rename 'some_gpu'=NAME"),
         ("perf-analyzer", "perf_analyzer.csv", TRITON | {"batch_sizes": ()}, "give --batch-size, once per file"),
-        ("perf-analyzer", "perf_analyzer.csv", TRITON | {"member": None}, "give --member"),
+        ("perf-analyzer", "perf_analyzer.csv", TRITON | {"member": None}, "pass --member"),
         (
             "mlperf-log",
             "mlperf_log_summary.txt",
@@ -170,7 +170,7 @@ def test_between_batch_sizes_time_never_falls_and_beyond_them_nothing_is_said(ti
             "on how many devices it ran; give --devices",
         ),
         ("mlperf-log", "mlperf_log_summary.txt", LOG, "give --batch-size, once per file"),
-        ("vllm", "vllm_open_loop.json", VLLM, "max_concurrency: is null: queues are in the latency"),
+        ("vllm", "vllm_open_loop.json", VLLM, "max_concurrency: is null, so the latency"),
         ("vllm", "litellm.json", VLLM, "is not a result of vllm bench serve"),
         ("nosuch", "batch_latency.csv", {}, "known: batch-latency, mlperf-log"),
     ],
@@ -186,10 +186,17 @@ def test_what_is_missing_is_asked_for(kind: str, name: str, asked: dict, told: s
         ("timm", "timm_rtx3090.csv", TIMM, "6033.87", "0", "infer_samples_per_sec: must be > 0, got 0"),
         ("timm", "timm_rtx3090.csv", TIMM, "6033.87", "-6033.87", "infer_samples_per_sec: must be > 0, got -6033.87"),
         ("batch-latency", "batch_latency.csv", TABLE, "1,2.0", "1,0", "50th_pct: must be > 0, got 0"),
-        ("batch-latency", "batch_latency.csv", TABLE, "0,2,2.5", "0,1,2.5", "times tiny on T4 at batch 1 2 times"),
+        ("batch-latency", "batch_latency.csv", TABLE, "0,2,2.5", "0,1,2.5", "has 2 timings of tiny on T4 at batch 1"),
         ("perf-analyzer", "perf_analyzer.csv", TRITON, "1,69.2", "1,0", "Inferences/Second: must be > 0"),
         ("perf-analyzer", "perf_analyzer.csv", TRITON, "1,69.2", "5,69.2", "has no row at concurrency 1"),
-        ("perf-analyzer", "perf_analyzer.csv", TRITON, "Concurrency", "Request Rate", "measured at request rates"),
+        (
+            "perf-analyzer",
+            "perf_analyzer.csv",
+            TRITON,
+            "Concurrency",
+            "Request Rate",
+            "measured at fixed request rates",
+        ),
     ],
 )
 def test_impossible_figures_are_named(
@@ -275,7 +282,7 @@ def test_devices_that_nobody_measured_are_estimated_and_labelled(tmp_path: Path)
 
 def test_estimates_need_work_and_two_devices(tmp_path: Path) -> None:
     profiles, work = two_devices(tmp_path)
-    with pytest.raises(InvalidInput, match="give --work"):
+    with pytest.raises(InvalidInput, match="pass --work"):
         import_profiles("yaml", [profiles], ProfileOptions(), ("A100-80GB",))
     with pytest.raises(InvalidInput, match="at least two devices"):
         import_profiles("yaml", [profiles], ProfileOptions(accelerators=("T4",)), ("A100-80GB",), work)
@@ -341,7 +348,7 @@ def test_import_profiles_from_the_command_line(tmp_path: Path, capsys: pytest.Ca
     sample = str(SAMPLES / "timm_rtx3090.csv")
     asked = ["--accelerator", "RTX-3090", "--precision", "fp16", "--date", "2024-08-21", "--member", "resnet*"]
     assert run(["import", "profiles", "timm", sample, *asked, "-o", str(out)]) == 2
-    assert "give --p99-factor" in capsys.readouterr().err
+    assert "pass --p99-factor" in capsys.readouterr().err
     assert run(["import", "profiles", "timm", sample, *asked, "--p99-factor", "1.2", "-o", str(out)]) == 0
     assert "2 profiles" in capsys.readouterr().err
     assert len(files.read(out, Profiles).profiles) == 2

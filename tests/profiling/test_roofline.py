@@ -115,7 +115,7 @@ def test_an_estimate_is_labelled_and_p99_is_the_end_of_its_band() -> None:
     assert "nine in ten of 36 left-out figures within a factor of" in profile.source
     for timing in profile.timings:
         assert timing.latency_p99_s == pytest.approx(timing.latency_p50_s * found.error_factor)
-    with pytest.raises(InvalidInput, match="ends at batch size 32"):
+    with pytest.raises(InvalidInput, match="covers batch sizes only up to 32"):
         service_s(profile, 64)
     assert service_s(profile, 20) <= service_s(profile, 32)
 
@@ -140,7 +140,7 @@ def test_impossible_measurements_are_refused(change: dict, told: str) -> None:
 def test_one_device_is_too_few() -> None:
     with pytest.raises(InvalidInput, match="at least two devices.*got slow"):
         fit([m for m in world(0.5, 0.3) if m.peak.device == "slow"])
-    with pytest.raises(InvalidInput, match="K80.*no published fp16 rate"):
+    with pytest.raises(InvalidInput, match="K80.*no published fp16 throughput"):
         peak_of(accelerator("K80"), "fp16")
     with pytest.raises(InvalidInput, match="batch_size: must be > 0"):
         fit(world(0.5, 0.3)).seconds(WorkPerItem(1, 1, 1), PEAKS[0], 0)

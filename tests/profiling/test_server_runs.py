@@ -74,8 +74,8 @@ def test_all_tools_give_the_same_run(tmp_path: Path, result: Any) -> None:
     [
         (guidellm(errored=500), "500 of 600 requests failed"),
         (VLLM | {"num_prompts": 200}, "100 of 200 requests failed"),
-        (AIPERF | {"was_cancelled": True}, "was cancelled"),
-        (AIPERF | {"time_to_first_token": None}, "streamed run"),
+        (AIPERF | {"was_cancelled": True}, "was canceled"),
+        (AIPERF | {"time_to_first_token": None}, "streaming run"),
         (VLLM | {"mean_tpot_ms": float("nan")}, "must be a number"),
     ],
 )

@@ -102,7 +102,7 @@ def test_only_the_cascade_that_is_too_slow_gets_more_room(monkeypatch: pytest.Mo
     alone = plan(single, *given, uncertified=True, reasons=False)
     found = plan([factories.cascade(), single], *given, uncertified=True, reasons=False)
     assert found.workload.target_utilisation == pytest.approx(0.51)
-    assert "target utilisation lowered from 60%" in str(found.simulated)
+    assert "target utilization lowered from 60%" in str(found.simulated)
     assert found.baseline is not None
     assert found.baseline.cost == alone.cost
     enough = 0.45  # now the cascade would need so many machines that the single model is cheaper
@@ -125,11 +125,11 @@ def test_a_plan_that_misses_its_latency_promise_is_refused_with_the_promise_that
         verified(plan_at, work, PROFILES, SAMPLE)
     (conflict,), (nearest,) = refused.value.conflict, refused.value.nearest
     needed = float(re.search(r"the best plan needs ([\d.e-]+) s", conflict)[1])
-    assert conflict.startswith("99% of answers within 0.001 s: simulated")
+    assert conflict.startswith("99% of answers within 0.001 s: in simulation")
     assert needed > 0.001
-    holds = float(re.search(r"a latency promise of ([\d.e-]+) s instead of 0.001 s", nearest)[1])
+    holds = float(re.search(r"a latency SLO of ([\d.e-]+) s instead of 0.001 s", nearest)[1])
     assert needed < holds < 2 * needed
-    assert "keeps" in str(verified(plan_at, work.model_copy(update={"latency_s": holds}), PROFILES, SAMPLE).simulated)
+    assert "meets" in str(verified(plan_at, work.model_copy(update={"latency_s": holds}), PROFILES, SAMPLE).simulated)
 
 
 @pytest.mark.slow
@@ -140,15 +140,15 @@ def test_plans_with_hosted_models_are_simulated_too(monkeypatch: pytest.MonkeyPa
     work = factories.workload(latency_s=0.5)
     prices = hosted_case.prices(hosted_case.per_call(0.01))
     asked = plan(factories.cascade(), TABLE, pool, profiles, prices, work, uncertified=True, simulated=False)
-    assert "keeps its latency promise" in str(judged(asked, profiles, SAMPLE))
+    assert "meets its latency SLO" in str(judged(asked, profiles, SAMPLE))
     hurried = asked.model_copy(update={"workload": work.model_copy(update={"latency_s": 0.01})})
-    assert "MISSES its latency promise" in str(judged(hurried, profiles, SAMPLE))
+    assert "MISSES its latency SLO" in str(judged(hurried, profiles, SAMPLE))
 
 
 def test_the_librarys_simulation_says_whether_the_promise_is_kept() -> None:
     found = simulation(PLAN, PROFILES, SAMPLE, duration_s=30.0, replications=2)
     assert found.verdict.kept
-    assert "keeps its latency promise" in str(found)
+    assert "meets its latency SLO" in str(found)
     assert found.figures[0] == run_compiled(PLAN, PROFILES, SAMPLE, arrivals(PLAN.workload.rate_per_s, 30.0)).figures
     assert not simulation(PLAN, PROFILES, SAMPLE, rate_per_s=3000.0, duration_s=20.0).verdict.kept
 
@@ -163,14 +163,14 @@ def test_without_time_to_plan_again_there_is_no_plan_that_misses() -> None:
         return found.model_copy(update={"workload": workload})
 
     with pytest.raises(
-        Unavailable, match="no time left to find a plan that keeps its latency promise; the best one so far"
+        Unavailable, match="timed out before finding a plan that meets the latency SLO; the best plan so far"
     ):
         verified(plan_at, factories.workload(rate_per_s=800.0), PROFILES, SAMPLE)
 
 
 def test_profiles_that_end_below_the_plans_batches_are_refused() -> None:
     short = Profiles(profiles=tuple(p.model_copy(update={"timings": p.timings[:1]}) for p in PROFILES.profiles))
-    with pytest.raises(InvalidInput, match="must hold the plan's batches of"):
+    with pytest.raises(InvalidInput, match="must cover the plan's batch size of"):
         run_compiled(PLAN, short, SAMPLE, arrivals())
 
 
@@ -258,9 +258,12 @@ def test_burstiness_is_the_variation_of_gaps() -> None:
 @pytest.mark.parametrize(
     ("what", "message"),
     [
-        (lambda: replay(np.array([])), "trace: holds no request"),
-        (lambda: replay(np.array([0.0, 2.0, 1.0])), "request 3: goes back in time, got 1 s after 2 s"),
-        (lambda: replay(np.array([0.0, np.nan])), "no number"),
+        (lambda: replay(np.array([])), "trace: contains no requests"),
+        (
+            lambda: replay(np.array([0.0, 2.0, 1.0])),
+            "request 3: is earlier than the previous request, got 1 s after 2 s",
+        ),
+        (lambda: replay(np.array([0.0, np.nan])), "not a finite number"),
         (lambda: replay(np.array([0.0]), 0.0), "scale: must be above 0"),
         (lambda: poisson(stream(0, "a"), 0.0, 1.0), "rate: must be above 0"),
         (lambda: gamma(stream(0, "a"), 1.0, 1.0, 0.0), "burstiness: must be above 0"),
@@ -282,7 +285,7 @@ def test_what_the_compiled_engine_does_not_know_is_run_by_the_routers_code() -> 
     run = Trial(PLAN, PROFILES, SAMPLE, scenario).run(arrivals(duration_s=10.0), with_records=True)
     assert "t4-node #4 lost" in str(Simulation(PLAN, (run,)))
     assert summarise(PLAN, run.records).served.answered > 0
-    with pytest.raises(InvalidInput, match="does not know a scenario"):
+    with pytest.raises(InvalidInput, match="does not support a scenario"):
         Trial(PLAN, PROFILES, SAMPLE, scenario, engine="compiled")
 
 
@@ -290,7 +293,7 @@ def test_what_the_compiled_engine_does_not_know_is_run_by_the_routers_code() -> 
 def test_refused_queries_break_the_promise() -> None:
     found = simulation(PLAN, PROFILES, SAMPLE, rate_per_s=2000, duration_s=3, scenario=Scenario())
     assert found.runs[0].figures.refused > 0.5
-    assert "MISSES its latency promise" in str(found.verdict)
+    assert "MISSES its latency SLO" in str(found.verdict)
 
 
 def test_the_bandwidth_of_a_link_is_simulated() -> None:
@@ -324,10 +327,10 @@ def test_a_log_of_requests_is_read_as_a_trace(tmp_path: Path, capsys: pytest.Cap
 @pytest.mark.parametrize(
     ("text", "options", "message"),
     [
-        ("t_s\n5\n1\n", [], "goes back in time"),
+        ("t_s\n5\n1\n", [], "is earlier than the previous request"),
         ("t_s\nsoon\n", [], "must be a number"),
         ("t_s\nsoon\n", ["--time-unit", "iso"], "must be a date with a time"),
-        ("t_s\n1\n", [], "must hold two requests at different moments"),
+        ("t_s\n1\n", [], "must contain at least two requests at different times"),
         ("when\n1\n", [], "t_s"),
     ],
 )

@@ -158,7 +158,7 @@ def test_drift_closes_gates_as_in_the_service() -> None:
     run = run_routers(plan, PROFILES, SAMPLE, came(20.0), audits=audits)
     told = [what for _, what in run.events]
     assert told == [
-        "drift is shown",
+        "drift detected",
         "tier 1 passes on everything (its 3 voters cannot be asked for more than 3 votes)",
     ]
     at_s = run.events[0][0]
@@ -302,7 +302,7 @@ def test_a_larger_breach_shows_sooner_and_one_at_the_alarm_hardly_ever() -> None
     assert len(means) == 3
     assert means == sorted(means, reverse=True)
     assert all(s.half is not None and s.most is not None and s.half <= s.most for s in shown)
-    with pytest.raises(InvalidInput, match="at most the share of queries that are answered early, 0.8"):
+    with pytest.raises(InvalidInput, match="at most the fraction of queries that are answered early, 0.8"):
         audits_until_shown(0.9, 0.05, 0.05, early=0.8, audited=0.5)
 
 
@@ -317,13 +317,13 @@ def test_a_trial_says_what_audits_cost_and_what_they_would_show() -> None:
         f"audits of {RICH.share:g} of the early answers, for at most ${RICH.usd_per_hour:g} per hour",
         "planned  ",
         "made  ",
-        "differ, of all",
-        "a breach of 40.00% is shown after",
+        "disagreement rate",
+        "a breach of 40.00% is detected after",
     ):
         assert part in told
-    with pytest.raises(InvalidInput, match="breach: must be above 0 and at most the share"):
+    with pytest.raises(InvalidInput, match="breach: must be above 0 and at most the fraction"):
         found.text(breach=0.99)
-    with pytest.raises(InvalidInput, match=r"the compiled engine does not know shadow audits.*use router"):
+    with pytest.raises(InvalidInput, match=r"the compiled engine does not support shadow audits.*use router"):
         Trial(PLAN, PROFILES, SAMPLE, audits=RICH, engine="compiled")
 
 

@@ -146,7 +146,7 @@ def test_labels_show_a_reference_whose_classes_are_in_another_order(tmp_path):
         "import numpy as np\ndef large(x):\n    return np.eye(2)[1 * (x[:, 0] + x[:, 1] > 2)]\n"
     )
     (tmp_path / "coe.yaml").write_text(FILE.replace("large.skops", "'plant:large'"))
-    with pytest.raises(InvalidInput, match="knows its classes by their order alone, which is not alarm, fine"):
+    with pytest.raises(InvalidInput, match="identifies its classes by position, and its order is not alarm, fine"):
         coe.open(tmp_path).check()
 
 
@@ -207,10 +207,14 @@ def test_a_project_with_labels_opts_in(folder):
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ("differs: at most 2%", "accuracy: within 2% of large", "no labels; .*write `differs: at most 1%`"),
+        ("differs: at most 2%", "accuracy: within 2% of large", "no label column; .*write `differs: at most 1%`"),
         ("differs:", "accuracy: within 2% of large, differs:", "has both accuracy and differs"),
         ("at most 2%", "at most 2% from lage", "no model is called 'lage'; did you mean 'large'"),
-        ("data:", "students: [ngrams]\ndata:", "is no recipe for large.*choose among: first-trees, trees, mlp"),
+        (
+            "data:",
+            "students: [ngrams]\ndata:",
+            "is not a recipe that applies to large.*choose from: first-trees, trees, mlp",
+        ),
         ("data:", "prevalence: {alarm: 1%}\ndata:", "prevalence and mistakes need labels"),
         ("week.csv", "{file: week.csv, classes: [yes, no]}", 'in quotes: \\["no", "yes"\\]'),
     ],

@@ -50,23 +50,23 @@ def import_prices(kind: str, paths: Sequence[Path], asked: PriceOptions) -> tupl
     notes = [n for r in readings for n in r.notes]
     others = sorted({name for r in readings for name in r.not_asked_for})
     if others:
-        notes.append(f"accelerators of names that are not known were left out, too: {', '.join(others[:20])}")
+        notes.append(f"unknown accelerators were also skipped: {', '.join(others[:20])}")
     offers: list[Offer] = [o for r in readings for o in r.offers]
     for source in dict.fromkeys(r.source for r in readings):
         named = named_offers([x for r in readings if r.source == source for x in r.rentals], source, asked.quota)
         offers += named.offers
         unusable += named.conflicts
         if named.merged:
-            notes.append(f"{named.merged} rows say the same as another one (zones at one price)")
+            notes.append(f"{named.merged} duplicate rows were merged (zones with the same price)")
     if unusable and not asked.skip_unusable:
         raise InvalidInput(shown(unusable))
     if unusable:
-        notes.append(f"{len(unusable)} reasons to leave rows out; the first: {unusable[0]}")
+        notes.append(f"{len(unusable)} problems caused rows to be skipped; the first: {unusable[0]}")
     apis = tuple(a for r in readings for a in r.apis)
     if not offers and not apis:
         raise InvalidInput(asked.nothing_left(paths))
-    _refuse_repeats([o.node_type for o in offers], "offers of the name")
-    _refuse_repeats([f"{a.model} of {a.provider}" for a in apis], "prices of the hosted model")
+    _refuse_repeats([o.node_type for o in offers], "offers named")
+    _refuse_repeats([f"{a.model} of {a.provider}" for a in apis], "prices for the hosted model")
     return Prices(offers=tuple(offers), apis=apis), tuple(notes)
 
 
@@ -74,14 +74,12 @@ def _refuse_repeats(names: Sequence[str], what: str) -> None:
     twice = [name for name, n in Counter(names).items() if n > 1]
     if twice:
         rule = f"these files have two {what} '{twice[0]}'"
-        raise InvalidInput(Problem("", rule, remedy="import them apart, or rename one"))
+        raise InvalidInput(Problem("", rule, remedy="import them separately, or rename one"))
 
 
 def shown(problems: Sequence[Problem]) -> list[Problem]:
     """The first problems, and the number of others: a long table can have thousands of the same kind."""
     if len(problems) <= SHOWN:
         return list(problems)
-    rest = Problem(
-        "", f"and {len(problems) - SHOWN} more like these", remedy="leave such rows out with --skip-unusable"
-    )
+    rest = Problem("", f"and {len(problems) - SHOWN} more like these", remedy="skip such rows with --skip-unusable")
     return [*problems[:SHOWN], rest]

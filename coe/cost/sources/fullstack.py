@@ -40,7 +40,8 @@ def _read(path: Path, asked: PriceOptions, own: tuple[str, ...], markets: dict[M
             _add(reading, line=line, who=own[0], markets=markets, day=day, asked=asked, uneven=uneven)
     if uneven:
         reading.notes.append(
-            f"{len(uneven)} rows whose price per GPU times GPUs is not the machine's price, which counts; the first: {uneven[0]}"
+            f"in {len(uneven)} rows, the price per GPU times the GPU count differs from the instance price, which "
+            f"is used; the first: {uneven[0]}"
         )
     return reading
 
@@ -72,14 +73,14 @@ def _add(
     if asked.accelerators and found.name.upper() not in {a.upper() for a in asked.accelerators}:
         return
     if vcpus is None or memory is None:
-        rule = "does not say how many vCPUs and how much memory the machine has"
+        rule = "does not give the vCPUs and memory of the instance"
         reading.unusable.append(Problem(line.where, rule))
         return
     if all(p is None for p in prices.values()):
-        reading.unusable.append(Problem(f"{line.where}: {markets[main]}", "has no price for the machine"))
+        reading.unusable.append(Problem(f"{line.where}: {markets[main]}", "has no instance price"))
         return
     if usd is not None and per_gpu is not None and abs(usd - per_gpu * count) > _ROUNDING_USD * (count + 1):
-        uneven.append(f"{line.where}: {count:g} x ${per_gpu:g} against ${usd:g}")
+        uneven.append(f"{line.where}: {count:g} x ${per_gpu:g} versus ${usd:g}")
     provider = line.text(who)
     instance = line.text("Name") or f"{slug(provider).lower()}-{count:g}x{found.name}"
     for market, price in prices.items():

@@ -23,7 +23,7 @@ def read(path: Path, asked: PriceOptions) -> PriceReading:
     """Offers, on demand and spot, of one provider."""
     reading = PriceReading(asked.source_of("gpuhunt catalogue", path))
     provider, day = asked.provider(path), asked.date(path)
-    for line in rows(path, COLUMNS, reading.unusable, "a gpuhunt catalogue"):
+    for line in rows(path, COLUMNS, reading.unusable, "a gpuhunt catalog"):
         if asked.keeps_row(provider, line.text("location"), line.text("instance_name")):
             _add(reading, line, provider, day, asked)
     return reading
@@ -49,7 +49,7 @@ def _add(reading: PriceReading, line: PriceRow, provider: str, day: str, asked: 
             reading.unknown(accelerators.unknown(called, gpu_memory, f"{line.where}: gpu_name"), called, asked)
             return
         if count != int(count):
-            reading.unusable.append(Problem(f"{line.where}: gpu_count", "must be a whole number", f"{count:g}"))
+            reading.unusable.append(Problem(f"{line.where}: gpu_count", "must be an integer", f"{count:g}"))
             return
         name, each = found.name, found.memory_gib
     rental = Rental(

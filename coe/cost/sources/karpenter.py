@@ -43,7 +43,7 @@ def read(path: Path) -> MachinePrices:
     text = read_text(path)
     found = _google(text) if text.lstrip().startswith("{") else _aws(text)
     if not found.usd_per_hour or not all(0 < usd < math.inf for usd in found.usd_per_hour.values()):
-        raise InvalidInput(Problem(str(path), "has no prices of machines as Karpenter's providers list them"))
+        raise InvalidInput(Problem(str(path), "contains no instance prices in the format of Karpenter's providers"))
     return found
 
 

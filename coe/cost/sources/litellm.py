@@ -69,7 +69,7 @@ def read(path: Path, asked: PriceOptions) -> PriceReading:
             reading.apis.append(price)
     if left:
         reasons = "; ".join(f"{n} {why}" for why, n in left.most_common())
-        reading.notes.append(f"models left out: {reasons}")
+        reading.notes.append(f"models skipped: {reasons}")
     return reading
 
 

@@ -36,18 +36,18 @@ class PriceOptions:
     def date(self, path: Path) -> str:
         """The day that the user stated; `InvalidInput` where it is missing or no day."""
         if self.day is None:
-            rule = "does not say of which day its prices are"
-            raise InvalidInput(Problem(str(path), rule, remedy="give --date YYYY-MM-DD, the day they were published"))
+            rule = "does not give the date of its prices"
+            raise InvalidInput(Problem(str(path), rule, remedy="pass --date YYYY-MM-DD, the date they were published"))
         try:
             return date.fromisoformat(self.day).isoformat()
         except ValueError:
-            raise InvalidInput(Problem("--date", "must be a day, YYYY-MM-DD", f"'{self.day}'")) from None
+            raise InvalidInput(Problem("--date", "must be a date, YYYY-MM-DD", f"'{self.day}'")) from None
 
     def provider(self, path: Path) -> str:
         """The one provider that the user stated; `InvalidInput` unless there is exactly one."""
         if len(self.providers) != 1:
-            rule = "does not say whose prices it holds"
-            raise InvalidInput(Problem(str(path), rule, remedy="give --provider once, e.g. --provider aws"))
+            rule = "does not name its provider"
+            raise InvalidInput(Problem(str(path), rule, remedy="pass --provider once, e.g. --provider aws"))
         return self.providers[0]
 
     def source_of(self, publisher: str, path: Path) -> str:
@@ -75,7 +75,7 @@ class PriceOptions:
         }
         options = ", ".join(f"{option} {value}" for option, values in chosen.items() for value in values)
         files = ", ".join(str(p) for p in paths)
-        return Problem(files, "has no usable price that was asked for", options or "no rows", "ask for less")
+        return Problem(files, "has no usable price that matches the filters", options or "no rows", "relax the filters")
 
 
 def _any(patterns: Sequence[str], value: str) -> bool:

@@ -28,7 +28,7 @@ def read(path: Path, asked: PriceOptions) -> PriceReading:
     """One offer per kind of machine; its market is ``owned``."""
     reading = PriceReading(asked.source_of("own machines, amortised", path))
     day = asked.date(path)
-    for line in rows(path, COLUMNS, reading.unusable, "a table of own machines"):
+    for line in rows(path, COLUMNS, reading.unusable, "a table of owned hardware"):
         offer = _offer(reading, line, day)
         if offer is not None and asked.keeps_row("", "", offer.node_type) and asked.keeps(rental(offer)):
             reading.offers.append(offer)
@@ -45,7 +45,7 @@ def _offer(reading: PriceReading, line: PriceRow, day: str) -> Offer | None:
     vcpus, memory = line.number("vcpus", above=True), line.number("memory_gib", above=True)
     bought, years = line.number("purchase_usd"), line.number("years", above=True)
     if bool(called) != bool(devices):
-        line.complain("accelerator", "must be named exactly where accelerators_per_node is not 0", f"'{called}'")
+        line.complain("accelerator", "must be set if and only if accelerators_per_node is not 0", f"'{called}'")
         return None
     if not finite(devices, count, vcpus, memory, bought, years):
         return None

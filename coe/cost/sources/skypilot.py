@@ -79,8 +79,8 @@ def read(path: Path, asked: PriceOptions) -> PriceReading:
         _add(reading, line, beside, provider, day, asked)
     left = {p[0] for p in apart if p not in used and (not asked.regions or _wanted(p, asked, provider))}
     if left and not asked.accelerators:
-        rule = "prices accelerators without a machine"
-        remedy = "add the price of the machine that they are attached to, in a price list of your own"
+        rule = "lists accelerator prices without an instance type"
+        remedy = "add the price of the instance that they are attached to, in a custom price list"
         reading.unusable.append(Problem(str(path), rule, ", ".join(sorted(left)[:12]), remedy))
     return reading
 
@@ -105,8 +105,8 @@ def _built_in(instance: str) -> tuple[str, int] | None:
 
 
 def _no_accelerator(line: PriceRow) -> Problem:
-    rule = "is a machine with accelerators built in, whose price the file does not have"
-    return Problem(line.where, rule, line.text("InstanceType"), "leave it out with --skip-unusable")
+    rule = "is an instance type with built-in accelerators whose price is not in the file"
+    return Problem(line.where, rule, line.text("InstanceType"), "skip it with --skip-unusable")
 
 
 def _add(
@@ -169,7 +169,7 @@ def _accelerator(
         reading.unknown(accelerators.unknown(called, memory, f"{line.where}: AcceleratorName"), called, asked)
         return None
     if count != int(count):
-        reading.unusable.append(Problem(f"{line.where}: AcceleratorCount", "must be a whole number", f"{count:g}"))
+        reading.unusable.append(Problem(f"{line.where}: AcceleratorCount", "must be an integer", f"{count:g}"))
         return None
     return found.name, found.memory_gib
 

@@ -48,7 +48,7 @@ class PriceRow:
         """The whole number in a cell that must have one. A wrong one is reported and NaN."""
         value = self.number(column, least)
         if math.isfinite(value) and value != int(value):
-            self.complain(column, "must be a whole number", self.text(column))
+            self.complain(column, "must be an integer", self.text(column))
             return math.nan
         return value
 
@@ -82,7 +82,7 @@ def rows(path: Path, required: Iterable[str], problems: list[Problem], what: str
     _check_header(path, header, list(required), what)
     for line, cells in records:
         if len(cells) != len(header):
-            rule = f"must have {len(header)} cells, as the first line has"
+            rule = f"must have {len(header)} cells, like the header"
             problems.append(Problem(f"{path}:{line}", rule, str(len(cells))))
         else:
             row = PriceRow(path, line, dict(zip(header, cells, strict=True)), problems)
@@ -95,14 +95,19 @@ def _check_header(path: Path, header: list[str], required: list[str], what: str)
     if lacking:
         near = {n: difflib.get_close_matches(n, header, 1, 0.8) for n in lacking}
         hint = "; ".join(f"is '{found[0]}' meant to be '{name}'?" for name, found in near.items() if found)
-        rule = f"is not {what}: it lacks the columns {', '.join(lacking)}"
-        raise InvalidInput(Problem(f"{path}:1", rule, remedy=hint or f"it has: {', '.join(header)[:200]}"))
+        rule = f"is not {what}: it is missing the columns {', '.join(lacking)}"
+        raise InvalidInput(Problem(f"{path}:1", rule, remedy=hint or f"its columns are: {', '.join(header)[:200]}"))
 
 
 def _check_currency(line: PriceRow) -> None:
     for column in line.cells:
         if column.lower() == "currency" and line.text(column).upper() not in ("", "USD"):
-            line.complain(column, "must be USD", f"'{line.text(column)}'", "convert the prices at a rate you can name")
+            line.complain(
+                column,
+                "must be USD",
+                f"'{line.text(column)}'",
+                "convert the prices to US dollars at a documented exchange rate",
+            )
 
 
 def finite(*values: float | None) -> bool:

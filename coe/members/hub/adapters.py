@@ -48,13 +48,13 @@ def adapted_model(source: Source, base: Source, auto: Any, config: Any, dtype: A
         adapted = peft.PeftModel.from_pretrained(model, str(source.folder), torch_device="cpu").eval()
     if adapted.active_peft_config.is_prompt_learning:
         rule = f"{source.name} must be an adapter that can be merged, such as LoRA"
-        raise source.invalid(rule, adapted.active_peft_config.peft_type.value, "call it from a function of your own")
+        raise source.invalid(rule, adapted.active_peft_config.peft_type.value, "call it from a custom function")
     needed = set(map(_plain, peft.get_peft_model_state_dict(adapted, save_embedding_layers=False)))
     unused = sorted(own.keys() - needed - set(map(_plain, adapted.state_dict())))
-    remedy = "name the model that it was trained on: `base: FOLDER`"
+    remedy = "set the base model that it was trained on: `base: FOLDER`"
     refuse_lacking(source, model, sorted(needed - own.keys()), unused, remedy)
     if unused:
-        raise source.invalid(f"{source.name} has weights for which {base.name} has no place", unused[0], remedy)
+        raise source.invalid(f"{source.name} has weights that match no layer of {base.name}", unused[0], remedy)
     return adapted
 
 

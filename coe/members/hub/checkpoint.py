@@ -49,7 +49,7 @@ def reading(source: Source) -> Iterator[None]:
     except Exception as error:  # each library has errors of its own for files that are missing or wrong
         remedy = ""
         if "trust_remote_code" in str(error):
-            remedy = "code that comes with a model is not run: call it from a function of your own"
+            remedy = "remote code is never run: call the model from a custom function"
         raise source.invalid(f"{source.name} cannot be read by transformers", in_a_line(error), remedy) from error
     finally:
         logs.set_verbosity(level)
@@ -62,8 +62,10 @@ def read_config(source: Source) -> Any:
     steps = sorted(source.folder.glob("checkpoint-*"), key=lambda path: (len(path.name), path.name))
     if steps and not (source.folder / CONFIG).is_file():
         best = source.settings(f"{steps[-1].name}/trainer_state.json").get("best_model_checkpoint")
-        remedy = f"name the {'best' if best else 'last'}: {source.member.weights}/{Path(best or steps[-1]).name}"
-        raise source.invalid(f"{source.name} must hold one model", f"{len(steps)} checkpoints of a training", remedy)
+        remedy = (
+            f"use the {'best' if best else 'last'} checkpoint: {source.member.weights}/{Path(best or steps[-1]).name}"
+        )
+        raise source.invalid(f"{source.name} must contain one model", f"{len(steps)} training checkpoints", remedy)
     config = transformers.AutoConfig.from_pretrained(source.folder, **LOCAL)
     if config.model_type == "timm_wrapper" and config.model_args:
         config.model_args.pop("num_classes", None)  # timm saves it twice, which transformers refuses
@@ -75,20 +77,20 @@ def check_classifier(source: Source, config: Any, kind: str) -> None:
     if "sampling_rate" in source.settings("preprocessor_config.json") or config.model_type in AUDIO_MODELS:
         raise source.invalid(f"{source.name} classifies audio, which is not supported", remedy=FOR_AUDIO)
     if config.architectures and not any(f"For{kind}" in name for name in config.architectures):
-        rule = f"{source.name} must be a model For{kind}, fine-tuned with a head of classes"
+        rule = f"{source.name} must be a For{kind} model, fine-tuned with a classification head"
         remedy = ""
         if source.settings("modules.json"):
-            remedy = f"give a sentence encoder a head: {{embeddings: {source.name}, head: head.skops}}"
+            remedy = f"a sentence encoder needs a head: {{embeddings: {source.name}, head: head.skops}}"
         raise source.invalid(rule, ", ".join(config.architectures), remedy)
     is_accepted = source.options.top_label or source.member.sha256 is not None
     if config.num_labels == 1:
-        rule = f"{source.name} must have an output for each class, and has one score, as of a regression"
+        rule = f"{source.name} must have one output per class, but has a single score, like a regression model"
         remedy = "fine-tune it with num_labels=2, or call it in a function that returns both probabilities"
         raise source.invalid(rule, "num_labels: 1", remedy)
-    others = {"regression": "as a regression", "multi_label_classification": "for several labels at once"}
+    others = {"regression": "for regression", "multi_label_classification": "for multi-label classification"}
     if config.problem_type in others and not is_accepted:
-        rule = f"{source.name} must pick one class, and was trained {others[config.problem_type]}"
-        remedy = "if its highest score is the answer, write `top_label: true` beside it"
+        rule = f"{source.name} must predict one class, but was trained {others[config.problem_type]}"
+        remedy = "if its highest score is the answer, add `top_label: true` to its entry"
         raise source.invalid(rule, f"problem_type: {config.problem_type}", remedy)
 
 
@@ -115,7 +117,7 @@ def read_tokenizer(source: Source, config: Any) -> Any:
         raise _missing("tokenizer", source)
     takes = getattr(config.get_text_config(), "vocab_size", None) or len(found)
     if len(found) < takes / 2 or (takes - len(found) > SPARE_TOKENS and takes % 4 and source.path is not None):
-        raise _other_tokenizer(source, takes, f"one of {len(found):,}")
+        raise _other_tokenizer(source, takes, f"one with {len(found):,}")
     check_token(source, config, found, found.vocab_size - 1)
     return found
 
@@ -124,7 +126,7 @@ def check_token(source: Source, config: Any, tokenizer: Any, token: int) -> None
     """Raise `InvalidInput` for a token that the model has no weights for."""
     takes = getattr(config, "vocab_size", None)
     if takes and token >= takes:
-        raise _other_tokenizer(source, takes, f"number {token}, {tokenizer.convert_ids_to_tokens(token)!r}")
+        raise _other_tokenizer(source, takes, f"token id {token}, {tokenizer.convert_ids_to_tokens(token)!r}")
 
 
 def most_tokens(config: Any, tokenizer: Any, model: Any) -> int:
@@ -150,17 +152,17 @@ def _missing(what: str, source: Source) -> InvalidInput:
 
 
 def _other_tokenizer(source: Source, takes: int, found: str) -> InvalidInput:
-    rule = f"{source.name} must have the tokenizer that the model was trained with, which takes {takes:,} tokens"
+    rule = f"{source.name} must include the tokenizer that the model was trained with, which has {takes:,} tokens"
     return source.invalid(rule, found, _remedy("tokenizer", source))
 
 
 def _remedy(what: str, source: Source) -> str:
     """The way to put tokenizer or image processor beside the weights."""
     if source.path is None:
-        return f"download the model, save its {what} into the same folder, and name that"
+        return f"download the model, save its {what} in the same folder, and use that folder"
     if above := saved(what, source.folder.resolve().parent):
-        return f"copy the one of the folder above: {shlex.join(map(str, ['cp', *above, source.folder]))}"
-    return f'save the one from the training there: {what.rpartition(" ")[2]}.save_pretrained("{source.folder}")'
+        return f"copy it from the parent folder: {shlex.join(map(str, ['cp', *above, source.folder]))}"
+    return f'save the one used in training: {what.rpartition(" ")[2]}.save_pretrained("{source.folder}")'
 
 
 def read_weights(source: Source, auto: Any, config: Any, dtype: Any) -> tuple[Any, dict[str, str], Collection[str]]:
@@ -181,7 +183,7 @@ def read_weights(source: Source, auto: Any, config: Any, dtype: Any) -> tuple[An
 def refuse_lacking(source: Source, model: Any, lacking: Collection[str], unused: Collection[str], remedy: str) -> None:
     """Raise `InvalidInput` where a weight is in no file: it would be random, and another one in every replica."""
     if lacking:
-        rule = f"{source.name} must hold every weight of {type(model).__name__}; the others would be random"
+        rule = f"{source.name} must contain every weight of {type(model).__name__}; missing weights would be random"
         rest = f", and {len(lacking) - 3} more" if len(lacking) > 3 else ""
-        rest += f"; it has {min(unused)}, which fits none" if unused else ""
+        rest += f"; its weight {min(unused)} matches no layer" if unused else ""
         raise source.invalid(rule, f"none for {', '.join(list(lacking)[:3])}{rest}", remedy)

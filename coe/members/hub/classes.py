@@ -42,7 +42,7 @@ class ClassMap:
         elif isinstance(given, list | tuple) and len(given) == len(own):
             names = [spelled(name) for name in given]
         else:
-            rule = f"option classes must name the model's {len(own)} classes in its own order"
+            rule = f"option classes must list the model's {len(own)} classes in the model's order"
             raise InvalidInput(Problem(where, rule, str(given)[:80], f"they are {listed(own)}"))
         names = _as_in(pool.classes, names)
         others = tuple(dict.fromkeys(name for name in names if name not in pool.classes))
@@ -55,8 +55,8 @@ class ClassMap:
         if given is None and set(numbers) == set(pool.classes) and not set(names) & set(numbers):
             given = numbers  # a data set's own numbers, which the model was trained on
         elif given is None and is_unnamed and len(own) > len(pool.classes):
-            rule = f"knows its {len(own)} classes by number alone, and the data have {len(pool.classes)}"
-            remedy = "name them all in the model's own order: `classes: [first, second, ...]`"
+            rule = f"has {len(own)} unnamed classes, but the data has {len(pool.classes)}"
+            remedy = "list them all in the model's order: `classes: [first, second, ...]`"
             raise InvalidInput(Problem(where, rule, listed(pool.classes), remedy))
         return cls(pool_classes(list(dict.fromkeys(own)) if given is None else own, pool, where, given), pool.classes)
 

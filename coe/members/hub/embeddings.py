@@ -33,23 +33,23 @@ class Embeddings(Texts):
     def _inspect(self) -> None:
         source = self.source
         if source.graph is not None or source.base is not None:
-            rule = f"{source.name} must be a whole encoder in safetensors"
+            rule = f"{source.name} must be a complete encoder in safetensors format"
             raise source.invalid(
-                rule, source.graph or "an adapter", "name the original, or merge the adapter and save it"
+                rule, source.graph or "an adapter", "use the original model, or merge the adapter and save the result"
             )
         for module in source.settings("modules.json"):
             if not module["type"].startswith("sentence_transformers."):
-                rule = f"{source.name} has code of its own, which is not run"
-                raise source.invalid(rule, module["type"], "call it from a function of your own")
+                rule = f"{source.name} contains custom code, which is never run"
+                raise source.invalid(rule, module["type"], "call it from a custom function")
             if module["path"] and [path.suffix for path in (source.folder / module["path"]).glob("*model.*")] == [
                 ".bin"
             ]:
-                raise source.invalid(f"{source.name} has a pickle", module["path"], "save the encoder again")
+                raise source.invalid(f"{source.name} contains a pickle", module["path"], "save the encoder again")
         head = Member(name=source.member.name, runner="sklearn", weights=source.options.head)
         estimator = read_estimator(head, source.base_dir)
         if not hasattr(estimator, "classes_") or not hasattr(estimator, "n_features_in_"):
             raise source.invalid(
-                f"{head.weights} must hold a classifier that was fitted on embeddings", type(estimator).__name__
+                f"{head.weights} must contain a classifier fitted on embeddings", type(estimator).__name__
             )
         labels, self._width = tuple(map(spelled, estimator.classes_)), int(estimator.n_features_in_)
         self.classes = ClassMap.of(labels, self.pool, source.where, source.options.classes)
@@ -81,9 +81,9 @@ class Embeddings(Texts):
 
     def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
         if outputs.shape[1] != self._width:
-            rule = f"{self.source.options.head} takes embeddings of {self._width} numbers"
+            rule = f"{self.source.options.head} takes embeddings of dimension {self._width}"
             raise self.source.invalid(
-                rule, f"{outputs.shape[1]} from {self.source.name}", "name the encoder that it was trained on"
+                rule, f"{outputs.shape[1]} from {self.source.name}", "use the encoder that it was trained on"
             )
         if self.source.options.normalize:
             outputs = outputs / np.linalg.norm(outputs, axis=1, keepdims=True)

@@ -169,7 +169,10 @@ def chosen(network: Any, wanted: str, fingerprint: str, trials: Sequence[Inputs]
     try:
         return _kept(network, ["torch", *others], fingerprint, trials, member)
     except (OSError, CoeError) as error:
-        log.warning("the model runs in torch, perhaps slower than planned, since no graph can be kept: %s", error)
+        log.warning(
+            "the model runs in torch, possibly slower than planned, because its exported graph cannot be saved: %s",
+            error,
+        )
         return plain
 
 
@@ -203,7 +206,7 @@ def _race(
     network: Any, graph: Path, names: Sequence[str], trials: Sequence[Inputs], member: str
 ) -> tuple[dict[str, float], str]:
     """Processor seconds of torch and of each engine with equal outputs, and the reason why the last other one failed."""
-    runs, failure = {"torch": in_torch(network).run}, "other outputs than in torch"
+    runs, failure = {"torch": in_torch(network).run}, "its outputs differ from those of torch"
     expected = [runs["torch"](inputs) for inputs in trials]
     within = tolerance(next(network.parameters()).dtype)
     graph.unlink(missing_ok=True)

@@ -70,7 +70,7 @@ class Source:
     def __init__(self, member: Member, base_dir: Path, *, pin: str = "revision") -> None:
         """pin: the key under which the user gives the commit."""
         self.member, self.base_dir, self._pin = member, base_dir, pin
-        self.where = f"member '{member.name}'"
+        self.where = f"model '{member.name}'"
         if unknown := sorted(set(member.options) - set(HubOptions.model_fields)):
             rule = f"runner 'transformers' takes the options {', '.join(HubOptions.model_fields)}"
             raise self.invalid(rule, ", ".join(unknown))
@@ -81,7 +81,7 @@ class Source:
             rule = f"option {first['loc'][0]} {first['msg'].replace('Input should', 'must')}"
             raise self.invalid(rule, str(first["input"])) from None
         if (member.weights is None) == (not member.model):
-            rule = "runner 'transformers' takes a folder as `weights`, or a name on the hub as `model`"
+            rule = "runner 'transformers' takes either a folder as `weights` or a Hugging Face Hub name as `model`"
             raise self.invalid(rule, "both" if member.model else "neither")
         self.path = None if member.weights is None else resolved(member.weights, base_dir)
         self.name = member.model or str(self.path)
@@ -96,7 +96,7 @@ class Source:
         precision, engine = self.member.computes_in, self.options.engine
         if self.graph is not None:
             if self.member.precision not in (None, "float32"):
-                remedy = "export it in that type, or name the model in safetensors"
+                remedy = "export it in that precision, or use the safetensors model"
                 raise self.invalid("is an ONNX graph, whose precision is fixed", precision, remedy)
             return Variant("float32", "tensorrt" if engine == "tensorrt" else "onnxruntime")
         return Variant(precision, "torch" if engine == "fastest" or engine == "openvino" else engine)
@@ -106,12 +106,10 @@ class Source:
         if self.path is not None or _COMMIT.fullmatch(self.options.revision):
             return
         try:
-            remedy = f"write `{self._pin}: {self._ask_hub()[0]}`, or download it and name the folder"
+            remedy = f"write `{self._pin}: {self._ask_hub()[0]}`, or download the model and use its folder"
         except Unavailable:
-            remedy = (
-                f"write `{self._pin}: COMMIT`; but check the name: it is no folder, and the hub does not tell of it"
-            )
-        rule = f"{self.name} must be pinned to a commit: a certificate holds for the weights that it was made with"
+            remedy = f"write `{self._pin}: COMMIT`, and check the name: it is not a folder, and the Hub returned nothing for it"
+        rule = f"{self.name} must be pinned to a commit, because a certificate is valid only for specific weights"
         raise self.invalid(rule, self.options.revision, remedy)
 
     @cached_property
@@ -132,7 +130,7 @@ class Source:
         if self.graph is not None:
             wanted = [name for name in self._names if name.startswith(self.graph)]  # with its external data
         if not wanted and (pickle := next((n for n in self._names if fnmatch(n, "*model*.bin")), None)):
-            rule = f"{self.name} must have its weights in safetensors: a pickle may run any code when it is read"
+            rule = f"{self.name} must have its weights in safetensors format, because loading a pickle can run arbitrary code"
             remedy = 'if you trust it, load it with from_pretrained, and call save_pretrained("FOLDER")'
             raise self.invalid(rule, pickle, remedy)
         if self.path is None:
@@ -148,7 +146,7 @@ class Source:
             return None
         usual = [name for name in GRAPHS if name in graphs]
         if not usual and len(graphs) > 1:
-            raise self.invalid(f"{self.name} has several graphs", ", ".join(graphs), "name the file of one")
+            raise self.invalid(f"{self.name} has several graphs", ", ".join(graphs), "give the path of one graph file")
         return (usual or graphs)[0]
 
     def settings(self, name: str) -> Any:
@@ -169,8 +167,8 @@ class Source:
         fields: dict[str, Any] = {"weights": name}
         if not name or not resolved(name, self.base_dir).is_dir():
             if not _NAME.fullmatch(name):
-                rule = f"{self.name} is an adapter, whose base model must be a folder here or a name on the hub"
-                raise self.invalid(rule, name or "none", "name it beside the adapter: `base: FOLDER`")
+                rule = f"{self.name} is an adapter, so its base model must be a local folder or a Hugging Face Hub name"
+                raise self.invalid(rule, name or "none", "add it to the adapter's entry: `base: FOLDER`")
             fields = {"model": name, "options": {"revision": self.options.base_revision or adapter.get("revision")}}
         return Source(
             Member(name=self.member.name, runner="transformers", **fields), self.base_dir, pin="base_revision"
@@ -207,8 +205,10 @@ class Source:
                 if (folder / ("modules.json" if self.options.head else CONFIG)).is_file():
                     return folder.name, _names_below(folder)
             if len(revision) < 40:
-                rule = f"{self._pin} must be a commit of {self.name} in full, with all 40 characters"
-                raise self.invalid(rule, revision, "leave it out to be told the newest") from None
+                rule = f"{self._pin} must be a full 40-character commit hash of {self.name}"
+                raise self.invalid(
+                    rule, revision, "remove it, and the next error message shows the latest commit"
+                ) from None
             raise
         with suppress(OSError, CoeError):  # the home folder may be read-only
             note.parent.mkdir(parents=True, exist_ok=True)
@@ -245,8 +245,10 @@ class Source:
         return folder
 
     def _unavailable(self, error: Exception) -> Unavailable:
-        remedy = "check name and commit; a private or gated model needs HF_TOKEN"
-        return Unavailable(f"{self.where}: {self.name} cannot be fetched from the hub ({in_a_line(error)}); {remedy}")
+        remedy = "check the name and the commit; a private or gated model needs HF_TOKEN"
+        return Unavailable(
+            f"{self.where}: {self.name} cannot be downloaded from the Hugging Face Hub ({in_a_line(error)}); {remedy}"
+        )
 
 
 def in_onnxruntime(member: Member, base_dir: Path) -> bool:

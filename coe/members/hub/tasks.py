@@ -60,7 +60,7 @@ class Task(ABC):
         self.network_s = 0.0
         """Processor seconds in the network so far."""
         if source.graph is not None:
-            self.reference = "its graph does row by row"
+            self.reference = "its unbatched graph"
         self._inspect()
 
     def _inspect(self) -> None:
@@ -286,7 +286,7 @@ class Texts(Task):
 
     def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
         if outputs.shape[1:] != (self.config.num_labels,):
-            rule = f"{self.source.name} must give a logit for each of the {self.config.num_labels} labels of its config"
+            rule = f"{self.source.name} must return one logit for each of the {self.config.num_labels} labels in its config"
             raise self.source.invalid(rule, f"the shape {outputs.shape}", "export it with --task text-classification")
         return softmax(outputs)
 
@@ -313,17 +313,19 @@ class ZeroShot(Texts):
         checkpoint.check_classifier(source, self.config, self.kind)
         entailing = [number for number, label in enumerate(self._labels) if label.lower().startswith("entail")]
         if not entailing:
-            rule = f"{source.name} must have a label 'entailment' to be used zero-shot"
-            raise source.invalid(rule, listed(self._labels), "take a model that was trained on NLI")
+            rule = f"{source.name} must have an 'entailment' label for zero-shot classification"
+            raise source.invalid(rule, listed(self._labels), "use a model trained on NLI")
         if "{}" not in source.options.hypothesis:
-            raise source.invalid("option hypothesis must have {} in place of the class", source.options.hypothesis)
+            raise source.invalid(
+                "option hypothesis must contain {} as a placeholder for the class", source.options.hypothesis
+            )
         given = source.options.classes or {}
         if isinstance(given, list | tuple):
             given = {name: name for name in given}
         words = {spelled(name): str(text) for name, text in given.items()} if isinstance(given, dict) else {"": ""}
         said = [words.get(name, name) for name in classes]
         if words.keys() - set(classes) or len(set(said)) < len(said) or any(text.isdecimal() for text in said):
-            rule = f"needs words of its own for each class of the data: {listed(classes)}"
+            rule = f"needs a distinct description for each class of the data: {listed(classes)}"
             raise source.invalid(rule, str(given or ""), f"write `classes: {{{classes[0]}: a complaint, ...}}`")
         self._entailment = entailing[0]
         self._hypotheses = [source.options.hypothesis.replace("{}", text) for text in said]

@@ -42,7 +42,7 @@ def _extract(archive: Path, where: str, into: Path) -> None:
             for entry in tar:
                 path = PurePosixPath(entry.name)
                 if path.is_absolute() or ".." in path.parts or not (entry.isfile() or entry.isdir()):
-                    rule = "must hold only files and folders, with paths inside the archive"
+                    rule = "must contain only files and folders, with paths inside the archive"
                     raise InvalidInput(Problem(where, rule, repr(entry.name), "pack it again with `tar -czhf`"))
                 if (free_bytes := free_bytes - entry.size) < 0:
                     raise InvalidInput(Problem(where, "is larger than the free disk space", archive.name))
@@ -52,4 +52,4 @@ def _extract(archive: Path, where: str, into: Path) -> None:
                         shutil.copyfileobj(source, target)
     except (tarfile.TarError, EOFError, zlib.error) as error:
         found = str(error).splitlines()[0]
-        raise InvalidInput(Problem(where, "cannot be read as a tar archive", found, "copy it here again")) from None
+        raise InvalidInput(Problem(where, "cannot be read as a tar archive", found, "copy the file again")) from None

@@ -36,7 +36,7 @@ def inner_form(form: Mapping[str, Any], folder: Path, where: str, *, is_short: b
         raise InvalidInput(Problem(f"{where}.{kind}", "must name the model", repr(name)))
     inner = _in_archive(name, rest, folder, where) if is_archive(name) else mlflow_form(name, folder, where)
     if is_short and _runs_code(inner):
-        rule = "holds a pickle, which may run any code when it is loaded"
+        rule = "contains a pickle, which can run arbitrary code when loaded"
         raise InvalidInput(Problem(where, rule, name, f'if you trust it, write {{{kind}: "{name}"}}'))
     if is_archive(name):
         rest.pop("sha256", None)
@@ -50,15 +50,15 @@ def _runs_code(form: Mapping[str, Any]) -> bool:
 def _in_archive(name: str, rest: Mapping[str, Any], folder: Path, where: str) -> dict[str, Any]:
     """The form of the one model in an archive. The key `sha256` is that of the archive."""
     if not is_uri(name) and not (folder / Path(name).expanduser()).is_file():
-        raise InvalidInput(Problem(where, "must be a file that exists", name))
+        raise InvalidInput(Problem(where, "must be an existing file", name))
     if "sha256" in rest:
         pickles.verified(name, rest, folder, where)
     place = unpacked(name, folder, where)
     forms = list(models_in(place, folder).values())
     if len(forms) != 1 or "sagemaker" in forms[0]:
         found = ", ".join([path.name for path in entries(place)][:8]) or "no files"
-        remedy = f"it is unpacked in {place.relative_to(folder)}: name the model's own file there"
-        raise InvalidInput(Problem(where, "must hold one model of a known kind", found, remedy))
+        remedy = f"it is unpacked in {place.relative_to(folder)}: give the path of the model file there"
+        raise InvalidInput(Problem(where, "must contain exactly one model in a supported format", found, remedy))
     form = mlflow_form(forms[0]["mlflow"], folder, where) if "mlflow" in forms[0] else forms[0]
     if _runs_code(form) and pickles.is_elsewhere(name) and "sha256" not in rest:
         pickles.verified(name, rest, folder, where)  # raises the error that asks for the hash

@@ -51,8 +51,8 @@ def mlflow_form(name: str, folder: Path, where: str) -> dict[str, Any]:
             extra["description"] = f"{name} is pinned to version {copy.name}; to resolve it again, delete {top}"
     path = folder / Path(place).expanduser()
     if not is_mlflow_folder(path):
-        remedy = "name the folder that mlflow.save_model wrote, or models:/NAME/VERSION"
-        raise InvalidInput(Problem(where, f"must be a local folder with a file {MLMODEL}", name, remedy))
+        remedy = "give the folder that mlflow.save_model wrote, or models:/NAME/VERSION"
+        raise InvalidInput(Problem(where, f"must be a local folder that contains an {MLMODEL} file", name, remedy))
     model = files.parsed(path / MLMODEL)
     flavors = model["flavors"] if isinstance(model.get("flavors"), Mapping) else {}
     flavor = next((one for one in FLAVORS if isinstance(flavors.get(one), Mapping)), None)

@@ -26,9 +26,9 @@ def import_predictions(kind: str, path: Path, asked: PredictionOptions) -> Recor
     if ":" not in kind:
         known = ", ".join(READERS)
         raise InvalidInput(
-            Problem(f"kind '{kind}'", "is not known", remedy=f"known: {known}; or package.module:reader")
+            Problem(f"kind '{kind}'", "is not supported", remedy=f"choose from: {known}; or package.module:reader")
         )
-    reader: Callable[[Path, PredictionOptions], Recorded] = import_path(kind, "reader of predictions")
+    reader: Callable[[Path, PredictionOptions], Recorded] = import_path(kind, "prediction reader")
     return reader(path, asked)
 
 

@@ -64,8 +64,8 @@ def finished(
         table = _completed(table, asked.complete, remarks)
     silent = [m for m in table.members if (table.answers[:, table.members.index(m)] < 0).all()]
     if silent:
-        remedy = "leave these members out with --member, or --complete"
-        raise InvalidInput(Problem(f"member '{silent[0]}'", "has no answer to any item", remedy=remedy))
+        remedy = "exclude these models with --member or --complete"
+        raise InvalidInput(Problem(f"model '{silent[0]}'", "has no answer for any item", remedy=remedy))
     return Recorded(table, costs, tuple(remarks))
 
 
@@ -74,9 +74,9 @@ def _costed(table: PredictionTable, costs: Costs, asked: PredictionOptions, rema
     if not lacking:
         return table
     if asked.uncosted != "drop":
-        remedy = "name the members to keep with --member, or leave these out with --drop-uncosted"
+        remedy = "select the models to keep with --member, or exclude these with --drop-uncosted"
         raise InvalidInput(Problem("costs", f"no cost is recorded for {', '.join(lacking)}", remedy=remedy))
-    remarks.append(f"left out for lack of a cost: {', '.join(lacking)}")
+    remarks.append(f"excluded because no cost is recorded: {', '.join(lacking)}")
     return table.only([m for m in table.members if m not in lacking])
 
 
@@ -84,11 +84,11 @@ def _completed(table: PredictionTable, least: float, remarks: list[str]) -> Pred
     share = (table.answers != MISSING_VOTE).mean(axis=0)
     partial = [f"{m} ({s:.0%})" for m, s in zip(table.members, share, strict=True) if s < least]
     if partial:
-        remarks.append(f"left out for too few answers: {', '.join(partial)}")
+        remarks.append(f"excluded because of too few answers: {', '.join(partial)}")
         table = table.only([m for m, s in zip(table.members, share, strict=True) if s >= least])
     whole = (table.answers != MISSING_VOTE).all(axis=1)
     if not whole.all():
-        remarks.append(f"left out {int((~whole).sum())} of {len(whole)} items that some member did not answer")
+        remarks.append(f"excluded {int((~whole).sum())} of {len(whole)} items that some model did not answer")
         table = table.rows(whole)
     return table
 
@@ -96,10 +96,10 @@ def _completed(table: PredictionTable, least: float, remarks: list[str]) -> Pred
 def member_names(found: Sequence[str], where: str) -> tuple[tuple[str, ...], list[str]]:
     """Names that cascades may use, and notes on those that had to change. Raises `InvalidInput` where two become one."""
     names = [_NOT_IN_NAMES.sub("-", n).lstrip("-_.+/") for n in found]
-    changed = [f"'{old}' is called {new}" for old, new in zip(found, names, strict=True) if old != new]
+    changed = [f"'{old}' was renamed to {new}" for old, new in zip(found, names, strict=True) if old != new]
     for name in names:
         if names.count(name) > 1 or not name:
-            raise InvalidInput(Problem(where, "every member needs a name of its own", f"'{name}'"))
+            raise InvalidInput(Problem(where, "every model needs a unique name", f"'{name}'"))
     return tuple(names), changed
 
 
@@ -108,7 +108,7 @@ def drawn_splits(items: NDArray[np.str_], shares: dict[str, float], seed: int) -
     unknown = sorted(set(shares) - set(SPLITS))
     if unknown or abs(sum(shares.values()) - 1) > 1e-9 or min(shares.values()) < 0:
         found = ", ".join(f"{k}={v:g}" for k, v in shares.items())
-        rule = f"must be shares of {', '.join(SPLITS)} that add up to 1"
+        rule = f"must be fractions for {', '.join(SPLITS)} that sum to 1"
         raise InvalidInput(Problem("--splits", rule, found, "for example calibration=0.5,certification=0.25,test=0.25"))
     order = np.random.default_rng(seed).permutation(len(items))
     rank = np.empty(len(items), dtype=np.int64)
@@ -141,7 +141,9 @@ def arrays_of(path: Path, *needed: str) -> dict[str, NDArray[np.generic]]:
     arrays = read_npz(path)
     lacking = [name for name in needed if name not in arrays]
     if lacking:
-        raise InvalidInput(Problem(str(path), f"lacks the arrays {', '.join(lacking)}", f"there: {', '.join(arrays)}"))
+        raise InvalidInput(
+            Problem(str(path), f"is missing the arrays {', '.join(lacking)}", f"the arrays {', '.join(arrays)}")
+        )
     return arrays
 
 
@@ -155,7 +157,7 @@ def each_once(
     once = replace(table, sample="traffic") if asked.sample == "traffic" else table.distinct()
     if len(once) == len(table):
         return once
-    notes.append(f"{len(table) - len(once)} of {len(table)} rows are copies: each distinct content counts once")
+    notes.append(f"{len(table) - len(once)} of {len(table)} rows are duplicates: each distinct row counts once")
     return with_splits(once, asked) if drawn else once
 
 

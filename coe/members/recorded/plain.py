@@ -61,7 +61,7 @@ def read(path: Path, asked: PredictionOptions) -> Recorded:
     replies = [[_answer(cell, extract, normalise) for cell in columns[ANSWER + m]] for m in models]
     classes = sorted({*labels, *(a for column in replies for a in column if isinstance(a, str))})
     if near := alike(classes):
-        notes.append(f"counted as different classes: {listed(near)}; to make them one: --normalise words")
+        notes.append(f"counted as different classes: {listed(near)}; to merge them, use --normalise words")
     index = {text: number for number, text in enumerate(classes)}
     answers = np.array(
         [[a if isinstance(a, int) else index[a] for a in column] for column in replies], dtype=np.int64
@@ -73,7 +73,7 @@ def read(path: Path, asked: PredictionOptions) -> Recorded:
     splits = np.array(columns["split"], dtype=np.str_) if "split" in columns else drawn
     unknown = sorted(set(splits.tolist()) - set(SPLITS))
     if unknown:
-        raise InvalidInput(Problem(f"{path}: split", f"must be among {', '.join(SPLITS)}", unknown[0]))
+        raise InvalidInput(Problem(f"{path}: split", f"must be one of {', '.join(SPLITS)}", unknown[0]))
     table = PredictionTable(
         members=names,
         classes=tuple(classes) if len(classes) > 1 else (*classes, ""),
@@ -122,20 +122,20 @@ def _check_columns(path: Path, columns: dict[str, list[str]]) -> None:
     lacking = [name for name in ("item", "label") if name not in columns]
     if lacking or not any(name.startswith(ANSWER) for name in columns):
         rule = "needs the columns item, label and answer:MODEL"
-        raise InvalidInput(Problem(str(path), rule, f"there: {', '.join(columns)}"))
+        raise InvalidInput(Problem(str(path), rule, f"the columns {', '.join(columns)}"))
     models = {name.removeprefix(ANSWER) for name in columns if name.startswith(ANSWER)}
     for name in columns:
         kind, colon, model = name.partition(":")
         if name in _PLAIN or (colon and kind + colon in (ANSWER, CONFIDENCE, PROMPT, COMPLETION) and model in models):
             continue
-        rule = (
-            "is not a column that is understood" if not colon else f"speaks of a model without a column {ANSWER}{model}"
-        )
+        rule = "is not a recognized column" if not colon else f"refers to a model that has no column {ANSWER}{model}"
         raise InvalidInput(Problem(f"{path}: {name}", rule, remedy="rename or remove it"))
     rows = len(columns["item"])
     for name, values in columns.items():
         if len(values) != rows:
-            raise InvalidInput(Problem(f"{path}: {name}", f"must have {rows} entries, as item has", str(len(values))))
+            raise InvalidInput(
+                Problem(f"{path}: {name}", f"must have {rows} entries, like the column item", str(len(values)))
+            )
 
 
 def _numbers(
@@ -147,7 +147,7 @@ def _numbers(
         return None
     if len(there) < len(models):
         odd = next(m for m in models if m not in there)
-        raise InvalidInput(Problem(str(path), f"needs {kind}MODEL for every model or none", f"none for {odd}"))
+        raise InvalidInput(Problem(str(path), f"needs {kind}MODEL for all models or for none", f"none for {odd}"))
     result = np.zeros((len(columns["item"]), len(models)))
     for column, model in enumerate(models):
         for row, text in enumerate(columns[kind + model]):

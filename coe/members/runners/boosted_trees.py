@@ -46,7 +46,7 @@ class BoostedTreesRunner(Runner):
     """The type of the rows that the model gets."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"member '{member.name}'"
+        self._where = f"model '{member.name}'"
         if unknown := sorted(set(member.options) - set(self.options)):
             raise self._invalid(
                 f"runner '{member.runner}' takes the options {', '.join(self.options)}", ", ".join(unknown)
@@ -54,7 +54,7 @@ class BoostedTreesRunner(Runner):
         if member.weights is None or member.model:
             found = f"model '{member.model}'" if member.model else "no weights"
             raise self._invalid(
-                f"runner '{member.runner}' takes its model from `weights`, {self.library}'s file", found
+                f"runner '{member.runner}' loads its model from `weights`, a file saved by {self.library}", found
             )
         self._path = resolved(member.weights, base_dir)
         self._options = member.options
@@ -115,10 +115,12 @@ class BoostedTreesRunner(Runner):
         """Feature -> its categories by the option `categories`."""
         given, places = self._options.get("categories", {}), {column_name(name): n for n, name in enumerate(names)}
         if not isinstance(given, Mapping) or not all(map(_are_names, given.values())):
-            rule = "option categories must list the different names in a column, as in {city: [Lima, Oslo, Rome]}"
+            rule = "option categories must list the distinct values of each column, as in {city: [Lima, Oslo, Rome]}"
             raise self._invalid(rule, str(given)[:80])
         if unknown := [str(name) for name in given if column_name(name) not in places]:
-            raise self._invalid(f"option categories must name columns that it reads: {listed(names)}", listed(unknown))
+            raise self._invalid(
+                f"option categories must name columns that the model reads: {listed(names)}", listed(unknown)
+            )
         return {places[column_name(name)]: known for name, known in given.items()}
 
     def _opened(self) -> tuple[tuple[str, ...], int | Sequence[Any]]:
@@ -132,7 +134,7 @@ class BoostedTreesRunner(Runner):
             raise
         except Exception as error:  # the libraries' errors have no common base class
             found = " ".join(str(error).split("Stack trace")[0].split())[:200]
-            remedy = f"save it with {self.saving}, and with the release of {self.library} that is installed here"
+            remedy = f"save it with {self.saving}, using the installed version of {self.library}"
             raise self._invalid(f"{self._path} cannot be read by {self.library}", found, remedy) from error
 
     def _take_classes(self, classes: int | Sequence[Any]) -> None:
@@ -153,21 +155,19 @@ class BoostedTreesRunner(Runner):
         if column is None or column.type in NUMBERS:
             return _numbers
         if number in categories:
-            rule = f"knows the categories of '{column.name}' by their numbers alone"
+            rule = f"stores only the codes of the categories of '{column.name}', not their names"
             remedy = self._naming(column.name)
         else:
             rule = f"was trained on numbers in '{column.name}'"
-            remedy = (
-                "give the data this column as it was in training, or save a scikit-learn pipeline with the steps before"
-            )
+            remedy = "provide this column as it was in training, or save a scikit-learn pipeline that includes the preprocessing"
             if "categories" in self.options:
-                remedy += f". If these were codes of its categories, {self._naming(column.name)}"
+                remedy += f". If the numbers were category codes, {self._naming(column.name)}"
         raise self._invalid(rule, f"{column.type} in the data", remedy)
 
     def _naming(self, column: str) -> str:
         """The remedy for categories whose names the model's file lacks."""
         line = f"{{{self.library.lower()}: {self._path.name}, categories: {{{json.dumps(column)}: [...]}}}}"
-        return f"name them in the order of their codes, as `list(train[{column!r}].cat.categories)` has them: {line}"
+        return f"list the categories in code order, as `list(train[{column!r}].cat.categories)` returns them: {line}"
 
     def predict(self, batch: Batch) -> Probabilities:
         """The probabilities of records, or of rows of numbers."""
@@ -175,7 +175,7 @@ class BoostedTreesRunner(Runner):
 
     def classify(self, batch: Batch) -> BatchReply:
         """The probabilities of a batch, with the library's answers."""
-        assert self._features is not None, "load() comes first"
+        assert self._features is not None, "call load() first"
         rows = np.empty((len(batch), len(self._readers)), dtype=self.dtype)
         for number, (cells, read) in enumerate(zip(self._features.cells(batch), self._readers, strict=True)):
             rows[:, number] = read(cells)
@@ -190,7 +190,7 @@ class BoostedTreesRunner(Runner):
 
     def library_answers(self, frame: Any) -> IntArray:
         """The pool's classes that the library's `predict` gives to rows of the data as pandas reads them."""
-        assert self._features is not None, "load() comes first"
+        assert self._features is not None, "call load() first"
         frame = frame[[column.name for column in self._features.columns] or list(frame)].copy()
         for number, name in enumerate(frame):
             if number in self._known:

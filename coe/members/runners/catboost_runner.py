@@ -48,7 +48,9 @@ class CatBoostRunner(BoostedTreesRunner):
         if THRESHOLD in (facts := model.get_metadata()) and not loss.startswith("MultiClass"):
             self._threshold = float(facts[THRESHOLD])
         if model.get_embedding_feature_indices():
-            raise self._invalid("takes embeddings, which no column holds", remedy="call it from a function")
+            raise self._invalid(
+                "takes embedding features, which a table column cannot hold", remedy="call it from a function"
+            )
         self._model = model
         return model.feature_names_, model.classes_.tolist()
 

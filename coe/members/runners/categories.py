@@ -37,8 +37,11 @@ class Categories:
             self._exact[None] = gaps[0]
         if column is not None and (hidden := [text for text in column.gaps if text in named]):
             if len(column.gaps) > 1:
-                rule = f"knows '{hidden[0]}' as a category of '{column.name}', where the data's file has it among other gaps"
-                remedy = "save the table as the model gets it, as Parquet: to_parquet(...)"
+                rule = (
+                    f"treats '{hidden[0]}' as a category of '{column.name}', but in the data file it is one of "
+                    "several missing-value markers"
+                )
+                remedy = "save the table as Parquet, exactly as the model receives it: to_parquet(...)"
                 raise InvalidInput(Problem(where, rule, ", ".join(map(repr, column.gaps)), remedy))
             self._exact[None] = named[hidden[0]]
 

@@ -79,19 +79,19 @@ class EncoderRunner(Runner):
     """A runner for the folder in `weights`. The head's rows are the pool's classes, in their order."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where, self._pool = f"member '{member.name}'", pool
+        self._where, self._pool = f"model '{member.name}'", pool
         self._folder = resolved(member.weights or "", base_dir)
         self._encoder: Encoder | None = None
 
     def load(self) -> None:
         self._head = read_npz(self._folder / HEAD)
         if not self._pool.is_text or len(self._head["bias"]) != len(self._pool.classes):
-            rule, remedy = "was trained for other items or classes", f"delete {self._folder}, and run: coe check"
+            rule, remedy = "was trained on different inputs or classes", f"delete {self._folder}, and run: coe check"
             raise InvalidInput(Problem(self._where, rule, remedy=remedy))
         self._encoder = Encoder(self._folder)
 
     def predict(self, batch: Batch) -> Probabilities:
-        assert self._encoder is not None, "load() comes first"
+        assert self._encoder is not None, "call load() first"
         features = self._encoder.encode(batch[:, 0].tolist())
         features = unit_length(features) if self._head["is_normalised"] else features
         return softmax(features @ self._head["weight"].T + self._head["bias"])

@@ -42,7 +42,7 @@ class CallableRunner(Runner):
 
     def predict(self, batch: Batch) -> Probabilities:
         """The function's answers; names of classes, or their numbers, as certainties."""
-        assert self._function is not None, "load() comes first"
+        assert self._function is not None, "call load() first"
         items = as_dicts(batch) if self._pool.is_record else batch
         if (names := self._member.columns) and not self._pool.is_picture:
             rows = [row.values() for row in items] if self._pool.is_record else batch.tolist()
@@ -50,7 +50,7 @@ class CallableRunner(Runner):
         if self._pool.is_picture:
             items = [decoded(content, keep_depth=True) for content in batch[:, 0]]
         found = np.asarray(self._function(items, **self._member.options))
-        where = f"member '{self._member.name}'"
+        where = f"model '{self._member.name}'"
         if found.dtype.kind == "f" and is_one_output(found.shape, self._pool):
             return both_classes(found, where, "if it is a logit, return scipy.special.expit(logits)")
         if found.shape != (len(batch),) or found.dtype.kind not in "UOiu":

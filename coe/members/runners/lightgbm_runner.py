@@ -55,8 +55,8 @@ class LightGBMRunner(BoostedTreesRunner):
             if len(columns) == len(known) and unnamed <= set(columns):
                 return dict.fromkeys(declared) | dict(zip(columns, known, strict=True))
         if known and (unnamed or not set(declared) <= set(given)):
-            rule = f"has categories of {len(known)} columns, and the data have texts in others"
-            raise self._invalid(rule, str(known)[:80], "train it on the data's columns as they are")
+            rule = f"has {len(known)} categorical columns, which do not match the text columns of the data"
+            raise self._invalid(rule, str(known)[:80], "train it on the data's columns unchanged")
         return dict.fromkeys(declared)
 
     def _probabilities(self, rows: NDArray[Any]) -> NDArray[Any]:

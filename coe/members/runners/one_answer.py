@@ -15,13 +15,13 @@ from coe.types import IntArray
 def no_classifier(where: str, *, is_multi_label: bool, found: str, remedy: str = "") -> InvalidInput:
     """The refusal of a multi-label model, or else of a regressor."""
     if is_multi_label:
-        rule = "is a multi-label model, and must give one answer for an item"
+        rule = "is a multi-label model, but must give one answer per item"
         remedy = (
             "train a classifier for each label, or call it from a function that returns the probabilities of one label"
         )
     else:
-        rule = "is a regressor: it was not trained to tell classes"
-        remedy = f"{remedy or 'train a classifier'}; or call it from a function that turns its numbers into classes"
+        rule = "is a regressor, not a classifier"
+        remedy = f"{remedy or 'train a classifier'}; or call it from a function that maps its outputs to classes"
     return InvalidInput(Problem(where, rule, found, remedy))
 
 
@@ -33,5 +33,5 @@ def places_in(classes: Sequence[Any], answers: Any, where: str) -> IntArray:
         return np.array([place[answer] for answer in given], dtype=np.int64)
     except KeyError as error:
         rule = f"its `predict` must return one of its classes {listed(list(map(str, place)))}"
-        remedy = "call it from a function, in which a row of zeros abstains"
+        remedy = "call it from a function, and return a row of zeros to abstain"
         raise InvalidInput(Problem(where, rule, str(error), remedy)) from None

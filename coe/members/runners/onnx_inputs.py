@@ -48,10 +48,10 @@ class GraphInputs:
         self._layout: Layout = np.asarray
         self._white = member.options.get("white", 1)
         if self._white not in (1, 255) or (self._white != 1 and not pool.is_pixels):
-            raise self._invalid("option white must be 1 or 255, and is for data of image files", str(self._white))
+            raise self._invalid("option white must be 1 or 255, and applies only to image data", str(self._white))
         self._is_row_by_row = any(list(found.shape or ())[:1] == [1] for found in inputs)
         if not inputs:
-            raise self._invalid("the graph must have an input, the batch")
+            raise self._invalid("the graph must have an input for the batch")
         if len(inputs) == 1 and not pool.is_record:
             self._check_batch()
             return
@@ -109,7 +109,7 @@ class GraphInputs:
     def _dtype(self, found: Any) -> Any:
         """NumPy's type of an input that takes batches of any size."""
         if found.type not in DTYPES:
-            raise self._invalid(f"input '{found.name}' must be of a type among {', '.join(DTYPES)}", found.type)
+            raise self._invalid(f"input '{found.name}' must have one of the types {', '.join(DTYPES)}", found.type)
         shape = list(found.shape or ())
         if shape and not agrees(shape[0], 1):
             remedy = "export it with a dynamic batch axis"
@@ -125,8 +125,8 @@ class GraphInputs:
             raise self._invalid(rule, str(shape))
         self._layout = layout
         if (self._dtypes[0] is np.str_) != self._pool.is_text:
-            rule = f"input '{found.name}' is {found.type}, and the pool's items are {self._pool.input_dtype}"
-            raise self._invalid(rule, remedy="they must both be text, or both be numbers")
+            rule = f"input '{found.name}' is {found.type}, but the pool's items are {self._pool.input_dtype}"
+            raise self._invalid(rule, remedy="both must be text, or both numeric")
 
     def _reader(self, found: Any, dtype: Any, column: Column | None) -> Callable[[Cells], NDArray[Any]]:
         """A function from a column's cells to the array of its input."""
@@ -137,12 +137,12 @@ class GraphInputs:
             )
             return lambda cells: np.array(list(map(str, texts(cells))), dtype=object).reshape(shape)
         if column is not None and column.type not in NUMBERS:
-            rule = f"input '{found.name}' takes numbers, and the data have texts there"
-            raise self._invalid(rule, column.type, "give the data this column as it was in training")
+            rule = f"input '{found.name}' takes numbers, but the column contains text"
+            raise self._invalid(rule, column.type, "provide this column as it was in training")
         is_float = np.issubdtype(dtype, np.floating)
         if column is not None and column.has_gaps and not is_float:
-            rule = f"input '{found.name}' takes {found.type}, which has no gaps"
-            raise self._invalid(rule, "gaps in the data", "export it with FloatTensorType for this column")
+            rule = f"input '{found.name}' takes {found.type}, which cannot represent missing values"
+            raise self._invalid(rule, "missing values in the data", "export it with FloatTensorType for this column")
         own = np.float64 if is_float else None
         return lambda cells: self._converted(np.array(cells, dtype=own), dtype).reshape(shape)
 
@@ -158,7 +158,7 @@ class GraphInputs:
             lowest, highest = (0, 1) if dtype is np.bool_ else (np.iinfo(dtype).min, np.iinfo(dtype).max)
             bad = ~np.isfinite(items) | (items != np.floor(items)) | (items < lowest) | (items > highest)
             if bad.any():
-                raise self._invalid(f"the graph takes whole numbers in {lowest}..{highest}", str(items[bad][0]))
+                raise self._invalid(f"the graph takes integers in {lowest}..{highest}", str(items[bad][0]))
         return np.ascontiguousarray(items, dtype=dtype)
 
     def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:

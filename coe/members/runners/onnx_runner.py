@@ -65,7 +65,7 @@ class OnnxRunner(Runner):
     """Loads the graph that `weights` names, and turns its output into probabilities."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"member '{member.name}'"
+        self._where = f"model '{member.name}'"
         unknown = sorted(set(member.options) - set(OPTIONS))
         if unknown:
             raise self._invalid(f"runner 'onnx' takes the options {', '.join(OPTIONS)}", ", ".join(unknown))
@@ -74,7 +74,7 @@ class OnnxRunner(Runner):
             raise self._invalid("option output must be logits or probabilities", str(self._output))
         if member.weights is None or member.model:
             found = f"model '{member.model}'" if member.model else "no weights"
-            raise self._invalid("runner 'onnx' takes its graph from `weights`, an .onnx file", found)
+            raise self._invalid("runner 'onnx' loads its graph from `weights`, an .onnx file", found)
         self._output_name = member.options.get("output_name")
         self._label_name: str | None = None
         """The output with the answers, of an exported classifier."""
@@ -113,10 +113,10 @@ class OnnxRunner(Runner):
         session = self._opened()
         if self._pool.is_text and any(one.name == "input_ids" for one in session.get_inputs()):
             remedy = (
-                f'call save_pretrained("{self._path.parent}") of its tokenizer and of model.config, '
-                f"and write {{onnx: {self._member.weights}}}"
+                f'call save_pretrained("{self._path.parent}") on its tokenizer and on model.config, and write '
+                f"{{onnx: {self._member.weights}}}"
             )
-            raise self._invalid(f"{self._path} reads tokens, so it needs its tokenizer and config", remedy=remedy)
+            raise self._invalid(f"{self._path} takes token ids, so it needs its tokenizer and config", remedy=remedy)
         self._inputs = GraphInputs(session.get_inputs(), self._pool, self._where, self._member)
         self.features = self._inputs.names
         self._columns, self.in_order = None, self._pool.classes
@@ -131,22 +131,22 @@ class OnnxRunner(Runner):
 
     def work(self, batch: Batch) -> Work:
         """The operations of the graph."""
-        assert self._inputs is not None, "load() comes first"
+        assert self._inputs is not None, "call load() first"
         inputs = self._inputs.of(batch)
         return counted(self._path, lambda session: session.run(None, inputs), len(batch))
 
     def _opened(self) -> Any:
         """A session of ONNX Runtime with the graph."""
         if not self._path.is_file():
-            raise self._invalid(f"the weights {self._path} do not exist", remedy="export the model, or fix the path")
+            raise self._invalid(
+                f"the weights file {self._path} does not exist", remedy="export the model, or fix the path"
+            )
         try:
             return session_of(self._path, self._member.name, tensorrt=self._member.engine == "tensorrt")
         except Unavailable:
             raise
         except Exception as error:  # ONNX Runtime's exceptions have no other common base class
-            raise self._invalid(
-                f"the weights {self._path} are no graph that ONNX Runtime runs", _line(error)
-            ) from error
+            raise self._invalid(f"{self._path} is not a graph that ONNX Runtime can run", _line(error)) from error
 
     def _exported(self, outputs: Sequence[Any]) -> tuple[str | None, str | None]:
         """The outputs for label and probabilities of an exported classifier; None for other graphs."""
@@ -168,7 +168,7 @@ class OnnxRunner(Runner):
         names = [o.name for o in outputs]
         wanted = self._output_name or (names[0] if len(names) == 1 else None)
         if wanted is None:
-            rule = "the graph has several outputs: name one in the option output_name"
+            rule = "the graph has several outputs: select one with the option output_name"
             raise self._invalid(rule, ", ".join(names))
         if wanted not in names:
             raise self._invalid(f"the graph has no output '{wanted}'", ", ".join(names))
@@ -177,12 +177,14 @@ class OnnxRunner(Runner):
             remedy = "from scikit-learn, export with options={'zipmap': False}"
             raise self._invalid(f"output '{wanted}' must be a tensor", found.type, remedy)
         if found.type not in ("tensor(float16)", "tensor(float)", "tensor(double)"):
-            raise self._invalid(f"output '{wanted}' must hold floating point numbers", found.type)
+            raise self._invalid(f"output '{wanted}' must have a floating point type", found.type)
         shape, classes = list(found.shape or ()), len(self._pool.classes)
         if wanted == REGRESSED and "output" not in self._member.options:
             raise no_classifier(self._where, is_multi_label=False, found=f"output '{wanted}' of shape {shape}")
         if shape and not is_one_output(shape, self._pool) and (len(shape) != 2 or not agrees(shape[1], classes)):
-            raise self._invalid(f"output '{wanted}' must have the shape ['batch', {classes}]: classes", str(shape))
+            raise self._invalid(
+                f"output '{wanted}' must have the shape ['batch', {classes}], one column per class", str(shape)
+            )
         return str(wanted)
 
     def predict(self, batch: Batch) -> Probabilities:
@@ -191,7 +193,7 @@ class OnnxRunner(Runner):
 
     def classify(self, batch: Batch) -> BatchReply:
         """The probabilities of a batch, with the graph's labels where it has them."""
-        assert self._session is not None, "load() comes first"
+        assert self._session is not None, "call load() first"
         assert self._inputs is not None
         names = [self._output_name, *([self._label_name] if self._label_name else [])]
         try:
@@ -208,7 +210,7 @@ class OnnxRunner(Runner):
             found = [list(scores.values()) for scores in found]
         values = np.asarray(found, dtype=np.float32)
         if values.ndim != 2 and not is_one_output(values.shape, self._pool):
-            raise self._invalid("the graph must give the shape (items, classes)", str(values.shape))
+            raise self._invalid("the graph must return the shape (items, classes)", str(values.shape))
         probs = self._probabilities(values)
         if self._columns is not None:
             probs = spread(probs, self._columns, len(self._pool.classes))
@@ -223,7 +225,7 @@ class OnnxRunner(Runner):
 
     def library_answers(self, frame: Any) -> IntArray:
         """The pool's classes of the graph's labels for rows of the data as pandas reads them."""
-        assert self._inputs is not None, "load() comes first"
+        assert self._inputs is not None, "call load() first"
         return self._answers(
             np.asarray(self._inputs.run(self._session, [self._label_name], self._inputs.of_frame(frame))[0])
         )
@@ -231,13 +233,13 @@ class OnnxRunner(Runner):
     def _probabilities(self, values: NDArray[np.float32]) -> Probabilities:
         if self._label_name is None and is_one_output(values.shape, self._pool):
             if self._output == "probabilities":
-                return both_classes(values, self._where, "write the option output: logits")
-            return self._logits.of_one_output(values, self._where, "write the option output: probabilities")
+                return both_classes(values, self._where, "set the option output: logits")
+            return self._logits.of_one_output(values, self._where, "set the option output: probabilities")
         if self._label_name is not None and "output" not in self._member.options:
             return self._scores.probabilities(values)
         if self._output == "probabilities":
             return values
-        return self._logits.probabilities(values, self._where, "write the option output: probabilities")
+        return self._logits.probabilities(values, self._where, "set the option output: probabilities")
 
     def _answers(self, labels: NDArray[Any]) -> IntArray:
         """The pool's classes of the graph's labels."""
@@ -258,9 +260,10 @@ class OnnxRunner(Runner):
                 f"output '{self._output_name}' must have a column for each of the pool's classes, in the pool's order"
             )
             remedy = (
-                "name the columns in the option classes, or export with skl2onnx's default maps, which hold the names"
+                "list the columns in the option classes, or export with skl2onnx's default ZipMap output, which "
+                "includes the class names"
             )
-            raise self._invalid(rule, f"other answers than output '{self._label_name}' has", remedy)
+            raise self._invalid(rule, f"answers that differ from output '{self._label_name}'", remedy)
         return BatchReply(
             np.where(probs.any(axis=1, keepdims=True), probs, np.float32(1 / probs.shape[1])), answers=answers
         )

@@ -28,7 +28,7 @@ class TableRunner(Runner):
     """
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"member '{member.name}'"
+        self._where = f"model '{member.name}'"
         unknown = sorted(set(member.options) - {"predictions", "member"})
         if unknown or "predictions" not in member.options:
             found = f"options {', '.join(sorted(member.options)) or 'none'}"
@@ -44,12 +44,14 @@ class TableRunner(Runner):
         """Read the table, and refuse one with other classes, without this member, or with a part of its probabilities."""
         table = read_predictions(self._path)
         if list(map(spelled, table.classes)) != list(map(spelled, self._classes)):
-            rule = f"the classes of {self._path} must be those of the pool"
+            rule = f"the classes of {self._path} must match the pool's classes"
             raise InvalidInput(Problem(self._where, rule, ", ".join(table.classes[:8])))
         if table.top is not None:
-            rule = f"{self._path} must have a probability for every class, or answers alone"
-            remedy = "import the predictions without confidences, and answers are replayed as certainties"
-            raise InvalidInput(Problem(self._where, rule, f"those of {table.top_k} of {len(table.classes)}", remedy))
+            rule = f"{self._path} must have a probability for every class, or only answers"
+            remedy = "import the predictions without confidences; each answer is then replayed with probability 1"
+            raise InvalidInput(
+                Problem(self._where, rule, f"probabilities for {table.top_k} of {len(table.classes)} classes", remedy)
+            )
         self._keep(table, table.columns([self._column_name])[0])
 
     def _keep(self, table: PredictionTable, column: int) -> None:
@@ -62,7 +64,7 @@ class TableRunner(Runner):
 
         Raises `InvalidInput` for a row that the table does not have, or where this member has no answer.
         """
-        assert self._answers is not None, "load() comes first"
+        assert self._answers is not None, "call load() first"
         rows = self._rows(batch)
         answers = self._answers[rows]
         if (answers == MISSING_VOTE).any():
@@ -75,7 +77,7 @@ class TableRunner(Runner):
 
     def classify(self, batch: Batch) -> BatchReply:
         """The recorded probabilities with the recorded answers."""
-        assert self._answers is not None, "load() comes first"
+        assert self._answers is not None, "call load() first"
         return BatchReply(self.predict(batch), answers=np.maximum(self._answers[self._rows(batch)], 0))
 
     def _rows(self, batch: Batch) -> IntArray:

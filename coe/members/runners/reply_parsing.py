@@ -43,12 +43,18 @@ def reader(
 
     names = [chr(ord("A") + i) for i in range(len(classes))] if letters else list(map(spelled, classes))
     if letters and len(names) > 26:
-        raise InvalidInput(Problem("letters", "there are 26 letters", f"{len(names)} classes", "extract the names"))
+        raise InvalidInput(
+            Problem(
+                "letters", "supports at most 26 classes", f"{len(names)} classes", "extract the class names instead"
+            )
+        )
     index: dict[str, int] = {}
     for number, name in enumerate(names):
         if (other := index.setdefault(key(name), number)) != number:
-            rule = f"would be read like '{classes[other]}'"
-            raise InvalidInput(Problem(f"class '{name}'", rule, remedy="choose another normalise, or letters"))
+            rule = f"cannot be distinguished from '{classes[other]}'"
+            raise InvalidInput(
+                Problem(f"class '{name}'", rule, remedy="choose another value for normalise, or use letters")
+            )
     if pattern is not None:
         take = _matching(pattern)
     elif is_named:
@@ -66,9 +72,13 @@ def _matching(pattern: str) -> Extract:
     try:
         compiled = re.compile(pattern)
     except re.error as error:
-        raise InvalidInput(Problem("pattern", "is not a regular expression", f"{pattern}: {error}")) from None
+        raise InvalidInput(Problem("pattern", "is not a valid regular expression", f"{pattern}: {error}")) from None
     if compiled.groups != 1:
-        raise InvalidInput(Problem("pattern", "must have one group: the answer", f"{compiled.groups} in {pattern}"))
+        raise InvalidInput(
+            Problem(
+                "pattern", "must have exactly one group, which captures the answer", f"{compiled.groups} in {pattern}"
+            )
+        )
 
     def find(text: str) -> str | None:
         found: list[str] = compiled.findall(text)

@@ -55,12 +55,12 @@ def assembled(saved: Sequence[Any], where: str) -> tuple[Any, list[Any] | None]:
     if is_booster(model) and not steps:
         return model, None if encoder is None else encoder.classes_.tolist()
     if is_booster(model):
-        rule, remedy = "must end with a classifier of scikit-learn's interface", "call the pieces from a function"
+        rule, remedy = "must end with a scikit-learn compatible classifier", "call the steps from a function"
         raise InvalidInput(Problem(where, rule, "a Booster", remedy))
     if len(pieces) > 1 and not (all(map(_is_transformer, steps)) and hasattr(model, "predict")):
         rule = "must list its transformers first, then one classifier, then the label encoder if there is one"
         has_names = any(isinstance(piece, str | list) or hasattr(piece, "tolist") for piece in pieces)
-        remedy = "write the names of columns beside the model instead: `columns: [a, b]`" if has_names else ""
+        remedy = "put the column names in the model's entry instead: `columns: [a, b]`" if has_names else ""
         raise InvalidInput(Problem(where, rule, listed([type(piece).__name__ for piece in pieces]), remedy))
     joined = [model]
     for step in reversed(steps):
@@ -103,7 +103,7 @@ def _before(step: Any, following: Any, where: str) -> list[Any]:
     takes = getattr(following, "n_features_in_", None)
     if made and takes and len(made) != takes:
         rule = f"{type(following).__name__} takes {takes} features"
-        remedy = "list all pieces in the order of the training, or call them from a function"
+        remedy = "list all steps in training order, or call them from a function"
         raise InvalidInput(Problem(where, rule, f"{len(made)} from {type(step).__name__}", remedy))
     if wanted and not own and isinstance(step, OneToOneFeatureMixin) and not hasattr(step, "categories_"):
         return [_InPlace(wanted, step)]
@@ -138,5 +138,5 @@ def _decoded(model: Any, encoder: Any, where: str) -> list[Any]:
     codes, names = np.asarray(getattr(model, "classes_", ())).tolist(), encoder.classes_.tolist()
     if not all(code in range(len(names)) for code in codes):
         rule = f"must have been trained on the codes of its label encoder, 0 to {len(names) - 1}"
-        raise InvalidInput(Problem(where, rule, f"the classes {codes[:8]}", "leave the encoder out"))
+        raise InvalidInput(Problem(where, rule, f"the classes {codes[:8]}", "remove the encoder"))
     return [names[int(code)] for code in codes]

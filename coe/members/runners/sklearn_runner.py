@@ -94,13 +94,13 @@ class SklearnRunner(Runner):
     """A runner that loads the estimator in `weights`, and maps its classes to those of the pool."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"member '{member.name}'"
+        self._where = f"model '{member.name}'"
         unknown = sorted(set(member.options) - {"trusted", "classes", "then", *pickles.OPTIONS})
         if unknown:
             raise self._invalid("runner 'sklearn' takes the options trusted and classes", ", ".join(unknown))
         if member.weights is None or member.model:
             found = f"model '{member.model}'" if member.model else "no weights"
-            raise self._invalid("runner 'sklearn' takes its estimator from `weights`, a .skops file", found)
+            raise self._invalid("runner 'sklearn' loads its estimator from `weights`, a .skops file", found)
         self._path = resolved(member.weights, base_dir)
         self._member = member
         self._options = member.options
@@ -154,7 +154,7 @@ class SklearnRunner(Runner):
             self.features, self.in_order = self._trees.features, self._trees.in_order
             return
         if classes is None or not len(classes):
-            raise self._invalid(f"{self._path} must hold a fitted classifier with one label", type(model).__name__)
+            raise self._invalid(f"{self._path} must contain a fitted single-label classifier", type(model).__name__)
         named = self._options.get("classes")
         classes = self._class_names or classes
         self._classes = pool_classes(list(classes), self._pool, self._where, named)
@@ -168,17 +168,19 @@ class SklearnRunner(Runner):
             self._columns = columns_called(self.features, self._columns, self._where)
         given = len(self._columns) or int(np.prod(self._pool.input_shape))
         if takes is not None and takes != given:
-            found = "texts" if self._pool.is_text else f"{given} numbers an item"
+            found = "texts" if self._pool.is_text else f"{given} features"
             columns = listed([] if names is None else list(map(str, names)))
-            remedy = f"leave it those that the model was trained on, beside the labels: {columns}" if columns else ""
-            remedy = remedy or "if a vectorizer or encoder was saved apart, list the files in order: [first, second]"
-            raise self._invalid(f"{self._path} takes {takes} numbers an item, and the data have others", found, remedy)
+            remedy = f"keep only the labels and the columns that the model was trained on: {columns}" if columns else ""
+            remedy = (
+                remedy or "if a vectorizer or encoder was saved separately, list the files in order: [first, second]"
+            )
+            raise self._invalid(f"{self._path} takes {takes} features, which does not match the data", found, remedy)
         self._reads_texts = self._pool.is_text and takes is None
         if begins_with_vectorizer(model) and not self._pool.is_text:
             if [column.type for column in self._columns] != ["str"]:
                 found = f"the columns {listed([c.name for c in self._columns])}" if self._columns else "numbers"
-                remedy = "name the column of the text beside the model: `columns: [NAME]`"
-                raise self._invalid("begins with a vectorizer, so it reads one text", found, remedy)
+                remedy = "add the text column to the model's entry: `columns: [NAME]`"
+                raise self._invalid("starts with a vectorizer, so it needs exactly one text column", found, remedy)
             self._reads_texts, takes = True, None
         if takes is not None and not self._pool.is_text:
             encoded = encoded_features(model, given, self._columns, self._where)
@@ -211,8 +213,9 @@ class SklearnRunner(Runner):
         if not self._other_version:
             return []
         return [
-            f"{self._member.name} was saved by scikit-learn {self._other_version}, and {version('scikit-learn')} is installed, "
-            f"which may change its answers: train it again, or `pip install scikit-learn=={self._other_version}`."
+            f"{self._member.name} was saved with scikit-learn {self._other_version}, but "
+            f"{version('scikit-learn')} is installed, which may change its answers: retrain it, or `pip install "
+            f"scikit-learn=={self._other_version}`."
         ]
 
     def _from_skops(self, path: Path) -> Any:
@@ -224,24 +227,26 @@ class SklearnRunner(Runner):
             types = skops.get_untrusted_types(file=path)
             own = [t for t in types if t not in trusted and not is_library_class(t)]
             if own:
-                rule = f"{path} holds code that scikit-learn does not have, which would run when it is read"
+                rule = f"{path} refers to code outside scikit-learn, which would run when the file is loaded"
                 if set(own) <= BOOSTING_HOLDS:
-                    rule = f"{path} holds functions, as histogram boosting with categories does"
+                    rule = f"{path} contains functions, as histogram gradient boosting with categorical features does"
                 elif all(name.startswith("sklearn.") for name in own):
-                    rule = f"{path} holds functions of scikit-learn, which a forged file could misuse"
-                remedy = f"if it is yours, say so in the member's options: trusted: [{', '.join([*trusted, *own])}]"
+                    rule = f"{path} contains scikit-learn functions, which a malicious file could misuse"
+                remedy = (
+                    f"if you trust the file, add this to the model's options: trusted: [{', '.join([*trusted, *own])}]"
+                )
                 raise self._invalid(rule, ", ".join(own), remedy)
             return skops.load(path, trusted=types)
         except InvalidInput:
             raise
         except ImportError as error:
-            remedy = "put the module beside the file that names the model, or install it"
-            raise self._invalid(f"{path} needs a module that is not here", str(error), remedy) from error
+            remedy = "put the module next to the file that lists the model, or install it"
+            raise self._invalid(f"{path} needs a module that cannot be imported", str(error), remedy) from error
         except Exception as error:  # a broken archive, or another version's estimator, may raise anything
             found = f"{type(error).__name__}: {error}"[:300]
-            remedy = "save it with skops.io.dump, and with the version of scikit-learn that is installed here"
+            remedy = "save it with skops.io.dump, using the installed version of scikit-learn"
             if isinstance(error, zipfile.BadZipFile):
-                found, remedy = "a damaged or other file", "copy it here again, or save it with skops.io.dump"
+                found, remedy = "a corrupt file or another format", "copy the file again, or save it with skops.io.dump"
             raise self._invalid(f"{path} cannot be read by skops", found, remedy) from error
 
     def predict(self, batch: Batch) -> Probabilities:
@@ -252,7 +257,7 @@ class SklearnRunner(Runner):
         """The certainties of a batch, with the answers of the estimator's `predict`."""
         if self._trees is not None:
             return self._trees.classify(batch)
-        assert self._model is not None, "load() comes first"
+        assert self._model is not None, "call load() first"
         if self._pool.is_record:
             return self._of_records(batch)
         items = np.asarray(batch).reshape(len(batch), -1)

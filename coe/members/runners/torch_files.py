@@ -57,7 +57,7 @@ def checkpoint_weights(path: Path, where: str) -> dict[str, Any]:
     if isinstance(found, Mapping):
         found = next((found[key] for key in WRAPPERS if isinstance(found.get(key), Mapping)), found)
     if not isinstance(found, Mapping) or not all(isinstance(one, torch.Tensor) for one in found.values()):
-        raise InvalidInput(Problem(where, f"{path} must hold a state dict", remedy=f"use {remedy}"))
+        raise InvalidInput(Problem(where, f"{path} must contain a state dict", remedy=f"use {remedy}"))
     return dict(found)
 
 
@@ -68,11 +68,13 @@ def without_training_state(weights: dict[str, Any], own: Mapping[str, Any]) -> d
 
 def whole_module(member: Member, base_dir: Path, device: str) -> Any:
     """The module in a member's file."""
-    name, where = str(member.weights), f"member '{member.name}'"
+    name, where = str(member.weights), f"model '{member.name}'"
     if not pickles.pickled_files(member):
-        raise InvalidInput(Problem(where, "needs `model`, or the option pickle for a whole module in `weights`", name))
+        raise InvalidInput(
+            Problem(where, "needs `model`, or the option pickle if `weights` contains a whole module", name)
+        )
     file = io.BytesIO(pickles.verified(name, member.options, base_dir, where))
-    hint = f"was it saved by torch {torch.__version__}, which is installed here?"
+    hint = f"was it saved with the installed torch version, {torch.__version__}?"
     with pickles.loading(name, member, base_dir, hint), warnings.catch_warnings(action="ignore"):
         parts = zipfile.ZipFile(file).namelist() if zipfile.is_zipfile(file) else []
         file.seek(0)
@@ -85,8 +87,8 @@ def whole_module(member: Member, base_dir: Path, device: str) -> Any:
         else:
             module = torch.load(file, map_location=device, weights_only=False)
     if not isinstance(module, torch.nn.Module):
-        remedy = f'name the code that these weights belong to: {{torch: "module:function", weights: {name}}}'
-        raise InvalidInput(Problem(where, f"{name} must hold a whole module", type(module).__name__, remedy))
+        remedy = f'add the code that builds the module: {{torch: "module:function", weights: {name}}}'
+        raise InvalidInput(Problem(where, f"{name} must contain a whole module", type(module).__name__, remedy))
     return module
 
 
@@ -99,7 +101,7 @@ def for_inference(module: Any, where: str) -> Any:
     if type(size) is int and size > 1:
         remedy = 'export it with dynamic_shapes=({0: torch.export.Dim("batch")},)'
         raise InvalidInput(
-            Problem(where, "must take batches of any size, or of one", f"a fixed size of {size}", remedy)
+            Problem(where, "must have a dynamic batch size, or a batch size of 1", f"a fixed size of {size}", remedy)
         )
     return _RowByRow(module) if type(size) is int else module
 

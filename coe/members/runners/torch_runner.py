@@ -40,7 +40,7 @@ class TorchRunner(Runner):
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self.in_order = pool.classes
-        self._where = f"member '{member.name}'"
+        self._where = f"model '{member.name}'"
         self._is_sigmoid: bool | None = None
         self._member = member
         self._base_dir = base_dir
@@ -113,7 +113,7 @@ class TorchRunner(Runner):
         try:
             module = factory(**self._member.options)
         except TypeError as error:
-            raise self._invalid(f"{self._member.model} does not take its options", str(error)) from error
+            raise self._invalid(f"{self._member.model} does not accept the given options", str(error)) from error
         if not isinstance(module, torch.nn.Module):
             raise self._invalid(f"{self._member.model} must return a torch.nn.Module", type(module).__name__)
         return module
@@ -124,20 +124,22 @@ class TorchRunner(Runner):
             weights = torch_files.checkpoint_weights(path, self._where) if is_checkpoint else load_file(path)
             module.load_state_dict(_fitting(weights, module))
         except FileNotFoundError:
-            raise self._invalid(f"the weights {path} do not exist", remedy="train the model, or fix the path") from None
+            raise self._invalid(
+                f"the weights file {path} does not exist", remedy="train the model, or fix the path"
+            ) from None
         except (SafetensorError, OSError) as error:
-            raise self._invalid(f"the weights {path} are not a safetensors file", str(error)) from error
+            raise self._invalid(f"{path} is not a safetensors file", str(error)) from error
         except RuntimeError as error:  # torch's error for missing, unexpected and misshapen tensors
             found = " ".join(str(error).split())[:300]
-            remedy = f'save those of the module that it returns: save_file(module.state_dict(), "{path.name}")'
-            raise self._invalid(f"the weights {path} do not fit {self._member.model}", found, remedy) from error
+            remedy = f'save the weights of the module that it returns: save_file(module.state_dict(), "{path.name}")'
+            raise self._invalid(f"the weights in {path} do not match {self._member.model}", found, remedy) from error
 
     def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
-        return InvalidInput(Problem(f"member '{self._member.name}'", rule, found, remedy))
+        return InvalidInput(Problem(f"model '{self._member.name}'", rule, found, remedy))
 
     def predict(self, batch: Batch) -> Probabilities:
         """Softmax over the logits."""
-        assert self._module is not None, "load() comes first"
+        assert self._module is not None, "call load() first"
         with torch.inference_mode():
             logits = self._call(inputs := self._tensor(batch))
             if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == len(batch):
@@ -145,14 +147,14 @@ class TorchRunner(Runner):
             if logits.ndim != 2:
                 raise self._invalid("must return logits of shape (items, classes)", str(tuple(logits.shape)))
             values = logits.float().cpu().numpy()
-        return self._logits.probabilities(values, f"member '{self._member.name}'", "leave out the softmax at its end")
+        return self._logits.probabilities(values, f"model '{self._member.name}'", "remove the final softmax")
 
     def _of_one_output(self, values: Any, inputs: Any) -> Probabilities:
         if self._is_sigmoid is None:
             self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs)
         if self._is_sigmoid:
             return both_classes(values, self._where, "")
-        return self._logits.of_one_output(values, self._where, "end it with the logit, or with torch.sigmoid")
+        return self._logits.of_one_output(values, self._where, "return the logit, or apply torch.sigmoid to it")
 
     def close(self) -> None:
         """Release the module and its memory."""

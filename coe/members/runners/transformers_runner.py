@@ -67,7 +67,7 @@ class TransformersRunner(Runner):
             has_texts = self._pool.is_text or self._pool.is_record  # records are pairs of texts
             kind: type[Task] = ZeroShot if options.hypothesis else Texts if has_texts else Pictures
             if (options.head or options.hypothesis) and not self._pool.is_text:
-                raise self._source.invalid("reads texts, and the data hold none", self._pool.input_dtype)
+                raise self._source.invalid("takes text, but the data contains none", self._pool.input_dtype)
             if options.head:
                 from coe.members.hub.embeddings import Embeddings  # needs packages of its own
 
@@ -101,7 +101,7 @@ class TransformersRunner(Runner):
 
     def predict(self, batch: Batch) -> Probabilities:
         """The probabilities that the model's pipeline gives, by the pool's classes."""
-        assert self._task is not None, "load() comes first"
+        assert self._task is not None, "call load() first"
         started = time.process_time()
         probs = self._task.classes.probabilities(self._task.scores(self._items(batch)))
         self._busy_s += time.process_time() - started
@@ -116,17 +116,19 @@ class TransformersRunner(Runner):
         apart, engine = np.abs(found - expected), NAMES[task.engine.name]
         if not apart.max() <= TOLERANCE[self.variant.precision]:
             row, output = np.unravel_index(apart.argmax(), apart.shape)
-            item = f"the item '{names[row]}'" if names else "a made-up item"
-            told = f"{found[row, output]:.4f} for '{task.classes.in_order[output]}' in place of {expected[row, output]:.4f}"
-            remedy = "call it from a function of your own"
+            item = f"the item '{names[row]}'" if names else "a synthetic item"
+            told = (
+                f"{found[row, output]:.4f} for '{task.classes.in_order[output]}' instead of {expected[row, output]:.4f}"
+            )
+            remedy = "call it from a custom function"
             if task.engine.name != "torch" and self._source.graph is None:
-                remedy = "write `engine: torch` beside it"
+                remedy = "add `engine: torch` to its entry"
             raise self._source.invalid(
-                f"must answer as {task.reference}, and in {engine} differs on {item}", told, remedy
+                f"must match {task.reference}, but in {engine} it differs on {item}", told, remedy
             )
         speed = f", {task.engine.speedup:.1f} times as fast as torch" if task.engine.speedup != 1 else ""
-        others = f"; it abstains where that says {listed(task.classes.others)}" if task.classes.others else ""
-        return f"answers as {task.reference} on {len(items)} rows (in {engine}{speed}){others}"
+        others = f"; it abstains when the top label is {listed(task.classes.others)}" if task.classes.others else ""
+        return f"matches {task.reference} on {len(items)} rows (in {engine}{speed}){others}"
 
     def time_shares(self) -> tuple[float, float]:
         """See `coe.members.base.Checked.time_shares`."""
@@ -149,7 +151,10 @@ class TransformersRunner(Runner):
         """(items, height, width, 3) from images with channels first, last, or none."""
         images = items[..., None] if items.ndim == 3 else items
         if images.ndim != 4 or not {1, 3} & {images.shape[1], images.shape[3]}:
-            rule = "images must have the shape [3, height, width] or [height, width, 3], or one channel or none"
+            rule = (
+                "images must have the shape [3, height, width] or [height, width, 3], or be grayscale with or "
+                "without a channel axis"
+            )
             raise self._source.invalid(rule, str(list(self._pool.input_shape)))
         if images.shape[3] not in (1, 3):
             images = images.transpose(0, 2, 3, 1)
@@ -159,7 +164,7 @@ class TransformersRunner(Runner):
             raise self._source.invalid(f"pixels must be in 0..{self._white}", found, "see the option white")
         if self._white == 255 and top <= 1 and (images % 1).any():
             raise self._source.invalid(
-                "pixels must be in 0..255", f"fractions up to {top:g}", "write the option white: 1"
+                "pixels must be in 0..255", f"fractions up to {top:g}", "set the option white: 1"
             )
         shades = np.rint(images * (255 / self._white)).astype(np.uint8)
         return np.repeat(shades, 3, axis=3) if shades.shape[3] == 1 else shades

@@ -51,7 +51,7 @@ class XGBoostRunner(BoostedTreesRunner):
         objective, shape = learner["objective"]["name"], learner["learner_model_param"]
         if not objective.startswith(("binary:", "multi:")) and objective != "reg:logistic":
             remedy = (
-                "train an XGBClassifier; or, if it was trained with an objective of your own, save it again after "
+                "train an XGBClassifier; or, if it was trained with a custom objective, save it again after "
                 'model.set_param({"objective": "binary:logistic"})'
             )
             raise no_classifier(self._where, is_multi_label=False, found=f"objective {objective}", remedy=remedy)
@@ -60,7 +60,7 @@ class XGBoostRunner(BoostedTreesRunner):
         best, is_estimator = model.attr("best_iteration"), model.attr("scikit_learn") is not None
         trees = self._options.get("trees", "best" if is_estimator else "all")
         if trees not in ("best", "all"):
-            raise self._invalid("option trees must be best or all: those that count after early stopping", repr(trees))
+            raise self._invalid("option trees must be best or all: the trees to use after early stopping", repr(trees))
         self._iterations = (0, 0 if best is None or trees == "all" else int(best) + 1)
         if objective == "binary:logitraw" and is_estimator:  # XGBClassifier compares the margin itself with 0.5
             self._threshold = 1 / (1 + math.exp(-0.5))
@@ -68,7 +68,10 @@ class XGBoostRunner(BoostedTreesRunner):
         self._is_linear = learner["gradient_booster"]["name"] == "gblinear"
         self._gap = self._options.get("gaps", math.nan)
         if isinstance(self._gap, bool) or not isinstance(self._gap, int | float):
-            raise self._invalid("option gaps must be the number that stood for them, as `missing` was", repr(self._gap))
+            raise self._invalid(
+                "option gaps must be the number that marked missing values in training (XGBoost's `missing`)",
+                repr(self._gap),
+            )
         self._release = _release_of(content)
         self._model = model
         return model.feature_names or [f"f{n}" for n in range(model.num_features())], max(2, int(shape["num_class"]))
@@ -81,7 +84,9 @@ class XGBoostRunner(BoostedTreesRunner):
         try:
             found = self._model.get_categories(export_to_arrow=True).to_arrow()
         except ImportError as error:
-            raise Unavailable(f"categories of XGBoost's models need pyarrow ({error}): pip install pyarrow") from error
+            raise Unavailable(
+                f"XGBoost models with categorical features need pyarrow ({error}): pip install pyarrow"
+            ) from error
         return {number: self._names(*found[number]) if found else None for number in declared}
 
     def _names(self, feature: str, names: Any) -> Sequence[Any] | None:
@@ -90,7 +95,7 @@ class XGBoostRunner(BoostedTreesRunner):
             return None
         is_text = "string" in str(names.type)
         if is_text and self._release < WHOLE_NAMES_FROM and not bytes(names.buffers()[2] or b"").isascii():
-            rule = f"has lost the names of the categories of '{feature}': XGBoost before 3.4 cuts those with letters beyond ASCII"
+            rule = f"has lost the category names of '{feature}': XGBoost before 3.4 truncates names with non-ASCII characters"
             raise self._invalid(rule, remedy=self._naming(feature))
         return list(names.to_pylist())
 

@@ -40,7 +40,7 @@ def split(model: nn.Module, blocks: Blocks = None) -> list[nn.Module]:
     else:
         found = [_named(model, str(block)) for block in blocks]
     if len(found) < 2:
-        remedy = "an item can only leave between blocks; name them, one after the other"
+        remedy = "an item can only exit between blocks; list the blocks in order"
         raise InvalidInput(Problem(_WHERE, "must be at least two", str(len(found)), remedy))
     return found
 
@@ -52,7 +52,7 @@ def _by_itself(model: nn.Module) -> list[nn.Module]:
         stages = [name for name, _ in model.named_children() if name.startswith("layer")]
         residual = [f"{stage}.{i}" for stage in stages for i in range(len(getattr(model, stage)))]
         return [_named(model, name) for name in ("conv1+bn1+relu+maxpool", *residual, "avgpool+flatten+fc")]
-    rule = "must be given for a model that is neither an nn.Sequential nor a residual network as torchvision builds it"
+    rule = "must be given for a model that is neither an nn.Sequential nor a torchvision-style ResNet"
     names = ", ".join(name for name, _ in model.named_children())
     raise InvalidInput(Problem(_WHERE, rule, type(model).__name__, f"its children: {names or 'none'}"))
 
@@ -102,12 +102,14 @@ def check_same_function(model: nn.Module, blocks: Sequence[nn.Module], items: Te
             found = run(blocks, items.to(device))
         except (RuntimeError, TypeError) as error:
             reason = " ".join(str(error).split())[:200]
-            raise InvalidInput(Problem(_WHERE, "do not fit one after the other", reason)) from error
+            raise InvalidInput(Problem(_WHERE, "cannot be run in sequence", reason)) from error
     if getattr(expected, "ndim", 0) != 2:
         raise InvalidInput(Problem("model", "must return logits of shape (items, classes)", str(type(expected))))
     if found.shape != expected.shape or not _as_close_as_rounding(found, expected):
-        remedy = "name every step of the model's forward, in order"
-        raise InvalidInput(Problem(_WHERE, "must compute together what the model computes", remedy=remedy))
+        remedy = "list every step of the model's forward method, in order"
+        raise InvalidInput(
+            Problem(_WHERE, "must compute the same outputs as the model when run in sequence", remedy=remedy)
+        )
 
 
 def _as_close_as_rounding(found: Tensor, expected: Tensor) -> bool:

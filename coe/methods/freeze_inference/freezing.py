@@ -84,7 +84,9 @@ def _check(known: Tensor, new: Tensor, max_disagreement: float) -> None:
     seen = {hash(item.tobytes()) for item in known.cpu().numpy()}
     twins = sum(hash(item.tobytes()) in seen for item in new.cpu().numpy())
     if twins > len(new) // 20:  # real data has some duplicates, a split made wrongly has many
-        problems.append(Problem("held_out", "must be new to the exits", f"{twins} are among the items"))
+        problems.append(
+            Problem("held_out", "must not overlap with the training items", f"{twins} that are also in `items`")
+        )
     if problems:
         raise InvalidInput(problems)
 

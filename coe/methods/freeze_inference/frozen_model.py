@@ -135,5 +135,5 @@ def load(path: str | Path, model: nn.Module, blocks: Blocks = None) -> Frozen:
         raise InvalidInput(Problem(str(path), "is not a safetensors file", str(error))) from None
     except RuntimeError as error:  # torch's error for missing, unexpected and misshapen tensors
         found = " ".join(str(error).split())[:300]
-        raise InvalidInput(Problem(str(path), "does not fit the model and its blocks", found)) from None
+        raise InvalidInput(Problem(str(path), "does not match the model and its blocks", found)) from None
     return frozen

@@ -61,12 +61,14 @@ def import_profiles(
     if unusable and not asked.skip_unusable:
         raise InvalidInput(shown(unusable))
     if unusable:
-        notes.append(f"{len(unusable)} reasons to leave rows out; the first: {unusable[0]}")
+        notes.append(f"{len(unusable)} problems caused rows to be skipped; the first: {unusable[0]}")
     merged = _merged(readings)
     profiles = profiles_of(merged, asked)
     if not profiles:
         files_given = ", ".join(str(p) for p in paths)
-        raise InvalidInput(Problem(files_given, "has no usable measurement that was asked for", remedy="ask for less"))
+        raise InvalidInput(
+            Problem(files_given, "has no usable measurement that matches the filters", remedy="relax the filters")
+        )
     if estimate_on:
         profiles += _estimates(profiles, merged, asked, estimate_on, work)
     return Profiles(profiles=tuple(profiles)), tuple(notes + merged.notes)
@@ -112,8 +114,8 @@ def _estimates(
     measured = merged.measured or _measured(profiles, work, precision)
     known = {p.member: p for p in profiles if p.member in work}
     if not known:
-        remedy = "give --work, a CSV with member, flops_per_item, bytes_per_item, weight_bytes"
-        raise InvalidInput(Problem("--estimate", "needs to know what the members do per item", remedy=remedy))
+        remedy = "pass --work, a CSV with member, flops_per_item, bytes_per_item, weight_bytes"
+        raise InvalidInput(Problem("--estimate", "needs each model's FLOPs and memory traffic per item", remedy=remedy))
     roofline = fit(measured)
     have = {(p.member, p.accelerator) for p in profiles}
     found = []

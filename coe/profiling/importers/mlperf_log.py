@@ -22,21 +22,21 @@ def read(path: Path, asked: ProfileOptions, batch_size: int | None = None) -> Pr
     reading = ProfileReading(asked.source_of("MLPerf LoadGen summary", path), asked.date(path))
     fields = _lines(path)
     if asked.member is None:
-        raise InvalidInput(Problem(str(path), "does not say which model it measured", remedy="give --member"))
+        raise InvalidInput(Problem(str(path), "does not state which model it measured", remedy="pass --member"))
     device = asked.device_of_all(path)
     if fields.get("Result is") != "VALID":
-        rule = "must be a run that LoadGen calls VALID"
+        rule = "must be a run that LoadGen reports as VALID"
         raise InvalidInput(Problem(f"{path}: Result is", rule, f"'{fields.get('Result is', '')}'"))
     scenario = fields.get("Scenario", "").replace(" ", "").lower()
     if scenario not in ("offline", "singlestream"):
-        rule = "must be Offline or SingleStream; others have queues in their figures"
+        rule = "must be Offline or SingleStream; other scenarios include queueing time"
         raise InvalidInput(Problem(f"{path}: Scenario", rule, f"'{fields.get('Scenario', '')}'"))
     if device is None:
         return reading
     member = member_name(asked.member)
     if asked.precision is None:
         reading.notes.append(
-            "most submissions run in int8 with TensorRT, many times faster than torch: give --precision"
+            "most submissions run in int8 with TensorRT, many times faster than torch: pass --precision"
         )
     if scenario == "singlestream":
         p50, p99 = (_figure(path, fields, f"{q} percentile latency (ns)") / 1e9 for q in ("50.00", "99.00"))
@@ -47,7 +47,7 @@ def read(path: Path, asked: ProfileOptions, batch_size: int | None = None) -> Pr
         ("on how many devices", asked.devices, "--devices"),
     ):
         if given is None:
-            raise InvalidInput(Problem(str(path), f"does not say {what} it ran", remedy=f"give {option}"))
+            raise InvalidInput(Problem(str(path), f"does not state {what} it ran", remedy=f"pass {option}"))
     rate = _figure(path, fields, "Samples per second")
     size, devices = batch_size or 1, asked.devices or 1
     reading.timed.append(Timed(str(path), member, device.name, size, size * devices / rate))
@@ -57,8 +57,8 @@ def read(path: Path, asked: ProfileOptions, batch_size: int | None = None) -> Pr
 def _lines(path: Path) -> dict[str, str]:
     text = read_text(path)
     if "MLPerf Results Summary" not in text:
-        rule = "is not a summary of MLPerf LoadGen"
-        raise InvalidInput(Problem(str(path), rule, remedy="give the mlperf_log_summary.txt of a performance run"))
+        rule = "is not an MLPerf LoadGen summary"
+        raise InvalidInput(Problem(str(path), rule, remedy="use the mlperf_log_summary.txt of a performance run"))
     found: dict[str, str] = {}
     for line in text.splitlines():
         if parts := _LINE.match(line):

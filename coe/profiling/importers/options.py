@@ -59,12 +59,12 @@ class ProfileOptions:
         """The day in the file or in the options; `InvalidInput` where neither has one."""
         day = printed or self.day
         if day is None:
-            rule = "does not say when it was measured"
-            raise InvalidInput(Problem(str(path), rule, remedy="give --date YYYY-MM-DD"))
+            rule = "does not state when it was measured"
+            raise InvalidInput(Problem(str(path), rule, remedy="pass --date YYYY-MM-DD"))
         try:
             return date.fromisoformat(day).isoformat()
         except ValueError:
-            raise InvalidInput(Problem("--date", "must be a day, YYYY-MM-DD", f"'{day}'")) from None
+            raise InvalidInput(Problem("--date", "must be a date, YYYY-MM-DD", f"'{day}'")) from None
 
     def source_of(self, publisher: str, path: Path) -> str:
         """The source to name beside a figure: never a path on this machine."""
@@ -78,20 +78,20 @@ class ProfileOptions:
         """True where the row has the values asked for; `InvalidInput` for a column that the file lacks."""
         for column in self.where:
             if column not in line.cells:
-                remedy = f"it has: {', '.join(line.cells)}"
-                raise InvalidInput(Problem(f"--where {column}", f"is no column of {line.path.name}", remedy=remedy))
+                remedy = f"its columns are: {', '.join(line.cells)}"
+                raise InvalidInput(Problem(f"--where {column}", f"is not a column of {line.path.name}", remedy=remedy))
         return all(line.text(column) == value for column, value in self.where.items())
 
     def device(self, called: str | None, where: str) -> Accelerator | Problem | None:
         """The accelerator that a file calls by this name; None where it is not asked for, a problem where it is unknown."""
         name = self.rename.get(called or "", called) or self.accelerator
         if name is None:
-            remedy = "give --accelerator, e.g. --accelerator T4"
-            raise InvalidInput(Problem(where, "does not say what it was measured on", remedy=remedy))
+            remedy = "pass --accelerator, e.g. --accelerator T4"
+            raise InvalidInput(Problem(where, "does not state which device it was measured on", remedy=remedy))
         found = accelerators.find(name)
         if found is None:
             problem = accelerators.unknown(name, None, where)
-            remedy = f"{problem.remedy} or give --rename '{name}'=NAME" if called else problem.remedy
+            remedy = f"{problem.remedy} or pass --rename '{name}'=NAME" if called else problem.remedy
             return None if self.accelerators else Problem(problem.where, problem.rule, problem.found, remedy)
         return found if not self.accelerators or found.name in self.accelerators else None
 
@@ -172,13 +172,13 @@ def profiles_of(reading: ProfileReading, asked: ProfileOptions) -> list[Profile]
         timings = [_timing(t, asked, problems) for t in chosen]
         memory = asked.memory_gib if asked.memory_gib is not None else reading.memory_gib.get(member)
         if memory is None:
-            remedy = "give --memory-gib, what a replica takes"
+            remedy = "pass --memory-gib, the memory of one replica"
             problems.append(
-                Problem(f"{chosen[0].where}: {member}", "does not say how much memory it takes", remedy=remedy)
+                Problem(f"{chosen[0].where}: {member}", "does not state how much memory the model needs", remedy=remedy)
             )
         precision, engine = chosen[0].precision or asked.precision, chosen[0].engine
         if len({(t.precision, t.engine) for t in chosen}) > 1:
-            rule, remedy = "has times of several precisions or engines", "choose with --where COLUMN=VALUE"
+            rule, remedy = "has timings for several precisions or engines", "choose with --where COLUMN=VALUE"
             problems.append(Problem(f"{chosen[0].where}: {member} on {accelerator}", rule, remedy=remedy))
         if len(problems) > 20:
             break
@@ -210,9 +210,9 @@ def _chosen(rows: Sequence[Timed], asked: ProfileOptions, problems: list[Problem
     """The row that counts among those that time the same batch."""
     if len(rows) > 1 and asked.pick is None:
         conditions = "; ".join(dict.fromkeys(r.conditions for r in rows[:4] if r.conditions))
-        rule = f"times {rows[0].member} on {rows[0].accelerator} at batch {rows[0].batch_size} {len(rows)} times"
+        rule = f"has {len(rows)} timings of {rows[0].member} on {rows[0].accelerator} at batch {rows[0].batch_size}"
         problems.append(
-            Problem(rows[0].where, rule, conditions, "choose with --where COLUMN=VALUE, or give --pick median")
+            Problem(rows[0].where, rule, conditions, "choose with --where COLUMN=VALUE, or pass --pick median")
         )
     ordered = sorted(rows, key=lambda r: r.p50_s)
     return ordered[{"fastest": 0, "slowest": -1}.get(asked.pick or "", (len(ordered) - 1) // 2)]
@@ -222,7 +222,7 @@ def _timing(timed: Timed, asked: ProfileOptions, problems: list[Problem]) -> Bat
     p99 = timed.p99_s
     if p99 is None:
         if asked.p99_factor is None:
-            remedy = "give --p99-factor, by which the median is multiplied, e.g. 1.2"
+            remedy = "pass --p99-factor, the ratio of p99 to the median, e.g. 1.2"
             problems.append(Problem(f"{timed.where}: {timed.member}", "has no p99", remedy=remedy))
         p99 = timed.p50_s * (asked.p99_factor or 1.0)
     p99 = max(p99, timed.at_least_s, timed.p50_s)
@@ -236,8 +236,9 @@ def _note_slower(reading: ProfileReading, member: str, accelerator: str, timings
         if drops:
             i = drops[0]
             reading.notes.append(
-                f"{member} on {accelerator}: {quantile} falls from {times[i - 1]:.6g} at batch {timings[i - 1].batch_size} to "
-                f"{times[i]:.6g} at batch {timings[i].batch_size}; kept as it is, plans count the slower figure for both"
+                f"{member} on {accelerator}: {quantile} falls from {times[i - 1]:.6g} at batch "
+                f"{timings[i - 1].batch_size} to {times[i]:.6g} at batch {timings[i].batch_size}; the values are "
+                "kept, and plans use the slower one for both"
             )
 
 

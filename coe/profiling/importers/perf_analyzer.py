@@ -25,13 +25,15 @@ def read(path: Path, asked: ProfileOptions, batch_size: int | None = None) -> Pr
         ("at which batch size it was measured", batch_size, "--batch-size, once per file"),
     ):
         if given is None:
-            raise InvalidInput(Problem(str(path), f"does not say {what}", remedy=f"give {option}"))
+            raise InvalidInput(Problem(str(path), f"does not state {what}", remedy=f"pass {option}"))
     device = asked.device_of_all(path)
     seen = []
     for line in rows(path, COLUMNS, reading.unusable, "a perf_analyzer report"):
         if "Concurrency" not in line.cells:
             remedy = "measure with --concurrency-range 1"
-            raise InvalidInput(Problem(str(path), "was measured at request rates, so queues are in it", remedy=remedy))
+            raise InvalidInput(
+                Problem(str(path), "was measured at fixed request rates, so it includes queueing time", remedy=remedy)
+            )
         seen.append(line.text("Concurrency"))
         if line.text("Concurrency") != "1":
             continue
@@ -41,6 +43,6 @@ def read(path: Path, asked: ProfileOptions, batch_size: int | None = None) -> Pr
             member = member_name(asked.member or "")
             reading.timed.append(Timed(line.where, member, device.name, batch_size or 1, p50 / 1e6, p99 / 1e6))
     if "1" not in seen:
-        remedy = "measure with --concurrency-range 1, so that no queue is in it"
+        remedy = "measure with --concurrency-range 1 to exclude queueing time"
         raise InvalidInput(Problem(str(path), "has no row at concurrency 1", ", ".join(seen) or "no rows", remedy))
     return reading

@@ -66,7 +66,7 @@ class _Result:
             return 0.0
         if value is None:
             raise InvalidInput(
-                Problem(f"{self.where}: {key}", "is missing", remedy="give the whole result of a streamed run")
+                Problem(f"{self.where}: {key}", "is missing", remedy="use the complete result of a streaming run")
             )
         if isinstance(value, bool) or not isinstance(value, int | float) or not 1e-12 < value < 1e15:
             raise InvalidInput(Problem(f"{self.where}: {key}", "must be a number above 0", json.dumps(value)[:40]))
@@ -75,8 +75,8 @@ class _Result:
     def check_failures(self, good: float, failed: float) -> None:
         """Refuse a run in which many requests failed."""
         if failed > MAX_FAILED * (good + failed):
-            rule = f"says nothing of the server's speed: {failed:,.0f} of {good + failed:,.0f} requests failed"
-            raise InvalidInput(Problem(self.where, rule, remedy="run it again, or leave it out with --skip-unusable"))
+            rule = f"is not a valid measurement: {failed:,.0f} of {good + failed:,.0f} requests failed"
+            raise InvalidInput(Problem(self.where, rule, remedy="run it again, or skip it with --skip-unusable"))
 
 
 def imported_server(
@@ -89,7 +89,9 @@ def imported_server(
         raise InvalidInput(problems)
     named = sorted({each.model for each in found if each.model})
     if len(named) > 1:
-        raise InvalidInput(Problem("the files", "must be of one model", ", ".join(named), "import each by itself"))
+        raise InvalidInput(
+            Problem("the files", "must all measure the same model", ", ".join(named), "import each model separately")
+        )
     if not re.fullmatch(NAME, model := model or "".join(named)):
         raise InvalidInput(Problem("--model", "must be the model's name in coe.yaml", model, "write --model qwen"))
     if not accelerator.startswith("CPU-"):
@@ -115,7 +117,9 @@ def read_runs(path: Path, problems: list[Problem]) -> Iterator[ImportedRun]:
         marks = {"metrics": _guidellm, "request_throughput.avg": _aiperf, "request_throughput": _vllm}
         read = next((read for key, read in marks.items() if result.get(key) is not None), None)
         if read is None:
-            raise InvalidInput(Problem(str(path), "is no summary of vllm bench serve, AIPerf, GenAI-Perf or GuideLLM"))
+            raise InvalidInput(
+                Problem(str(path), "is not a summary from vllm bench serve, AIPerf, GenAI-Perf or GuideLLM")
+            )
         try:
             yield read(result)
         except InvalidInput as error:
@@ -130,7 +134,7 @@ def _values(path: Path) -> Iterator[Any]:
             value, end = decoder.raw_decode(text)
         except (ValueError, RecursionError) as error:
             raise InvalidInput(
-                Problem(str(path), "is not valid JSON", str(error), "give the tool's whole JSON file")
+                Problem(str(path), "is not valid JSON", str(error), "use the tool's complete JSON file")
             ) from None
         yield from value if isinstance(value, list) else [value]
         text = text[end:].lstrip()
@@ -160,7 +164,7 @@ def _aiperf(result: _Result) -> ImportedRun:
         return value * _UNITS_S[unit]
 
     if result.get("was_cancelled"):
-        raise InvalidInput(Problem(result.where, "was cancelled", remedy="run it to its end"))
+        raise InvalidInput(Problem(result.where, "was canceled", remedy="run it to completion"))
     result.check_failures(
         *(result.number(f"{key}.avg", is_optional=True) for key in ("request_count", "error_request_count"))
     )

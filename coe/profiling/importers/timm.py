@@ -68,11 +68,11 @@ def rows_of(path: Path, asked: ProfileOptions, problems: list[Problem] | None = 
         called = line.text("hw") or asked.accelerator
         precision = PRECISIONS.get(line.text("precision")) if "precision" in line.cells else asked.precision
         if called is None:
-            rule = "does not say what it was measured on"
-            raise InvalidInput(Problem(str(path), rule, remedy="give --accelerator, e.g. --accelerator RTX-3090"))
+            rule = "does not state which device it was measured on"
+            raise InvalidInput(Problem(str(path), rule, remedy="pass --accelerator, e.g. --accelerator RTX-3090"))
         if precision is None:
-            remedy = "give --precision fp16 (amp) or fp32"
-            raise InvalidInput(Problem(str(path), "does not say at which precision it was measured", remedy=remedy))
+            remedy = "pass --precision fp16 (amp) or fp32"
+            raise InvalidInput(Problem(str(path), "does not state at which precision it was measured", remedy=remedy))
         size, batch = line.whole(columns["img_size"], least=1), line.whole(columns["batch_size"], least=1)
         rate, step = line.number(columns["samples_per_s"], above=True), line.number(columns["step_ms"], above=True)
         if finite(size, batch, rate, step):
@@ -84,8 +84,8 @@ def _columns(line: PriceRow) -> dict[str, str]:
     names = PUBLISHED if "infer_samples_per_sec" in line.cells else {c: c for c in PUBLISHED}
     lacking = [n for n in names.values() if n not in line.cells]
     if lacking:
-        rule = f"is not a timm benchmark: it lacks the columns {', '.join(lacking)}"
-        raise InvalidInput(Problem(f"{line.path}:1", rule, remedy=f"it has: {', '.join(line.cells)}"))
+        rule = f"is not a timm benchmark: it is missing the columns {', '.join(lacking)}"
+        raise InvalidInput(Problem(f"{line.path}:1", rule, remedy=f"its columns are: {', '.join(line.cells)}"))
     return names
 
 

@@ -31,12 +31,14 @@ def read(path: Path, asked: ProfileOptions) -> ProfileReading:
     reading = ProfileReading(asked.source_of("vLLM benchmark", path), asked.date(path, printed))
     model = asked.member or run.get("model_id")
     if not isinstance(model, str) or not model:
-        raise InvalidInput(Problem(f"{path}: model_id", "is missing", remedy="give --member"))
+        raise InvalidInput(Problem(f"{path}: model_id", "is missing", remedy="pass --member"))
     if not asked.keeps_member(model):
         return reading
     if run.get("max_concurrency") is None:
-        remedy = "measure with --max-concurrency, once per number of requests in flight"
-        raise InvalidInput(Problem(f"{path}: max_concurrency", "is null: queues are in the latency", remedy=remedy))
+        remedy = "measure with --max-concurrency, once per concurrency level"
+        raise InvalidInput(
+            Problem(f"{path}: max_concurrency", "is null, so the latency includes queueing time", remedy=remedy)
+        )
     figures = {
         key: _positive(path, run, key, remedy)
         for key, remedy in (
@@ -79,14 +81,14 @@ def _run(path: Path) -> dict[str, Any]:
         raise InvalidInput(Problem(str(path), "is not valid JSON", str(error), "is the file complete?")) from None
     if not isinstance(run, dict) or "request_throughput" not in run:
         rule = "is not a result of vllm bench serve: it has no request_throughput"
-        raise InvalidInput(Problem(str(path), rule, remedy="give the file that --save-result wrote"))
+        raise InvalidInput(Problem(str(path), rule, remedy="use the file that --save-result wrote"))
     return run
 
 
 def _positive(path: Path, run: dict[str, Any], key: str, remedy: str) -> float:
     value = run.get(key)
     if value is None:
-        raise InvalidInput(Problem(f"{path}: {key}", "is missing", remedy=remedy or "give a complete result file"))
+        raise InvalidInput(Problem(f"{path}: {key}", "is missing", remedy=remedy or "use a complete result file"))
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value) or value <= 0:
         raise InvalidInput(Problem(f"{path}: {key}", "must be > 0", json.dumps(value)))
     return float(value)

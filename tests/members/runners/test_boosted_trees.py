@@ -174,7 +174,7 @@ def test_models_that_tell_no_classes_are_refused(tmp_path: Path) -> None:
     for kind, model in models.items():
         saved(model, tmp_path / "m.model")
         with pytest.raises(
-            InvalidInput, match=r"was not trained to tell classes, got (objective|loss function) \S+; train a"
+            InvalidInput, match=r"is a regressor, not a classifier, got (objective|loss function) \S+; train a"
         ):
             answers(rows, ("0", "1"), tmp_path, kind, "m.model")
 
@@ -184,7 +184,7 @@ def test_models_that_tell_no_classes_are_refused(tmp_path: Path) -> None:
 def test_other_and_broken_files_are_refused(tmp_path: Path, kind: str, content: bytes) -> None:
     np.savez(tmp_path / "rows.npz", x=np.arange(8.0).reshape(4, 2), y=[0, 1, 0, 1])
     (tmp_path / "m.model").write_bytes(content)
-    with pytest.raises(InvalidInput, match=r"member 'm': .*m.model cannot be read by .*; save it with model\."):
+    with pytest.raises(InvalidInput, match=r"model 'm': .*m.model cannot be read by .*; save it with model\."):
         answers(coe.read_data(tmp_path / "rows.npz"), ("0", "1"), tmp_path, kind, "m.model")
 
 
@@ -193,14 +193,16 @@ def test_columns_that_are_not_those_of_training_are_refused(tmp_path: Path, data
     y = labels_of(table(), 3)
     saved(trained("lightgbm", x.rename(columns={"age": "years"}), y), tmp_path / "other.txt")
     with pytest.raises(
-        InvalidInput, match="was trained on columns that the data do not have, got years; they have: age"
+        InvalidInput, match="was trained on columns that are missing from the data, got years; the data has: age"
     ):
         answers(data, ("0", "1", "2"), tmp_path, "lightgbm", "other.txt")
     saved(trained("xgboost", x.assign(city=x["city"].cat.codes), y), tmp_path / "codes.ubj")
     with pytest.raises(InvalidInput, match="was trained on numbers in 'city', got str in the data"):
         answers(data, ("0", "1", "2"), tmp_path, "xgboost", "codes.ubj")
     saved(trained("catboost", for_library(table(), is_catboost=True), y), tmp_path / "gaps.cbm")
-    with pytest.raises(InvalidInput, match=r"gaps in 'city' under a name .*: \{catboost: gaps.cbm, gaps: missing\}"):
+    with pytest.raises(
+        InvalidInput, match=r"placeholder for missing values in 'city', .*: \{catboost: gaps.cbm, gaps: missing\}"
+    ):
         answers(data, ("0", "1", "2"), tmp_path, "catboost", "gaps.cbm")
 
 

@@ -138,7 +138,7 @@ def test_an_imputer_gets_the_gaps_that_it_knows(tmp_path: Path, cells: Any, read
 def test_a_category_among_several_words_for_gaps_is_refused_and_read_from_parquet(tmp_path: Path) -> None:
     x, labels = written(tmp_path, ["DE", "NA", "None", "IT"], keep_default_na=False)
     model = one_hot().fit(x, labels)
-    with pytest.raises(InvalidInput, match=r"knows 'NA' as a category of 'c'.*as Parquet"):
+    with pytest.raises(InvalidInput, match=r"treats 'NA' as a category of 'c'.*as Parquet"):
         served(tmp_path, model)
     x.assign(label=labels).to_parquet(tmp_path / "rows.parquet")
     found = answers(coe.read_data(tmp_path / "rows.parquet"), ("0", "1"), tmp_path, "sklearn", "m.skops")
@@ -156,7 +156,7 @@ def test_what_a_model_has_not_seen_is_not_taken_for_something_near() -> None:
 def test_histogram_boosting_with_categories_needs_the_line_that_its_refusal_gives(tmp_path: Path) -> None:
     x, labels = written(tmp_path, ZIP_CODES, dtype={"c": "category"})
     model = HistGradientBoostingClassifier(max_iter=5)
-    with pytest.raises(InvalidInput, match="as histogram boosting with categories does") as refusal:
+    with pytest.raises(InvalidInput, match="as histogram gradient boosting with categorical features does") as refusal:
         assert_same(tmp_path, model, x, labels)
     trusted = str(refusal.value).rpartition("trusted: ")[2].strip("[]").split(", ")
     assert_same(tmp_path, model, x, labels, trusted=trusted)
@@ -184,7 +184,7 @@ def test_a_pipeline_that_makes_its_own_categories_gets_texts(tmp_path: Path) -> 
 def test_catboost_is_told_whether_it_has_learnt_leading_zeros(tmp_path: Path, has_zeros: bool) -> None:
     x, labels = written(tmp_path, ZIP_CODES, dtype={"c": str} if has_zeros else None)
     model = catboost.CatBoostClassifier(iterations=8, verbose=0, allow_writing_files=False, cat_features=["c"])
-    with pytest.raises(InvalidInput, match=r"zeros in front.*\{catboost: m.cbm, leading_zeros: true\}"):
+    with pytest.raises(InvalidInput, match=r"leading zeros in training.*\{catboost: m.cbm, leading_zeros: true\}"):
         assert_same(tmp_path, model, x, labels)
     assert_same(tmp_path, model, x, labels, leading_zeros=has_zeros)
 
@@ -197,7 +197,7 @@ def test_codes_that_were_made_before_training_are_named_by_an_option(tmp_path: P
         assert_same(tmp_path, model(), coded, labels)
     assert_same(tmp_path, model(), coded, labels, categories={"c": sorted(CITIES)})
     for wrong, message in (
-        ({"town": CITIES}, "columns that it reads: size, c, got town"),
+        ({"town": CITIES}, "columns that the model reads: size, c, got town"),
         ({"c": "Rome"}, "must list"),
     ):
         with pytest.raises(InvalidInput, match=message):
@@ -209,7 +209,7 @@ def test_names_that_xgboost_has_cut_are_never_used(tmp_path: Path, names: list[s
     """dmlc/xgboost#12360. The second ones are cut between letters, so that they look like names."""
     x, labels = written(tmp_path, names)
     if _release_of(bytes(boosted().fit(x[["size"]], labels).get_booster().save_raw())) < (3, 4):
-        with pytest.raises(InvalidInput, match="has lost the names of the categories of 'c'"):
+        with pytest.raises(InvalidInput, match="has lost the category names of 'c'"):
             assert_same(tmp_path, boosted(), as_category(x), labels)
     assert_same(tmp_path, boosted(), as_category(x), labels, categories={"c": sorted(names)})
 
@@ -245,7 +245,7 @@ def test_json_lines_may_leave_out_the_keys_of_gaps(tmp_path: Path) -> None:
     whole, short = (coe.read_data(tmp_path / f"{name}.jsonl") for name in ("whole", "short"))
     assert (short.columns, short.x.tolist()) == (whole.columns, whole.x.tolist())
     (tmp_path / "odd.jsonl").write_text("\n".join(json.dumps({f"key{row}": 1, "label": 0}) for row in range(200)))
-    with pytest.raises(InvalidInput, match="about the same keys in every line, got 201 different keys"):
+    with pytest.raises(InvalidInput, match="mostly the same keys in every line, got 201 different keys"):
         coe.read_data(tmp_path / "odd.jsonl")
 
 

@@ -94,11 +94,11 @@ def test_hosted_members_are_profiled_by_the_requests_under_way(url: str) -> None
 def test_failed_requests_are_not_timed_and_local_members_are_not_asked(url: str) -> None:
     sample = TABLE.items[3:4, None]
     asking = pool(url, retries=0)
-    with pytest.raises(Unavailable, match="member 'middle': 1 of 1 requests failed while being timed"):
+    with pytest.raises(Unavailable, match="model 'middle': 1 of 1 requests failed during profiling"):
         profile_hosted(
             asking, Path(), Prices(apis=(api("middle"),)), sample, batch_sizes=(1,), runs=3, today=factories.DAY
         )
-    with pytest.raises(InvalidInput, match="has no member that the price list sells"):
+    with pytest.raises(InvalidInput, match="has no hosted model that is in the price list"):
         profile_hosted(asking, Path(), Prices(apis=(api("other"),)), DATA.x, runs=3, today=factories.DAY)
 
 

@@ -96,7 +96,7 @@ class Fixed:
     ids=["one-row-short", "no-classes-axis", "whole-numbers", "nan", "infinity", "negative", "logits"],
 )
 def test_bad_outputs_are_refused_by_member(outputs: Any, message: str) -> None:
-    with pytest.raises(InvalidInput, match=r"(?s)member 'm1': " + message):
+    with pytest.raises(InvalidInput, match=r"(?s)model 'm1': " + message):
         Checked(Fixed(outputs), "m1", pool(Member(name="m1"))).predict(np.zeros((2, 4)))
 
 
@@ -149,8 +149,8 @@ def test_two_pools_with_modules_of_the_same_name_do_not_mix(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"runner": "tensorflow"}, "is not run here as it is.*export it to ONNX"),
-        ({"model": ""}, "member 'm': runner 'callable' needs `model`"),
+        ({"runner": "tensorflow"}, "cannot be run in this format.*export it to ONNX"),
+        ({"model": ""}, "model 'm': runner 'callable' needs `model`"),
         ({"model": "my_models:nothing"}, "has no 'nothing'"),
         ({"model": "not_there:answer"}, "cannot be imported"),
     ],
@@ -225,7 +225,9 @@ def test_a_table_with_some_of_the_probabilities_is_refused(tmp_path: Path) -> No
     some = replace(
         table(None, [2, 0]), probs=np.full((2, 2, 1), 0.6, np.float32), top=np.array([[[0], [2]], [[0], [0]]])
     )
-    with pytest.raises(InvalidInput, match="member 'm': .* every class, or answers alone, got those of 1 of 3; import"):
+    with pytest.raises(
+        InvalidInput, match="model 'm': .* every class, or only answers, got probabilities for 1 of 3; import"
+    ):
         table_runner(tmp_path, some)
 
 
@@ -242,24 +244,24 @@ def test_a_table_replays_probabilities_of_the_column_named(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("batch", "message"),
     [
-        ([[3]], "row numbers must be whole and in 0..2, got 3"),
-        ([[-1]], "row numbers must be whole"),
-        ([[0.5]], "row numbers must be whole"),
-        ([[np.nan]], "row numbers must be whole"),
+        ([[3]], "row numbers must be integers in 0..2, got 3"),
+        ([[-1]], "row numbers must be integers"),
+        ([[0.5]], "row numbers must be integers"),
+        ([[np.nan]], "row numbers must be integers"),
         ([[0, 1]], "one row number per item"),
         ([[2]], "has no recorded answer for row 2"),
     ],
     ids=["beyond", "negative", "half", "nan", "two-numbers", "missing-vote"],
 )
 def test_rows_a_table_does_not_have_are_refused(tmp_path: Path, batch: Any, message: str) -> None:
-    with pytest.raises(InvalidInput, match=f"member 'm': .*{message}"):
+    with pytest.raises(InvalidInput, match=f"model 'm': .*{message}"):
         table_runner(tmp_path, table(None, [2, 0, -1])).predict(np.array(batch))
 
 
 def test_a_table_of_other_classes_is_refused(tmp_path: Path) -> None:
     write_predictions(tmp_path / "p.npz", table(None, [0]))
     member = Member(name="m", runner="table", options={"predictions": "p.npz"})
-    with pytest.raises(InvalidInput, match="must be those of the pool"):
+    with pytest.raises(InvalidInput, match="must match the pool's classes"):
         make_runner(member, pool(member, classes=2), tmp_path).load()
 
 
@@ -316,17 +318,17 @@ def test_a_torch_member_gives_softmax_of_its_logits(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"weights": "gone.safetensors"}, "the weights .*gone.safetensors do not exist"),
-        ({"weights": "my_models.py"}, "are not a safetensors file"),
-        ({"options": {"classes": 4}}, "do not fit my_models:linear, got .*size mismatch"),
-        ({"options": {"layers": 4}}, "does not take its options"),
+        ({"weights": "gone.safetensors"}, "the weights file .*gone.safetensors does not exist"),
+        ({"weights": "my_models.py"}, "is not a safetensors file"),
+        ({"options": {"classes": 4}}, "do not match my_models:linear, got .*size mismatch"),
+        ({"options": {"layers": 4}}, "does not accept the given options"),
         ({"model": "my_models:not_a_module"}, "must return a torch.nn.Module, got int"),
     ],
     ids=["no-file", "not-safetensors", "other-shape", "unknown-option", "no-module"],
 )
 def test_torch_members_that_cannot_load_are_refused(tmp_path: Path, changes: dict[str, Any], message: str) -> None:
     member = torch_member(tmp_path, **changes)
-    with pytest.raises(InvalidInput, match=f"member 'm': .*{message}"):
+    with pytest.raises(InvalidInput, match=f"model 'm': .*{message}"):
         make_runner(member, pool(member), tmp_path).load()
 
 
@@ -382,7 +384,9 @@ def test_weights_with_other_names_than_the_module_are_refused(tmp_path: Path, sa
     from safetensors.torch import save_file
 
     save_file({name: torch.ones(shape) for name, shape in saved.items()}, tmp_path / "w.safetensors")
-    with pytest.raises(InvalidInput, match=f"do not fit my_models:linear.*{message}.*; save those of the module"):
+    with pytest.raises(
+        InvalidInput, match=f"do not match my_models:linear.*{message}.*; save the weights of the module"
+    ):
         make_runner(member, pool(member), tmp_path).load()
 
 
@@ -400,15 +404,15 @@ def test_a_module_that_ends_with_softmax_is_refused(tmp_path: Path) -> None:
     member = torch_member(tmp_path, model="my_models:sure", weights=None)
     runner = make_runner(member, pool(member), tmp_path)
     runner.load()
-    with pytest.raises(InvalidInput, match="must give logits, and gives probabilities.*leave out the softmax"):
+    with pytest.raises(InvalidInput, match="must return logits, but returns probabilities.*remove the final softmax"):
         runner.predict(np.zeros((2, 4)))
 
 
 def test_a_probability_for_each_class_by_itself_is_no_logit() -> None:
     sigmoids = np.random.default_rng(0).random((8, 3))
-    with pytest.raises(InvalidInput, match="a probability for each class by itself.*leave out the sigmoid"):
-        Logits().probabilities(sigmoids, "member 'm'", "")
-    assert Logits().probabilities(sigmoids - 0.5, "member 'm'", "").shape == (8, 3)
+    with pytest.raises(InvalidInput, match="an independent probability for each class.*remove the final sigmoid"):
+        Logits().probabilities(sigmoids, "model 'm'", "")
+    assert Logits().probabilities(sigmoids - 0.5, "model 'm'", "").shape == (8, 3)
 
 
 # --- Fingerprints -----------------------------------------------------------------------------------------------------
@@ -468,7 +472,7 @@ def test_a_table_members_fingerprint_follows_its_predictions(tmp_path: Path) -> 
 )
 def test_a_fingerprint_of_something_missing_is_refused(tmp_path: Path, changes: dict[str, Any], message: str) -> None:
     member = torch_member(tmp_path, **changes)
-    with pytest.raises(InvalidInput, match=f"member 'm': .*{message}"):
+    with pytest.raises(InvalidInput, match=f"model 'm': .*{message}"):
         fingerprint(member, tmp_path)
 
 

@@ -117,7 +117,7 @@ def test_numbers_that_the_graph_cannot_hold_are_not_rounded(tmp_path: Path, valu
     graph(tmp_path / "m.onnx", dtype=TensorProto.UINT8)
     batch = np.zeros((2, 4), dtype=np.float32)
     batch[1, 2] = value
-    with pytest.raises(InvalidInput, match=rf"member 'm': the graph takes whole numbers in 0..255, got {found}"):
+    with pytest.raises(InvalidInput, match=rf"model 'm': the graph takes integers in 0..255, got {found}"):
         answers(pool(), tmp_path, batch)
 
 
@@ -130,14 +130,14 @@ def test_numbers_that_the_graph_cannot_hold_are_not_rounded(tmp_path: Path, valu
         (
             {},
             {"classes": ("a", "b")},
-            r"output 'logits' must have the shape \['batch', 2\]: classes, got \['batch', 3\]",
+            r"output 'logits' must have the shape \['batch', 2\], one column per class, got \['batch', 3\]",
         ),
-        ({"second_output": True}, {}, "several outputs: name one in the option output_name, got logits, probs"),
-        ({"dtype": TensorProto.UINT64}, {}, r"must be of a type among .*, got tensor\(uint64\)"),
+        ({"second_output": True}, {}, "several outputs: select one with the option output_name, got logits, probs"),
+        ({"dtype": TensorProto.UINT64}, {}, r"must have one of the types .*, got tensor\(uint64\)"),
         (
             {"item": (1,)},
             {"input_shape": (1,), "input_dtype": "text"},
-            "is tensor.float., and the pool's items are text",
+            "is tensor.float., but the pool's items are text",
         ),
     ],
 )
@@ -162,9 +162,9 @@ def ragged(path: Path) -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"weights": None}, "takes its graph from `weights`, an .onnx file, got no weights"),
-        ({"weights": "gone.onnx"}, "gone.onnx do not exist"),
-        ({"weights": "broken.onnx"}, "broken.onnx are no graph that ONNX Runtime runs"),
+        ({"weights": None}, "loads its graph from `weights`, an .onnx file, got no weights"),
+        ({"weights": "gone.onnx"}, "gone.onnx does not exist"),
+        ({"weights": "broken.onnx"}, "broken.onnx is not a graph that ONNX Runtime can run"),
         ({"model": "a:b"}, "got model 'a:b'"),
         (
             {"options": {"threads": 4}},
@@ -179,13 +179,13 @@ def test_members_that_cannot_load_are_refused(tmp_path: Path, changes: dict[str,
     (tmp_path / "broken.onnx").write_bytes(b"not a graph")
     given = pool()
     member = given.members[0].model_copy(update=changes)
-    with pytest.raises(InvalidInput, match=f"member 'm'.*{message}"):
+    with pytest.raises(InvalidInput, match=f"model 'm'.*{message}"):
         answers(given.model_copy(update={"members": (member,)}), tmp_path, X)
 
 
 def test_logits_said_to_be_probabilities_are_refused(tmp_path: Path) -> None:
     graph(tmp_path / "m.onnx")
-    with pytest.raises(InvalidInput, match="member 'm': must not return negative probabilities|sum to 1"):
+    with pytest.raises(InvalidInput, match="model 'm': must not return negative probabilities|sum to 1"):
         answers(pool({"output": "probabilities"}), tmp_path, X)
 
 
@@ -248,7 +248,7 @@ def test_classes_of_an_export_are_matched_by_name(tmp_path: Path, zipmap: bool) 
     (tmp_path / "m.onnx").write_bytes(to_onnx(fitted, x[:1], options={"zipmap": zipmap}).SerializeToString())
     expected = fitted.predict_proba(x)[:, [2, 0, 1]]
     if not zipmap:
-        with pytest.raises(InvalidInput, match="in the pool's order.*name the columns in the option classes"):
+        with pytest.raises(InvalidInput, match="in the pool's order.*list the columns in the option classes"):
             answers(pool(classes=("c", "a", "b")), tmp_path, x)
     options = {} if zipmap else {"classes": ["a", "b", "c"]}
     assert answers(pool(options, classes=("c", "a", "b")), tmp_path, x) == pytest.approx(expected, abs=1e-5)
@@ -273,7 +273,7 @@ def test_numbers_that_an_export_gives_are_named_by_the_option_classes(tmp_path: 
 def test_probabilities_said_to_be_logits_are_refused(tmp_path: Path) -> None:
     graph(tmp_path / "m.onnx", softmax=True)
     with pytest.raises(
-        InvalidInput, match="must give logits, and gives probabilities.*write the option output: probabilities"
+        InvalidInput, match="must return logits, but returns probabilities.*set the option output: probabilities"
     ):
         answers(pool(), tmp_path, X)
 
@@ -306,7 +306,7 @@ def test_a_graph_may_read_text(tmp_path: Path) -> None:
     assert found == pytest.approx(np.array([[1, 0, 0], [0, 1, 0], [1 / 3] * 3]), abs=1e-6)
     with pytest.raises(InvalidInput, match="the graph takes text, got float32"):
         answers(given, tmp_path, np.zeros((1, 1), dtype=np.float32))
-    with pytest.raises(InvalidInput, match="is tensor.string., and the pool's items are float32"):
+    with pytest.raises(InvalidInput, match="is tensor.string., but the pool's items are float32"):
         answers(pool(input_shape=(1,)), tmp_path, np.zeros((1, 1), dtype=np.float32))
 
 
@@ -347,13 +347,18 @@ def test_a_graph_may_have_an_input_for_each_column(tmp_path: Path) -> None:
     rows.to_csv(tmp_path / "rows.csv", index=False)
     found = answers_about(tmp_path / "m.onnx", tmp_path / "rows.csv", gaps="none")
     np.testing.assert_allclose(found, model.predict_proba(x), atol=1e-5)
-    with pytest.raises(InvalidInput, match=r"gaps in 'city' under a name .*: \{onnx: m.onnx, gaps: missing\}"):
+    with pytest.raises(
+        InvalidInput, match=r"placeholder for missing values in 'city', .*: \{onnx: m.onnx, gaps: missing\}"
+    ):
         answers_about(tmp_path / "m.onnx", tmp_path / "rows.csv")
     rows.assign(age=x["age"].astype(str) + " years").to_csv(tmp_path / "texts.csv", index=False)
-    with pytest.raises(InvalidInput, match="input 'age' takes numbers, and the data have texts there, got str"):
+    with pytest.raises(InvalidInput, match="input 'age' takes numbers, but the column contains text, got str"):
         answers_about(tmp_path / "m.onnx", tmp_path / "texts.csv", gaps="none")
     rows.assign(age=x["age"].where(x["age"] > 5)).to_csv(tmp_path / "gaps.csv", index=False)
-    with pytest.raises(InvalidInput, match=r"'age' takes tensor\(int64\), which has no gaps, .* export it with Float"):
+    with pytest.raises(
+        InvalidInput,
+        match=r"'age' takes tensor\(int64\), which cannot represent missing values, .* export it with Float",
+    ):
         answers_about(tmp_path / "m.onnx", tmp_path / "gaps.csv", gaps="none")
 
 

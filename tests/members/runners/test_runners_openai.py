@@ -351,8 +351,11 @@ def test_an_endpoint_may_leave_tokens_uncounted_where_that_is_said() -> None:
         ({"max_token": 5}, "options: max_token: extra inputs are not permitted.*known: base_url, model"),
         ({"timeout_s": 0}, "options: timeout_s: input should be greater than 0, got 0"),
         ({"extract": "guess"}, "is not a known extractor"),
-        ({"pattern": "("}, "options: pattern: is not a regular expression"),
-        ({"pattern": "answer"}, r"options: pattern: must have one group: the answer, got 0 in answer"),
+        ({"pattern": "("}, "options: pattern: is not a valid regular expression"),
+        (
+            {"pattern": "answer"},
+            r"options: pattern: must have exactly one group, which captures the answer, got 0 in answer",
+        ),
         ({"pattern": "(a)", "extract": "letter"}, "give extract or pattern, not both"),
     ],
 )
@@ -407,11 +410,11 @@ def test_every_class_reads_as_itself_and_only_where_it_alone_is_mentioned(names:
 
 
 def test_classes_that_cannot_be_told_apart_are_refused() -> None:
-    with pytest.raises(InvalidInput, match="class 'Red.': would be read like 'red'"):
+    with pytest.raises(InvalidInput, match="class 'Red.': cannot be distinguished from 'red'"):
         reader(("red", "Red."))
-    with pytest.raises(InvalidInput, match="class '1.0': would be read like '1'"):
+    with pytest.raises(InvalidInput, match="class '1.0': cannot be distinguished from '1'"):
         reader(("1", "1.0"), normalise="number")
-    with pytest.raises(InvalidInput, match="there are 26 letters, got 27 classes"):
+    with pytest.raises(InvalidInput, match="supports at most 26 classes, got 27 classes"):
         reader([f"c{i}" for i in range(27)], letters=True)
 
 
@@ -479,7 +482,7 @@ def test_items_may_be_row_numbers_into_a_file_of_texts(tmp_path: Path) -> None:
     before = code.fingerprint(entry, tmp_path)
     file.write_text(json.dumps(["red", "green"]))
     assert code.fingerprint(entry, tmp_path) != before
-    with pytest.raises(InvalidInput, match=r"row numbers must be whole and in 0..1, got 2.0"):
+    with pytest.raises(InvalidInput, match=r"row numbers must be integers in 0..1, got 2.0"):
         loaded().predict(np.array([[2.0]]))
     with pytest.raises(InvalidInput, match="is for items that are row numbers, and the pool's are texts"):
         loaded(numbered.model_copy(update={"input_dtype": "text"}))
@@ -495,15 +498,15 @@ def test_texts_and_numbers_are_not_mixed_up(tmp_path: Path) -> None:
     common = {"y": np.array([0, 1]), "items": np.array(["a", "b"]), "splits": np.array(["test"] * 2)}
     np.savez(tmp_path / "numbers.npz", x=np.zeros((2, 1)), **common)
     with pytest.raises(
-        InvalidInput, match=r"data: x: must hold texts \(str\): the pool's input_dtype is text, got float32"
+        InvalidInput, match=r"data: x: must contain texts \(str\): the pool's input_dtype is text, got float32"
     ):
         predict(pool(), tmp_path, read_data(tmp_path / "numbers.npz"))
     np.savez(tmp_path / "texts.npz", x=np.array(["red", "green"]), **common)
     numbers = pool().model_copy(update={"input_dtype": "float32"})
-    with pytest.raises(InvalidInput, match="must hold numbers: the pool's input_dtype is float32, got <U5"):
+    with pytest.raises(InvalidInput, match="must contain numbers: the pool's input_dtype is float32, got <U5"):
         predict(numbers, tmp_path, read_data(tmp_path / "texts.npz"))
     np.savez(tmp_path / "bytes.npz", x=np.array([b"red", b"green"]), **common)
-    with pytest.raises(InvalidInput, match="x: must hold numbers, or texts as NumPy's str"):
+    with pytest.raises(InvalidInput, match="x: must contain numbers, or text with NumPy's str"):
         read_data(tmp_path / "bytes.npz")
     with pytest.raises(ValueError, match=r"an item of text has the shape \[1\], got \[2\]"):
         Pool(classes=("a", "b"), input_shape=(2,), input_dtype="text", members=(member(),))

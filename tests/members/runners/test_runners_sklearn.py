@@ -172,7 +172,9 @@ def predicted(trained_on: str, columns: str, folder: Path) -> PredictionTable:
 @pytest.mark.parametrize(("columns", "found"), [("d,a,b,c", "d, a, b, c"), ("a,b,c,e", "e")])
 def test_other_columns_than_in_training_are_refused(columns: str, found: str, tmp_path: Path) -> None:
     """Every number would be read as another one, and the answers be wrong without a word."""
-    with pytest.raises(InvalidInput, match=f"on other columns.*, got {found}; name and order them so: a, b, c, d"):
+    with pytest.raises(
+        InvalidInput, match=f"on different columns.*, got {found}; use these names in this order: a, b, c, d"
+    ):
         predicted("a,b,c,d", columns, tmp_path)
 
 
@@ -191,7 +193,7 @@ def test_code_of_ones_own_is_refused_by_name_until_it_is_trusted(tmp_path: Path)
     finally:
         sys.path.remove(str(tmp_path))
     model = make_pipeline(FunctionTransformer(half), LogisticRegression(max_iter=500)).fit(X, NAMES[Y])
-    with pytest.raises(InvalidInput, match=r"got own_steps.half; if it is yours.*trusted: \[own_steps.half\]"):
+    with pytest.raises(InvalidInput, match=r"got own_steps.half; if you trust the file.*trusted: \[own_steps.half\]"):
         answers(model, tmp_path, X)
     assert answers(model, tmp_path, X, trusted=["own_steps.half"]).shape == (150, 3)
     before = fingerprint(member(trusted=["own_steps.half"]), tmp_path)
@@ -202,7 +204,7 @@ def test_code_of_ones_own_is_refused_by_name_until_it_is_trusted(tmp_path: Path)
 def test_functions_of_libraries_that_run_code_are_refused(tmp_path: Path) -> None:
     model = make_pipeline(FunctionTransformer(np.testing.runstring), KNeighborsClassifier())
     model.steps[-1][1].fit(X, NAMES[Y])
-    with pytest.raises(InvalidInput, match="holds code .*got numpy.testing.*runstring"):
+    with pytest.raises(InvalidInput, match="refers to code .*got numpy.testing.*runstring"):
         answers(model, tmp_path, X)
 
 
@@ -210,18 +212,18 @@ def test_functions_of_libraries_that_run_code_are_refused(tmp_path: Path) -> Non
     ("model", "pool", "options", "message"),
     [
         (LinearRegression(), {}, {}, "is a regressor.*got LinearRegression"),
-        (KNeighborsClassifier(), {"input_shape": (5,)}, {}, "takes 4 numbers an item.*got 5 numbers an item"),
-        (KNeighborsClassifier(), {"input_shape": (1,), "input_dtype": "text"}, {}, "takes 4 numbers.*got texts"),
+        (KNeighborsClassifier(), {"input_shape": (5,)}, {}, "takes 4 features.*got 5 features"),
+        (KNeighborsClassifier(), {"input_shape": (1,), "input_dtype": "text"}, {}, "takes 4 features.*got texts"),
         (KNeighborsClassifier(), {"classes": ("1", "2", "3")}, {}, r"got 0; add rows .*classes: \["),
-        (KNeighborsClassifier(), {}, {"classes": ["a"]}, "must name the model's 3 classes in its own order, got"),
-        (KNeighborsClassifier(), {}, {"classes": ["setosa", "setosa", "virginica"]}, "must have the classes of the data"),
+        (KNeighborsClassifier(), {}, {"classes": ["a"]}, "must list the model's 3 classes in the model's order, got"),
+        (KNeighborsClassifier(), {}, {"classes": ["setosa", "setosa", "virginica"]}, "must have the same classes as the data"),
         (KNeighborsClassifier(), {}, {"thread": 1}, "takes the options trusted and classes, got thread"),
     ],
 )  # fmt: skip
 def test_what_does_not_fit_is_refused_when_it_is_loaded(
     model: Any, pool: dict[str, Any], options: dict[str, Any], message: str, tmp_path: Path
 ) -> None:
-    with pytest.raises(InvalidInput, match=f"member 'm': .*{message}"):
+    with pytest.raises(InvalidInput, match=f"model 'm': .*{message}"):
         answers(model.fit(X, Y), tmp_path, X, pool, **options)
 
 

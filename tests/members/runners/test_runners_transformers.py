@@ -78,7 +78,7 @@ def test_images_may_have_their_channels_first_or_last_and_pixels_up_to_1(folder:
     assert len(np.unique(found.round(3), axis=0)) == 4
     assert answers(folder, "images", images.transpose(0, 3, 1, 2), (3, 8, 8)) == pytest.approx(found, abs=1e-6)
     assert answers(folder, "images", images / 255, (8, 8, 3), white=1) == pytest.approx(found, abs=1e-6)
-    with pytest.raises(InvalidInput, match="pixels must be in 0..255, got fractions.*write the option white: 1"):
+    with pytest.raises(InvalidInput, match="pixels must be in 0..255, got fractions.*set the option white: 1"):
         answers(folder, "images", images / 255, (8, 8, 3))
 
 
@@ -86,13 +86,13 @@ def test_images_may_have_their_channels_first_or_last_and_pixels_up_to_1(folder:
     ("weights", "message"),
     [
         ("gone", "gone does not exist; save it with model.save_pretrained"),
-        ("images", "must be a model ForSequenceClassification.*got ViTForImageClassification"),
+        ("images", "must be a ForSequenceClassification model.*got ViTForImageClassification"),
         (".", "cannot be read by transformers"),
-        ("score", "must have an output for each class.*got num_labels: 1; fine-tune it with num_labels=2"),
+        ("score", "must have one output per class.*got num_labels: 1; fine-tune it with num_labels=2"),
     ],
 )
 def test_folders_without_a_fitting_model_are_refused(folder: Path, weights: str, message: str) -> None:
-    with pytest.raises(InvalidInput, match=f"member 'm': .*{message}"):
+    with pytest.raises(InvalidInput, match=f"model 'm': .*{message}"):
         answers(folder, weights, TEXTS, (1,))
 
 
@@ -123,7 +123,7 @@ def renamed(model: Path, rename: Any) -> None:
         (lambda name: None if name.startswith("classifier") else name, "classifier.bias, classifier.weight; fine-tune"),
         (
             lambda name: f"encoder.{name}",
-            "bert.embeddings.LayerNorm.bias, .*, and 22 more; it has encoder.*fits none",
+            "bert.embeddings.LayerNorm.bias, .*, and 22 more; its weight encoder.*matches no layer",
         ),
     ],
     ids=["no-head", "other-names"],
@@ -132,7 +132,7 @@ def test_weights_that_a_folder_lacks_are_refused_by_name(folder: Path, tmp_path:
     """transformers would make random ones, and others in every replica."""
     renamed(copied(folder, "text", tmp_path / "m"), rename)
     with pytest.raises(
-        InvalidInput, match=f"must hold every weight of BertForSequenceClassification.*none for {named}"
+        InvalidInput, match=f"must contain every weight of BertForSequenceClassification.*none for {named}"
     ):
         answers(tmp_path, "m", TEXTS, (1,))
 
@@ -154,7 +154,7 @@ def test_a_checkpoint_without_its_tokenizer_is_refused_until_the_remedy_has_run(
     """Without one, transformers knows no words: all texts of a length would get the same answer."""
     above = copied(folder, "text", tmp_path / "a run", "model")
     copied(folder, "text", above / "checkpoint-5", "tokenizer", "vocab")
-    with pytest.raises(InvalidInput, match="has no tokenizer; copy the one of the folder above: cp ") as refused:
+    with pytest.raises(InvalidInput, match="has no tokenizer; copy it from the parent folder: cp ") as refused:
         answers(above, "checkpoint-5", TEXTS, (1,))
     subprocess.run(str(refused.value).partition("above: ")[2], shell=True, check=True)
     assert answers(above, "checkpoint-5", TEXTS, (1,)) == pytest.approx(answers(folder, "text", TEXTS, (1,)))
@@ -178,7 +178,7 @@ def test_a_missing_image_processor_is_named_with_the_way_to_put_it_there(
     images = np.random.default_rng(0).integers(0, 256, (4, 8, 8, 3)).astype(np.float32)
     run = copied(folder, "images", tmp_path / "run") if above else tmp_path
     copied(folder, "images", run / "checkpoint-5", "preprocessor")
-    remedy = "copy the one of the folder above: cp .*preprocessor_config.json" if above else "save the one from the tr"
+    remedy = "copy it from the parent folder: cp .*preprocessor_config.json" if above else "save the one used in tr"
     with pytest.raises(InvalidInput, match=f"checkpoint-5 has no image processor; {remedy}"):
         answers(run, "checkpoint-5", images, (8, 8, 3))
 

@@ -46,9 +46,7 @@ def read_export(
                 own[number] += usd
     if not sums:
         rule = f"has no row with the tag {' or '.join(f'{key}={value}' for key, value in tags)}"
-        remedy = (
-            "activate the tag for cost allocation, or name another: service: {billing: {export_tags: {team: search}}}"
-        )
+        remedy = "activate the tag for cost allocation, or set another one: service: {billing: {export_tags: {team: search}}}"
         raise InvalidInput(Problem(", ".join(map(str, paths)), rule, f"{count:,} other rows", remedy))
     charges = [
         replace(charge, usd=usd + commitments.fee_usd(charge, covered), billed_usd=billed, list_usd=listed)
@@ -85,9 +83,9 @@ class _Commitments:
         if not covered_usd or not self._covered[day]:
             return 0.0
         self.notes.add(
-            "Fees of Google's commitments are shared among all projects of the export by their credits of each day."
+            "Google Cloud commitment fees are allocated to the projects in the export in proportion to their daily credits."
             if self._fees[day]
-            else "The export lacks the fees of commitments, so the machines that these cover seem free: export all rows."
+            else "The export has no commitment fees, so the instances that commitments cover appear free: export all rows."
         )
         return self._fees[day] * covered_usd / self._covered[day]
 
@@ -103,22 +101,20 @@ def _files(paths: Sequence[Path]) -> Iterator[Path]:
         own = [path] if path.is_file() else [p for p in below if "manifest" not in p.name.lower()]
         own = [p for p in own if "cost_and_usage_data_status" not in p.name]  # AWS's marker for Athena
         if not own:
-            rule = f"holds no export ({', '.join(ENDINGS)})" if path.exists() else "does not exist"
-            raise InvalidInput(
-                Problem(str(path), rule, remedy="name the files that you have downloaded, or their folder")
-            )
+            rule = f"contains no billing export ({', '.join(ENDINGS)})" if path.exists() else "does not exist"
+            raise InvalidInput(Problem(str(path), rule, remedy="give the downloaded files, or their folder"))
         found += own
     return iter({path.resolve(): path for path in found}.values())
 
 
 def _format(row: Row) -> Format:
     if (form := format_of(row.columns)) is None:
-        rule = "must be a Cost and Usage Report of AWS, Google Cloud's usage cost table from BigQuery, or FOCUS"
-        remedy = "the tables of the clouds' consoles lack hours and tags"
+        rule = "must be an AWS Cost and Usage Report, a Google Cloud usage cost export from BigQuery, or a FOCUS export"
+        remedy = "tables downloaded from the cloud consoles have no hourly data or tags"
         raise InvalidInput(Problem(row.where, rule, f"the columns {', '.join(list(row.columns)[:5])[:200]}", remedy))
     if plain("x_SavedCost") in row.columns:
         raise InvalidInput(
-            Problem(row.where, "was written by `coe report --focus`", remedy="keep it apart from the export")
+            Problem(row.where, "was written by `coe report --focus`", remedy="keep it separate from the export")
         )
     return form
 
@@ -139,7 +135,7 @@ def _rate(row: Row, form: Format, usd_per_currency: Mapping[str, float]) -> floa
         return usd_per_currency.get(currency, 1.0)
     if (per_usd := row.number("currency_conversion_rate", otherwise=0.0)) > 0:
         return 1 / per_usd
-    remedy = f"give the dollars for one {currency}: service: {{billing: {{usd_per_currency: {{{currency}: 1.08}}}}}}"
+    remedy = f"give the value of one {currency} in US dollars: service: {{billing: {{usd_per_currency: {{{currency}: 1.08}}}}}}"
     raise InvalidInput(Problem(f"{row.where}: {form.currency}", "needs an exchange rate", currency, remedy))
 
 
@@ -153,4 +149,6 @@ def _refuse_repeat(row: Row, charge: Charge, path: Path, seen: dict[int, Path]) 
         first = seen.setdefault(hash((charge, resource)), path)
         if first != path and (resource or first.parent != path.parent or filecmp.cmp(first, path)):
             remedy = "give only the latest version of each month"
-            raise InvalidInput(Problem(row.where, f"repeats a row of {first}, and would count twice", remedy=remedy))
+            raise InvalidInput(
+                Problem(row.where, f"duplicates a row of {first}, and would be counted twice", remedy=remedy)
+            )

@@ -47,9 +47,9 @@ def _aws(row: Row) -> Charge:
     line, usage = row.text("lineItem/LineItemType"), row.text("lineItem/UsageType")
     is_usage = line in ("Usage", *_AWS_COMMITTED)
     if not line:
-        raise row.refusal("lineItem/LineItemType", "must say whether a commitment covers the row", None)
+        raise row.refusal("lineItem/LineItemType", "must state whether a commitment covers the row", None)
     if is_usage and not usage:
-        raise row.refusal("lineItem/UsageType", "must say what was charged", None)
+        raise row.refusal("lineItem/UsageType", "must state what was charged", None)
     is_pod = bool(row.text("splitLineItem/ParentResourceId"))  # its cost is in its machine's row
     unblended = row.number("lineItem/UnblendedCost", otherwise=0.0 if is_pod else None)
     is_in_net = line.endswith("Discount") and plain("lineItem/NetUnblendedCost") in row.columns
@@ -80,7 +80,7 @@ def _aws(row: Row) -> Charge:
 def _google(row: Row) -> Charge:
     sku, cost = row.text("sku.description"), row.number("cost")
     if not sku:
-        raise row.refusal("sku.description", "must say what was charged", None)
+        raise row.refusal("sku.description", "must state what was charged", None)
     return Charge(
         start_s=row.time_s("usage_start_time"),
         end_s=row.time_s("usage_end_time"),

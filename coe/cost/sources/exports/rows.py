@@ -24,7 +24,7 @@ import orjson
 from coe.data.csv_files import SEPARATORS
 from coe.errors import InvalidInput, Problem, Unavailable
 
-AS_DELIVERED = "give the file as the cloud delivered it"
+AS_DELIVERED = "use the file exactly as the cloud provider exported it"
 LINES_ABOVE = 20
 """Lines that may stand above the names of the columns."""
 YEARS = range(2006, 2200)
@@ -102,7 +102,7 @@ class Row:
             pairs = ((each["key"], each.get("value")) if isinstance(each, dict) else each for each in entries)
             return [(str(key), str(text)) for key, text in pairs]
         except (KeyError, TypeError, ValueError):
-            raise self.refusal(name, "must be keys with values", value) from None
+            raise self.refusal(name, "must be key-value pairs", value) from None
 
     def refusal(self, name: str, rule: str, value: Any) -> InvalidInput:
         """The error for a value of this row."""
@@ -160,7 +160,7 @@ def _parquet(path: Path) -> Iterator[Row]:
     try:
         from pyarrow import ArrowException, parquet
     except ImportError:
-        raise Unavailable(f"{path} is Parquet, which needs Arrow: pip install pyarrow") from None
+        raise Unavailable(f"{path} is a Parquet file, which needs pyarrow: pip install pyarrow") from None
     try:
         batches = parquet.ParquetFile(path, coerce_int96_timestamp_unit="ms").iter_batches(2000)
         for number, record in enumerate(chain.from_iterable(batch.to_pylist() for batch in batches), 1):
