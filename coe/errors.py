@@ -2,11 +2,11 @@
 
 CoeError
 ├── InvalidInput     the user's file or option is wrong: fix it and run again      (exit 2)
-│   ├── WrongKind        a readable file, but not of the kind that the verb needs
+│   ├── WrongKind        a readable file, but not of the kind that the command needs
 │   ├── NewerVersion     a file that a later release has written
 │   └── Stale            a file no longer matches the inputs it was made from
-├── Infeasible       every input is fine, but no plan keeps all the promises       (exit 3)
-├── GateExceeded     it ran, and a promise (cost, latency, accuracy) was missed    (exit 4)
+├── Infeasible       every input is fine, but no plan meets all requirements       (exit 3)
+├── GateExceeded     it ran, and a limit (cost, latency, accuracy) was violated    (exit 4)
 ├── CannotCertify    the labels do not support the accuracy claim                  (exit 5)
 └── Unavailable      something outside failed: cluster, network, missing extra     (exit 1)
 
@@ -41,20 +41,26 @@ class Problem:
 
 
 class CoeError(Exception):
-    """Base of every error that `coe` raises on purpose; `exit_code` is what the command line returns.
+    """Base class of the errors that `coe` raises.
+
+    Attributes:
+        exit_code: The command line's exit code for this error.
 
     >>> try:
     ...     coe.open("no-such-folder")
     ... except coe.CoeError as error:
     ...     print(error)
-    no-such-folder: does not exist; name a folder with a coe.yaml
+    no-such-folder: does not exist; pass a folder with a coe.yaml
     """
 
     exit_code = 1
 
 
 class InvalidInput(CoeError):
-    """The user's input is wrong. `problems` lists every mistake found, not only the first.
+    """A file, option or argument is invalid.
+
+    Attributes:
+        problems: Every problem found, each with `where`, `rule`, `found` and `remedy`.
 
     >>> try:
     ...     coe.machines(["aws/g6.xlrage"])
@@ -75,7 +81,7 @@ class InvalidInput(CoeError):
 
 
 class WrongKind(InvalidInput):
-    """A readable file of another kind than the verb needs (a plan where a pool is due)."""
+    """A readable file of the wrong kind, such as a plan where a pool is expected."""
 
 
 class NewerVersion(InvalidInput):
@@ -94,16 +100,17 @@ class Stale(InvalidInput):
 
 
 class Infeasible(CoeError):
-    """No plan keeps every promise.
+    """No plan meets all requirements.
 
-    `conflict` is the smallest set of promises that cannot hold together; `nearest` lists single changes, each of which
-    makes a plan possible.
+    Attributes:
+        conflict: A minimal set of requirements that cannot be met together.
+        nearest: Single changes, each of which would make a plan feasible.
 
     >>> try:
     ...     coe.open(".").plan(what_if={"p99": "0.1 ms"})
     ... except coe.Infeasible as error:
     ...     print(error.conflict[-1])
-    large: the latency promise of 0.0001 s, ...
+    large: the latency SLO of 0.0001 s, ...
     """
 
     exit_code = 3
@@ -120,7 +127,7 @@ class Infeasible(CoeError):
 
 
 class GateExceeded(CoeError):
-    """The program ran, and a promise was missed; `missed` names it, and the amount."""
+    """The command ran, but an SLO or limit was violated; `missed` lists each violation."""
 
     exit_code = 4
 
@@ -130,13 +137,13 @@ class GateExceeded(CoeError):
 
 
 class CannotCertify(CoeError):
-    """The labelled sample does not support the accuracy claim at the confidence asked for."""
+    """The labeled sample does not support the accuracy guarantee at the requested confidence."""
 
     exit_code = 5
 
 
 class Unavailable(CoeError):
-    """Something outside the program is missing or failed: a cluster, a port, an optional package.
+    """An external resource, such as a cluster, port or optional package, is missing or failed.
 
     >>> issubclass(coe.Unavailable, coe.CoeError)      # one `except coe.CoeError` catches all
     True

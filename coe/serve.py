@@ -37,9 +37,9 @@ class ProjectArgs(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     project: str = "."
-    """The folder with the `coe.yaml`. A relative path is looked up like `import_path`: where `serve run` was started."""
+    """The project folder. Like `import_path`, a relative path is resolved from where `serve run` was started."""
     local: bool = False
-    """Run every model on one machine, with the planned dollars as an estimate. Implied where no Ray cluster is running."""
+    """Run every model on one machine; costs are then estimates. Implied if no Ray cluster is running."""
     wait_for_nodes: bool = False
     """Deploy even though nodes are missing, and let replicas wait for them. Implied on Kubernetes and after `ray up`."""
 
@@ -54,7 +54,7 @@ class PlannedArgs(CascadeArgs):
 
 
 def app(args: ProjectArgs) -> Application:
-    """The application of a project: its cascade is certified, placed, and matched with the nodes of the cluster."""
+    """Build a project's application: certify its cascade, plan the placement, and match it to the cluster's nodes."""
     from coe.cli.consent import ask_first
     from coe.project.folder import ProjectFolder
     from coe.project.opening import kind_of
@@ -69,7 +69,7 @@ def app(args: ProjectArgs) -> Application:
 
 
 def planned(args: PlannedArgs) -> Application:
-    """The application of a written plan. It sends the models from their folder to the nodes, unless these have them already."""
+    """Build the application of a saved plan, and upload its models to the nodes unless they already have them."""
     with _one_line_errors():
         matching = service.matching(args.plan, args.machines)
         if matching.missing() and not (args.wait_for_nodes or _is_autoscaled()):

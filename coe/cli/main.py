@@ -1,8 +1,8 @@
-"""The program `coe`: finds the verb, runs it, and turns errors into messages and exit codes.
+"""The program `coe`: finds the command, runs it, and turns errors into messages and exit codes.
 
-0 ok · 1 runtime error · 2 usage or invalid file · 3 infeasible · 4 promise missed · 5 cannot certify · 130 interrupted
+0 ok · 1 runtime error · 2 usage or invalid file · 3 infeasible · 4 SLO violated · 5 cannot certify · 130 interrupted
 
-A verb's module is imported when the verb is called, so that help comes at once.
+A command's module is imported only when it is called, so that help prints quickly.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ class Store:
         try:
             from pyarrow import ArrowException, fs
         except ImportError:
-            raise Unavailable("service.ledger.parquet needs Arrow: pip install pyarrow") from None
+            raise Unavailable("service.ledger.parquet requires pyarrow: pip install pyarrow") from None
         try:
             self._system, root = fs.FileSystem.from_uri(os.path.expanduser(place))
         except (OSError, ArrowException) as error:

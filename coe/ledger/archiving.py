@@ -95,7 +95,7 @@ class Archiver:
                 self._is_wanted = False
             self.failure = self._copy()
             if self.failure:
-                log.error("the ledger was not copied to %s; its files stay: %s", self._command[-1], self.failure)
+                log.error("could not copy the ledger to %s; its files are kept: %s", self._command[-1], self.failure)
 
     def _copy(self) -> str:
         path = os.pathsep.join(filter(None, [str(Path(__file__).parents[2]), os.environ.get("PYTHONPATH")]))

@@ -65,7 +65,7 @@ class PartReader:
                 raise InvalidInput(Problem(f"{self.path}:{number}", entry, _shown(line)))
             if self.end is not None:
                 raise InvalidInput(
-                    Problem(f"{self.path}:{number}", "must not follow the end of the file", _shown(line))
+                    Problem(f"{self.path}:{number}", "must not follow the end-of-file record", _shown(line))
                 )
             if isinstance(entry, End):
                 self.end = entry

@@ -25,7 +25,9 @@ from coe.types.sums import CallSums, LedgerSums, Period, cut, overlap_s, seconds
 HOLE_S = 1.0
 """Spans of node time follow each other without a gap; a longer one than this is reported."""
 HOLES_NAMED = 5
-NO_SUMS = "a file of its hourly sums is missing or damaged, and the lines are not here: the bill lacks their calls."
+NO_SUMS = (
+    "an hourly aggregate file is missing or damaged and its records are not available, so the report omits their calls."
+)
 SMALL_BYTES = 16 * 2**20
 """Lines that a report reads in about a second."""
 FLUSH_S = 1.0
@@ -64,17 +66,17 @@ class LedgerReader:
         path = Path(path)
         self._is_alone = path.is_file()
         if not (files := files_at(path)):
-            remedy = "was the service started with this folder?"
-            raise InvalidInput(Problem(str(path), "holds no ledger (*.jsonl)", remedy=remedy))
+            remedy = "check that the service was started with this folder"
+            raise InvalidInput(Problem(str(path), "contains no ledger (*.jsonl)", remedy=remedy))
         if not (every := ledgers_of(files, path.parent if self._is_alone else path)):
-            raise InvalidInput(Problem(str(files[0]), "is empty: not even the header was written"))
+            raise InvalidInput(Problem(str(files[0]), "is empty and has no header"))
         plans = sorted({ledger.header.plan_fingerprint for ledger in every})
         if plan_fingerprint in plans:
             plans = [plan_fingerprint]
         if len(plans) > 1:
             found = ", ".join(p[:12] for p in plans)
             raise InvalidInput(
-                Problem(str(path), "holds ledgers of different plans", found, "report on them one by one")
+                Problem(str(path), "contains ledgers of different plans", found, "report on each one separately")
             )
         self.plan_fingerprint = plans[0]
         self._every = every
@@ -192,9 +194,9 @@ class LedgerReader:
 
     def _cluster_notes(self) -> Iterator[str]:
         if overlap_s(chain(*self.clusters.values())) > 0:
-            names = [name or "one without a name" for name in sorted(self.clusters)]
+            names = [name or "one unnamed" for name in sorted(self.clusters)]
             shown = ", ".join(names[:HOLES_NAMED]) + (", …" if len(names) > HOLES_NAMED else "")
-            yield f"{len(names)} clusters served this plan ({shown}); their rents are added up."
+            yield f"{len(names)} clusters served this plan ({shown}); their node costs are summed."
 
     def _gaps(self, readings: Sequence[Reading], *, is_summed: bool) -> list[str]:
         """Count what is missing, and say it. Deletions are recorded in the file that was begun then, whatever its plan."""
@@ -209,13 +211,14 @@ class LedgerReader:
         present = {ledger.name for ledger in self._every}
         gone = sorted(name for name in deleted if ledger_of(Path(name)) not in present)
         if gone and not self._is_alone:
-            notes.append(f"{_some(gone)} deleted, as keep_days says: no report has their dollars any more.")
+            notes.append(f"{_some(gone)} deleted under keep_days, and the costs are no longer in any report.")
         if not is_summed and (partial := [x.name for x in self._ledgers if not x.lines or x.header.one_in > 1]):
-            notes.append(f"{_some(partial)} complete only in the hourly sums, which were not read.")
+            notes.append(f"{_some(partial)} complete only in the hourly aggregates, which were not read.")
         if open_ones := sum(own.is_open for own in read):
             which = "The ledger is" if len(read) == 1 else f"{open_ones} of {len(read)} ledgers are"
             notes.append(
-                f"{which} not closed: the router still runs. If it was killed, the records of its last {FLUSH_S:g} s are lost."
+                f"{which} not closed: the router is still running, or it was killed and the records of its last "
+                f"{FLUSH_S:g} s are lost."
             )
         self.torn_lines = sum(own.torn_lines for own in read)
         self.missing_records = sum(own.missing_records for own in read)
@@ -298,11 +301,11 @@ def _joined(
         for start_s, end_s in holes[:HOLES_NAMED]
     ]
     if len(holes) > HOLES_NAMED:
-        found.append(f"{name}: nor in {len(holes) - HOLES_NAMED} more stretches of time.")
+        found.append(f"{name}: node time is missing in {len(holes) - HOLES_NAMED} more intervals.")
     # the lines torn in earlier files were written again, or are missing by the next file's count
     torn = parts[-1].torn_lines if parts else 0
     if torn:
-        found.append(f"{name}: its last line is torn.")
+        found.append(f"{name}: the last line is truncated.")
     has_ended = reading.is_closed or any(p.version == 1 or (is_alone and p.end is not None) for p in parts)
     return _Joined(
         torn,
@@ -323,17 +326,17 @@ def _between(
         short = part.records_before - held
         gone = [file for file in absent if file in deleted]
         if is_alone and absent:
-            notes.append(f"{name}: {short:,} records in its {len(absent)} files before this one were not read.")
+            notes.append(f"{name}: {short:,} records in the {len(absent)} preceding files were not read.")
         elif absent and len(gone) == len(absent):
-            notes.append(f"{name}: {_some(gone)} with {short:,} records deleted, as keep_days says.")
+            notes.append(f"{name}: {_some(gone)} deleted under keep_days ({short:,} records).")
         elif absent or short > 0:
             missing += max(short, 0)
-            which = f"{_some(absent)} missing" if absent else f"{part.path.name} follows on a file that is cut short"
-            notes.append(f"{name}: {which}; {max(short, 0):,} records are not there.")
+            which = f"{_some(absent)} missing" if absent else f"the file before {part.path.name} is truncated"
+            notes.append(f"{name}: {which}; {max(short, 0):,} records are missing.")
         number, held = part.number, part.records_before + part.held
         if part.end is not None and part.end.records > part.held:
             lacking = part.end.records - part.held
-            notes.append(f"{name}: {lacking:,} records have been taken out of {part.path.name}.")
+            notes.append(f"{name}: {lacking:,} records were removed from {part.path.name}.")
             missing, held = missing + lacking, held + lacking
     return missing, notes
 
@@ -344,7 +347,7 @@ def _some(names: Sequence[str]) -> str:
 
 
 def _counts(lost: LostRecords) -> str:
-    words = {"N": "node times", "B": "calls", "A": "answers"}
+    words = {"N": "node time records", "B": "calls", "A": "answers"}
     return ", ".join(f"{count:,} {words.get(letter, letter)}" for letter, count in lost.counts.items() if count)
 
 

@@ -33,4 +33,4 @@ def expired(in_use: Path, before_s: float, parquet: str | None) -> Iterator[tupl
                         yield path, old[path]
                         del ledger.lines[number]
         except InvalidInput as error:
-            log.error("%s is kept beyond keep_days, since it cannot be added up: %s", name, error)
+            log.error("keeping %s beyond keep_days because it cannot be aggregated: %s", name, error)

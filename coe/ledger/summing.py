@@ -148,5 +148,5 @@ def _columns_by_hour(records: Sequence[Any], time: str) -> Iterator[Any]:
 def _finite(column: Sequence[float]) -> FloatArray:
     values = np.fromiter(column, np.float64, len(column))
     if not math.isfinite(values.sum()):
-        raise ValueError("a figure is not a finite number")
+        raise ValueError("a value is not a finite number")
     return values

@@ -131,7 +131,7 @@ class Ledger:
             return
         why = self._state.says or "writing took too long"
         if not self.state.lost:
-            log.error("%s loses records, %d wait: %s", self._first, self._limits.max_waiting, why)
+            log.error("%s is dropping records, %d are buffered: %s", self._first, self._limits.max_waiting, why)
         self._refused.add(record, why)
 
     def count_queries(self, team: str, queries: int) -> None:
@@ -166,7 +166,7 @@ class Ledger:
         try:
             self.flush()
             if missing := self.state.waiting + self.state.lost:
-                log.error("%s ends without %d records", self._first, missing)
+                log.error("%s was closed with %d records missing", self._first, missing)
             part = self._part
             self._end_part("closed")
             self._save_sums(part, is_closed=True)
@@ -329,7 +329,7 @@ class Ledger:
                 self._put(remark_line(Deleted(path.name, facts.st_size)))  # first: a kill now leaves a file too many
                 path.unlink()
                 self._state = replace(self._state, deleted=self._state.deleted + 1)
-                log.warning("deleted %s (%d bytes), as keep_days says", path, facts.st_size)
+                log.warning("deleted %s (%d bytes) under keep_days", path, facts.st_size)
         except FileNotFoundError:  # another writer in this folder is deleting them
             pass
         except OSError as error:
@@ -338,7 +338,9 @@ class Ledger:
     def _note(self, error: OSError) -> None:
         """Count a failed write; log only the first of a series."""
         if not self._state.says:
-            log.error("%s cannot be written (%s); records wait, up to %d", self._first, error, self._limits.max_waiting)
+            log.error(
+                "%s cannot be written (%s); buffering up to %d records", self._first, error, self._limits.max_waiting
+            )
         says = error.strerror or str(error)
         self._state = replace(self._state, errors=self._state.errors + 1, says=says)
 

@@ -97,6 +97,7 @@ class Promise(FrozenModel):
     """The accuracy guarantee, latency SLO and load."""
 
     accuracy: Annotated[Accuracy, BeforeValidator(_accuracy)] = Accuracy()
+    """The accuracy guarantee."""
     differs: Annotated[Differs, BeforeValidator(_differs)] | None = None
     """Replaces `accuracy` for unlabeled data. `each_class` then uses the reference model's answers as labels."""
     each_class: ClassLimits = None
@@ -106,8 +107,11 @@ class Promise(FrozenModel):
     load: PerSecond
     """Planned load, such as 150/s, 40/min or 2M/day."""
     p50: Seconds | None = None
+    """See `p99`."""
     p90: Seconds | None = None
+    """See `p99`."""
     p95: Seconds | None = None
+    """See `p99`."""
     p99: Seconds | None = None
     """Latency SLO at this percentile. Set exactly one of `p50`, `p90`, `p95` and `p99`."""
     confidence: Share = 0.95
@@ -218,6 +222,7 @@ class ServiceSettings(FrozenModel):
     host: str = "127.0.0.1"
     """Address to listen on. `0.0.0.0` requires tokens, and is the default if routers run on several nodes."""
     port: Annotated[int, Field(ge=1, le=65535)] = 8000
+    """HTTP port."""
     route_prefix: Annotated[str, Field(pattern=r"^/([\w.~-]+(/[\w.~-]+)*)?$")] = "/"
     """URL path prefix, such as `/tickets`; must be unique among the services on a port."""
     grpc_port: Annotated[int, Field(ge=1, le=65535)] | None = None
@@ -323,6 +328,7 @@ class ProjectFile(FrozenModel):
     traffic: Traffic = Traffic()
     """Expected traffic for planning self-hosted LLMs."""
     service: ServiceSettings = ServiceSettings()
+    """Deployment settings."""
     most_tiers: Literal[2, 3] = 2
     """Maximum number of tiers in the search."""
 

@@ -43,7 +43,7 @@ class ProjectFolder:
 
     @property
     def data_files(self) -> list[Path]:
-        """The files of `data`, which models do not need in service."""
+        """The files of `data`, which are not needed for serving."""
         data = self.file.data
         return [] if data is None else [self.folder / name for name in (data.file, *data.trained_on)]
 

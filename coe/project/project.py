@@ -21,7 +21,23 @@ if TYPE_CHECKING:
 
 
 class Project(ProjectResults):
-    """A folder with a `coe.yaml`. Call the method for the result you need; only stale results are made again.
+    """A project folder with a `coe.yaml`.
+
+    Results are computed on first use, cached in `.coe`, and recomputed only when their inputs change.
+
+    Args:
+        folder: The project folder.
+        progress: Called during long steps with the step's name, the work done and the total work.
+        go_on: Called with a cost estimate before paid requests are sent to hosted models, and returns True to approve
+            them. Without it, no paid requests are sent.
+
+    Attributes:
+        folder: The project folder.
+        file: The parsed `coe.yaml`.
+        name: The project's name.
+
+    Raises:
+        InvalidInput: The folder has no valid `coe.yaml`.
 
     >>> project = coe.Project(".")                      # the same as coe.open(".")
     >>> project.plan(load="400/s").workload.rate_per_s
@@ -30,28 +46,59 @@ class Project(ProjectResults):
 
     @property
     def has_servers(self) -> bool:
-        """True where `coe` starts the server of one of the project's language models."""
+        """Whether the project has self-hosted LLMs that `coe` starts."""
         return any(map(is_served, self.file.models.values()))
 
     def up(self, *, local: bool = False, address: str | None = None) -> RunningService:
-        """Deploy the `plan`, and return when it answers. It rents nothing."""
+        """Deploy the plan and wait until the service is ready. Launches no cloud instances.
+
+        Args:
+            local: Run every model on this machine.
+            address: The Ray cluster's address. Defaults to ``RAY_ADDRESS``.
+
+        Returns:
+            The running service; `url` is its base URL.
+
+        Raises:
+            Unavailable: The cluster is unreachable or lacks planned nodes, or the deployment failed.
+        """
         return kind_of(self).up(local=local, address=address)
 
     def report(self) -> Report:
-        """The bill of the service so far, and its alternative: the cost of the best single model."""
+        """Return the service's cost report so far, with a comparison against the baseline.
+
+        Raises:
+            InvalidInput: The project has not been deployed.
+        """
         from coe.project.classifiers.bills import report
 
         return report(self)
 
     def down(self) -> bool:
-        """End what `up` began; False where nothing was running."""
+        """Stop what `up` started.
+
+        Returns:
+            False if nothing was running.
+        """
         from coe.project.shutdown import down
 
         return down(self)
 
 
 def open_project(folder: str | Path = ".", progress: Progress | None = None, go_on: GoOn | None = None) -> Project:
-    """The project of a folder with a `coe.yaml`. Raises `InvalidInput` with every mistake in that file.
+    """Open a project folder.
+
+    Args:
+        folder: A folder with a `coe.yaml`.
+        progress: Called during long steps with the step's name, the work done and the total work.
+        go_on: Called with a cost estimate before paid requests are sent to hosted models, and returns True to approve
+            them. Without it, no paid requests are sent.
+
+    Returns:
+        The `Project`.
+
+    Raises:
+        InvalidInput: `coe.yaml` is missing or invalid. The error lists every problem.
 
     >>> print(coe.open(".").check())
     About $... a month saved (...%): $... instead of $... for large alone.

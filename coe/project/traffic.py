@@ -19,17 +19,17 @@ TokenCount = Annotated[int, Field(ge=1, le=10_000_000)]
 
 
 class Traffic(FrozenModel):
-    """The requests for which servers are planned. Whatever is left out comes from the gateway's records, or is assumed."""
+    """Expected traffic for self-hosted LLMs. Omitted keys come from the gateway's records, or are assumed."""
 
     prompt_tokens: TokenCount | None = None
-    """The mean length of a prompt."""
+    """Mean prompt length."""
     completion_tokens: TokenCount | None = None
-    """The mean length of a reply, reasoning included."""
+    """Mean completion length, including reasoning."""
     lengths: str | None = None
-    """A CSV file of requests with the columns prompt_tokens and completion_tokens."""
+    """CSV file of requests with the columns `prompt_tokens` and `completion_tokens`."""
     escalated: Part | None = None
-    """The share of requests that the expensive model still answers once a route saves, such as 30%."""
+    """Share of requests that the expensive model still answers after shadow mode, such as 30%."""
     reserve: Part = 0.0
-    """The share of all requests that an expensive model of your own can carry even then. A route that falls back sends all."""
+    """Share of all requests that a self-hosted expensive model keeps capacity for. A route that falls back sends it all."""
     hosted_latency: Annotated[float, BeforeValidator(seconds)] | None = None
-    """The part of the promised time that is left to a hosted model; by default half."""
+    """Part of the latency SLO reserved for a hosted model; defaults to half."""

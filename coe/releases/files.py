@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 from coe.errors import InvalidInput, Problem
 from coe.types import Plan
 
-GEARS = "gears are gone: replicas follow the load instead, or the service is planned for the load of the rush"
+GEARS = "gears were removed: use autoscaling instead, or plan for the peak load"
 LATER_TOKENS = ("cached", "cache_written", "reasoning")
 """Kinds of tokens whose prices 0.1.0 did not know."""
 INSTEAD = "in coe.yaml: `service: {scaling: {policy: reach}}`, or `promise: {load: 500/s}`"

@@ -107,7 +107,16 @@ class Monthly(ExtendedModel):
 
 
 def monthly(plan: Plan, usd_per_hour: float | None = None, rate_per_s: float | None = None) -> Monthly:
-    """A month of the plan: as predicted, or at the observed dollars per hour and queries per second of its service.
+    """Compute a plan's monthly cost and its savings over the baseline.
+
+    Args:
+        plan: The plan.
+        usd_per_hour: The observed hourly cost. Defaults to the planned cost.
+        rate_per_s: The observed load, in queries/s. Defaults to the planned load.
+
+    Returns:
+        A `Monthly` with the plan's cost (`usd`), the baseline (`single`, `single_usd`), the savings (`saved`,
+            `saved_usd`) and a summary (`sentence`).
 
     >>> coe.monthly(coe.open(".").plan()).single
     'large'

@@ -36,7 +36,7 @@ def only_file(archive: zipfile.ZipFile) -> str:
     """The name of an archive's file, apart from those that macOS adds. Raises `OSError` where it has several."""
     names = [name for name in archive.namelist() if not name.endswith(("/", ".DS_Store")) and "__MACOSX" not in name]
     if len(names) != 1:
-        raise OSError(f"an archive of {len(names)} files, not one")
+        raise OSError(f"the archive has {len(names)} files, expected one")
     return names[0]
 
 
@@ -44,5 +44,5 @@ def _from_zstandard(data: bytes) -> bytes:
     try:
         import pyarrow
     except ImportError:
-        raise OSError("Zstandard, which needs pyarrow: pip install pyarrow") from None
+        raise OSError("Zstandard compression requires pyarrow: pip install pyarrow") from None
     return bytes(pyarrow.input_stream(pyarrow.py_buffer(data), compression="zstd").read())

@@ -55,7 +55,7 @@ from coe.types.tables import PredictionTable
 N = TypeVar("N", bound=FrozenModel)
 KEY = "[key]"
 """Ends the place of a mapping's key in pydantic's errors."""
-NAMES = "may have letters a to z, digits and _ . + - /, and begins with a letter or digit"
+NAMES = "may contain only ASCII letters, digits and _ . + - /, and must begin with a letter or digit"
 
 KINDS: dict[str, type[FrozenModel]] = {
     "pool": Pool,
@@ -133,7 +133,16 @@ def read_plain(path: str | Path, noun: type[N]) -> N:
 
 
 def read_any(path: str | Path) -> FrozenModel | PredictionTable:
-    """Read a file of any kind; `.npz` files are prediction tables.
+    """Read any coe file and return the object that it describes.
+
+    Args:
+        path: A YAML or JSON file with a `kind` key, or an `.npz` prediction table.
+
+    Returns:
+        An instance of the class that `kind` names, such as `Plan`, or a `PredictionTable`.
+
+    Raises:
+        InvalidInput: The file is missing, malformed or of an unknown kind.
 
     >>> coe.write("costs.yaml", coe.Costs(source="my bill", per_call={"small": 0.0001, "large": 0.004}))
     >>> coe.read("costs.yaml").per_call["large"]
@@ -258,18 +267,18 @@ def _parsed(path: Path) -> tuple[dict[str, Any], Lines]:
         node = loader.get_single_node()
         if node is not None:
             if _written_out(node, {}) > max(10 * len(text), MIN_REPEATED):
-                rule = "repeats so much by anchors (&, *) that it would fill the memory"
-                raise InvalidInput(Problem(str(path), rule, remedy="write out what is meant"))
+                rule = "has anchors (&, *) that expand to more data than allowed"
+                raise InvalidInput(Problem(str(path), rule, remedy="write the values out without anchors"))
             _number(path, node, (), lines)
         data = loader.construct_document(node) if node is not None else None
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         where = f"{path}:{mark.line + 1}" if mark else str(path)
         found = str(getattr(error, "problem", None) or error).split("\n")[0]
-        remedy = "indent with spaces" if "\\t" in found else "is the file complete?"
+        remedy = "indent with spaces" if "\\t" in found else "check that the file is complete"
         raise InvalidInput(Problem(where, "is not valid YAML", found, remedy)) from None
     except (RecursionError, ValueError) as error:  # an anchor inside itself; a number of thousands of digits
-        raise InvalidInput(Problem(str(path), "is no file of ours", str(error), _REMEDY_SHOWN)) from None
+        raise InvalidInput(Problem(str(path), "is not a valid coe file", str(error), _REMEDY_SHOWN)) from None
     finally:
         if loader is not None:
             loader.dispose()
@@ -293,9 +302,9 @@ def _load_json(path: Path, text: str) -> dict[str, Any]:
         data = json.loads(text, object_pairs_hook=once)
     except json.JSONDecodeError as error:
         where = f"{path}:{error.lineno}"
-        raise InvalidInput(Problem(where, "is not valid JSON", error.msg, "is the file complete?")) from None
+        raise InvalidInput(Problem(where, "is not valid JSON", error.msg, "check that the file is complete")) from None
     except (RecursionError, ValueError) as error:
-        raise InvalidInput(Problem(str(path), "is no file of ours", str(error), _REMEDY_SHOWN)) from None
+        raise InvalidInput(Problem(str(path), "is not a valid coe file", str(error), _REMEDY_SHOWN)) from None
     if not isinstance(data, dict):
         raise InvalidInput(Problem(str(path), "must be a JSON object with `kind` and `version`", type(data).__name__))
     return data
@@ -339,9 +348,7 @@ def _validated(path: Path, data: dict[str, Any], lines: Lines, noun: type[N]) ->
     try:
         text = json.dumps(data)
     except (TypeError, ValueError) as error:  # YAML's own types, such as !!set; a number of thousands of digits
-        raise InvalidInput(
-            Problem(str(path), "holds a value that is none of ours", str(error), _REMEDY_SHOWN)
-        ) from None
+        raise InvalidInput(Problem(str(path), "contains an unsupported value", str(error), _REMEDY_SHOWN)) from None
     try:
         return noun.model_validate_json(text, strict=True)
     except ValidationError as error:
@@ -433,7 +440,12 @@ def _wrong_kind(path: str | Path, found: object, expected: str) -> Problem:
 
 
 def write(path: str | Path, noun: FrozenModel, comment: str = "") -> None:
-    """Write a noun, keys in the order of the class; YAML gets an optional comment on top.
+    """Write a plan, cascade or other coe object to a YAML or JSON file.
+
+    Args:
+        path: The output file. It is written as JSON if it ends in `.json`, and as YAML otherwise.
+        noun: The object to write. Keys follow the order of its fields, and None values are omitted.
+        comment: Text for a comment at the top of a YAML file.
 
     >>> coe.write("plan.json", coe.open(".").plan())
     >>> coe.read("plan.json") == coe.open(".").plan()
@@ -483,7 +495,7 @@ def user_folder(variable: str, below_home: str) -> Path:
         with contextlib.suppress(OSError):  # it is there, or nothing can be written
             home.mkdir(mode=0o700)
         if os.path.lexists(home) and home.lstat().st_uid != os.getuid():
-            raise Unavailable(f"{home} belongs to another user; name a folder of yours: {variable}")
+            raise Unavailable(f"{home} belongs to another user; set {variable} to a folder that you own")
     return home / below_home
 
 
@@ -496,7 +508,7 @@ def check_place(path: str | Path) -> None:
     """Refuse a path at which no file can be written: its folder is missing, or it is a folder itself."""
     path = Path(path)
     if path.is_dir():
-        raise InvalidInput(Problem(str(path), "is a folder", remedy="name a file in it"))
+        raise InvalidInput(Problem(str(path), "is a folder", remedy="specify a file in it"))
     if not path.parent.is_dir():
         raise InvalidInput(Problem(str(path), f"the folder {path.parent} does not exist", remedy="create it first"))
 
@@ -605,15 +617,15 @@ def _array_problems(path: str | Path, arrays: dict[str, np.ndarray[Any, Any]]) -
     if lacking:
         yield Problem(
             str(path),
-            f"lacks the arrays {', '.join(lacking)}",
-            remedy="make them with coe.predict",
+            f"is missing the arrays {', '.join(lacking)}",
+            remedy="create them with coe.predict",
         )
     for name, kinds, rule in (
-        ("labels", "iu", "must hold class indices (whole numbers)"),
-        ("answers", "iu", "must hold class indices (whole numbers)"),
-        ("probs", "f", "must hold probabilities (floating-point numbers)"),
-        ("top", "iu", "must hold class indices (whole numbers)"),
-        ("tokens", "iu", "must hold token counts (whole numbers)"),
+        ("labels", "iu", "must contain class indices (integers)"),
+        ("answers", "iu", "must contain class indices (integers)"),
+        ("probs", "f", "must contain probabilities (floating-point numbers)"),
+        ("top", "iu", "must contain class indices (integers)"),
+        ("tokens", "iu", "must contain token counts (integers)"),
     ):
         if name in arrays and arrays[name].dtype.kind not in kinds:
             yield Problem(f"{path}: {name}", rule, str(arrays[name].dtype))
@@ -627,12 +639,12 @@ def read_npz(path: str | Path) -> dict[str, np.ndarray[Any, Any]]:
     try:
         with path.open("rb") as file:
             if file.read(4) != b"PK\x03\x04":
-                raise InvalidInput(Problem(str(path), "is not an NPZ file", remedy="is its ending right?"))
+                raise InvalidInput(Problem(str(path), "is not an NPZ file", remedy="check the file extension"))
             file.seek(0)
             with np.load(file, allow_pickle=False) as archive:
                 return {name: archive[name] for name in archive.files}
     except InvalidInput:
         raise
     except Exception as error:  # NumPy, zipfile and zlib raise a dozen kinds, one for each way to damage a file
-        remedy = "pickled arrays are not read" if "allow_pickle" in str(error) else "is the file complete?"
+        remedy = "pickled arrays are not read" if "allow_pickle" in str(error) else "check that the file is complete"
         raise InvalidInput(Problem(str(path), "is not a readable NPZ file", str(error), remedy)) from None

@@ -46,7 +46,7 @@ KEPT_HEADERS = frozenset(
 def _header(value: str) -> str:
     """The name in lower case."""
     if value.lower() in KEPT_HEADERS:
-        raise ValueError("is never sent to a provider; name other headers")
+        raise ValueError("is never forwarded to a provider; remove it")
     return value.lower()
 
 
@@ -76,44 +76,46 @@ class BearerTokens(FrozenModel):
 
     @model_validator(mode="after")
     def _hashes_are_unique(self) -> Self:
-        refuse_repeats([t.sha256 for t in self.tokens], "tokens", "every token needs one owner")
+        refuse_repeats([t.sha256 for t in self.tokens], "tokens", "each token must belong to one client")
         return self
 
 
 class Access(FrozenModel):
-    """Limits of a service and what it logs; the part `access` of the deployment's arguments. Strict: no guessed types."""
+    """Authentication, rate limits and logging."""
 
     model_config = ConfigDict(strict=True)
 
     kind: Literal["access"] = "access"
     version: Literal[1] = 1
     tokens: Annotated[str, Field(min_length=1)] | None = None
-    """The file of accepted tokens, on the router's node; without one, only this machine may reach the service."""
+    """Token file on the router's node. Without one, only local clients are accepted."""
     anyone: bool = False
-    """True: even without tokens, other machines and web pages may reach the service, and all of them can spend money."""
+    """Accept remote clients and browsers without authentication. Anyone can then incur costs."""
     max_body_bytes: PositiveCount = 64 * 2**20
-    """The largest body of a request."""
+    """Maximum request body size."""
     max_items: PositiveCount = 1000
-    """The most items in one request."""
+    """Maximum items per request."""
     requests_per_s: Positive | None = None
-    """The mean rate that one client may send to one router replica; None for no limit."""
+    """Rate limit per client and router replica."""
     burst: PositiveCount = 20
-    """Requests that a client may send at once after a pause."""
+    """Burst size of the rate limit."""
     requests_at_once: PositiveCount | None = None
-    """The most requests of one client in flight at one router replica; None for no limit."""
+    """Maximum concurrent requests per client and router replica."""
     usd_per_day: Positive | None = None
-    """The most dollars that one client's requests may cost in a day (UTC) at one router replica; None for no limit."""
+    """Daily (UTC) spending limit per client and router replica."""
     access_log: bool = False
-    """One line of JSON per request, on the router's standard error."""
+    """Log one JSON line per request to the router's stderr."""
     own_keys: bool | None = None
-    """At a gateway, clients that send a key of their own for the provider. By default that key pays for their own requests and
-    opens nothing else. True: once the provider has accepted it, it is as good as a token. False: it is refused.
-    The very key that coe.yaml names is as good as a token anyway."""
+    """Gateway only: clients' own provider API keys. By default, such a key pays for its requests and grants nothing
+    else. `true` treats it as a token once the provider accepts it; `false` rejects it. The key that coe.yaml names
+    always works as a token.
+    """
     endpoints: Annotated[tuple[Endpoint, ...], Field(strict=False)] = ()
-    """At a gateway, what every token may use like an operator's, such as [files, batches], which lie at the provider and belong
-    to all teams, or [live.json], the whole page."""
+    """Gateway only: operator endpoints to open to every token, such as `[files, batches]` (provider storage shared by
+    all teams) or `[live.json]` (the full dashboard).
+    """
     headers: Annotated[tuple[HeaderName, ...], Field(strict=False)] = ()
-    """At a gateway, headers of requests that providers get beside those that they need, such as [x-title]."""
+    """Gateway only: additional request headers to forward to providers, such as `[x-title]`."""
 
     @property
     def is_local(self) -> bool:

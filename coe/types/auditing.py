@@ -10,20 +10,21 @@ from coe.types.base import FrozenModel, OpenFraction, Positive
 
 
 class Audits(FrozenModel):
-    """The share and budget of shadow audits, and the response to drift; the part `audits` of the deployment's arguments."""
+    """Audits rerun a random sample of early answers on the last tier to detect drift."""
 
     model_config = ConfigDict(strict=True)
 
     kind: Literal["audits"] = "audits"
     version: Literal[1] = 1
     share: Annotated[float, Field(gt=0, le=1)]
-    """Share of the answers given before the last tier that are audited, chosen at random."""
+    """Share of early answers to audit."""
     usd_per_hour: Positive
-    """The budget for audits, at usage prices. Audits that it does not cover are skipped and counted."""
+    """Audit budget at usage prices. Audits beyond it are skipped and counted."""
     delta: OpenFraction = 0.05
-    """The highest probability that a bound is ever wrong, over the whole life of the service."""
+    """Maximum probability that a bound is ever wrong during the service's lifetime."""
     alarm_above: OpenFraction | None = None
-    """The share of all queries on which the last tier may answer differently before it is called drift. None takes the epsilon of
-    the certificate, if that claims `disagreement`."""
+    """Disagreement rate, over all queries, above which drift is reported. Defaults to the certified limit if the
+    certificate bounds disagreement.
+    """
     tighten: bool = False
-    """While there is drift, early tiers answer only when they are surer: one step stricter each time drift is shown again."""
+    """During drift, raise the early tiers' thresholds by one step each time it is detected."""

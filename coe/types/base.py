@@ -35,19 +35,22 @@ Tokens = NDArray[np.int32]
 
 
 class FrozenModel(BaseModel):
-    """A frozen value read from or written to a file; unknown keys, NaN and infinities are errors."""
+    """An immutable, validated value that can be stored in a file. Unknown keys, NaN and infinities are errors."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)
 
     def fingerprint(self) -> str:
-        """SHA-256 of the canonical JSON, so that a file can say which inputs it was made from."""
+        """Return the SHA-256 of the canonical JSON, which files use to identify their inputs."""
         text = json.dumps(self.model_dump(mode="json", by_alias=True), sort_keys=True, separators=(",", ":"))
         return hashlib.sha256(text.encode()).hexdigest()
 
 
 class ExtendedModel(FrozenModel):
-    """A noun to which a later release has added keys. It is written without those that have their default, so that older files
-    keep their fingerprints, which their ledgers name."""
+    """A model with fields that were added in a later release.
+
+    Those fields are omitted from the output when they have their default value, so that older files keep the
+    fingerprints that their ledgers refer to.
+    """
 
     added: ClassVar[tuple[str, ...]] = ()
     """The keys that were added."""

@@ -41,18 +41,18 @@ _Text = Annotated[str, BeforeValidator(lambda value: str(value) if type(value) i
 
 
 class BillingSettings(FrozenModel):
-    """The part `service.billing` of `coe.yaml`."""
+    """Cost allocation settings."""
 
     tags: dict[str, _Text] = Field(default_factory=dict)
-    """Tags for cost allocation, such as `{team: search, cost_center: "4711"}`: on machines, disks and pods of the cluster files,
-    and on every line of `coe report --focus`."""
+    """Cost allocation tags, such as `{team: search, cost_center: "4711"}`, applied to nodes, disks and pods in the
+    cluster files and to every row of `coe report --focus`.
+    """
     usd_per_month: dict[Overhead, NotNegative] = Field(default_factory=dict)
-    """Your own prices in place of the list's: `disks` and `addresses` for one machine; `load_balancer`, `zone_traffic` and
-    `control_plane` for one cluster."""
+    """Overrides for list prices: `disks` and `addresses` are per node, the others per cluster."""
     export_tags: dict[str, _Text] = Field(default_factory=dict)
-    """Further tags that mark a row of the cloud's export as this project's, such as `{"eks:cluster-name": models}`."""
+    """Additional tags that identify this project's rows in a billing export, such as `{"eks:cluster-name": models}`."""
     usd_per_currency: dict[Annotated[str, Field(pattern="^[A-Z]{3}$")], Positive] = Field(default_factory=dict)
-    """Exchange rates for an export in another currency, such as `{EUR: 1.08}`."""
+    """Exchange rates for a billing export in another currency, such as `{EUR: 1.08}`."""
 
     @field_validator("tags")
     @classmethod
@@ -60,8 +60,9 @@ class BillingSettings(FrozenModel):
         for key, value in tags.items():
             if not (key[:1].isalpha() and _LABEL.fullmatch(key) and _LABEL.fullmatch(value)):
                 raise ValueError(
-                    "must be labels that every cloud takes: at most 63 letters and digits, with '_', '-' or '.' between them, "
-                    f"and a letter first in the key, as in {{cost_center: search-42}}; got '{key}: {value}'"
+                    "must be valid labels in every cloud: at most 63 letters and digits, optionally separated by "
+                    "'_', '-' or '.', with a key that starts with a letter, as in {cost_center: search-42}; got "
+                    f"'{key}: {value}'"
                 )
         return tags
 

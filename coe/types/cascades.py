@@ -32,10 +32,19 @@ MAX_NAMED = 2
 
 
 class Tier(FrozenModel):
-    """Members that are asked together, and the rule by which they answer or defer.
+    """One stage of a cascade: an ensemble of models, and the rule by which it answers or escalates.
 
-    Agreement is counted in votes (`quorum`), never as a share: 0.67 would never accept two of three.
-    A tier with neither quorum nor threshold always answers; only the last tier of a cascade may be one.
+    A tier with neither `quorum` nor `threshold` always answers, which only the last tier may do.
+
+    Attributes:
+        members: The names of the tier's models.
+        rule: A key of `coe.cascade.rules.RULES`, or a dotted path ``package.module:function``.
+        quorum: The number of agreeing votes needed to answer. It is a count, because a share of 0.67 would reject two
+            votes of three.
+        threshold: The minimum score needed to answer.
+        carry: The number of preceding tiers whose outputs this tier reuses, at no extra cost.
+        dispatch: ``parallel`` calls all models at once. ``staged`` calls them one at a time until the outcome is
+            decided, which gives the same routing with fewer calls and higher latency.
 
     >>> agree = coe.Tier(members=("first", "second", "third"), quorum=2)          # two of three
     >>> sure = coe.Tier(members=("first",), rule="score", threshold=0.9)          # one that is sure
@@ -44,28 +53,24 @@ class Tier(FrozenModel):
 
     members: Annotated[tuple[Name, ...], Field(min_length=1)]
     rule: str = "vote"
-    """A key of `coe.cascade.rules.RULES` or a dotted path ``package.module:function``."""
     quorum: PositiveCount | None = None
     threshold: float | None = None
     carry: Count = 0
-    """The outputs of this many earlier tiers, already paid for, count beside those of this tier's members."""
     dispatch: Literal["parallel", "staged"] = "parallel"
-    """Ask all members at once, or one after the other until the outcome is settled: same routing, fewer calls, longer
-    waits."""
 
     @property
     def always_answers(self) -> bool:
-        """True for a tier that never defers."""
+        """Whether the tier never escalates."""
         return self.quorum is None and self.threshold is None
 
     @property
     def rule_in_words(self) -> str:
-        """The rule, without the weights of a pool."""
+        """The rule's name, without the weights of a ``pool`` rule."""
         return "pool" if self.rule.startswith("pool:") else self.rule
 
     @property
     def bar(self) -> float:
-        """The score that is needed to answer; -inf for a tier that always answers."""
+        """The minimum score needed to answer, or -inf if the tier always answers."""
         if self.threshold is not None:
             return self.threshold
         return float("-inf") if self.quorum is None else float(self.quorum)
@@ -424,7 +429,18 @@ def cost_in_words(value: float, unit: str) -> str:
 
 
 class Cascade(FrozenModel):
-    """Tiers from cheap to dear; a query stops at the first that accepts it, and the last always answers.
+    """A sequence of tiers, from cheapest to most expensive.
+
+    A query stops at the first tier that accepts it. The last tier always answers.
+
+    Attributes:
+        tiers: The tiers, in order.
+        top_k: If set, only each model's k highest probabilities count, and the others are treated as 0. It is set when
+            the recorded predictions hold only the top k, so that serving matches what was certified.
+        temperatures: By model, the temperature that rescales its probabilities before any rule; defaults to 1.
+        certificate: The accuracy guarantee, or None if the cascade is not certified.
+        compared: Cost and accuracy compared with the reference model alone.
+        chosen_on: The items used to select models, rules and thresholds, which must not be used for certification.
 
     >>> first = coe.Tier(members=("first", "second"), quorum=2)
     >>> coe.Cascade(tiers=(first, coe.Tier(members=("large",)))).in_words
@@ -435,14 +451,10 @@ class Cascade(FrozenModel):
     version: Literal[1] = 1
     tiers: Annotated[tuple[Tier, ...], Field(min_length=1)]
     top_k: PositiveCount | None = None
-    """A member's probabilities count only for its k most probable classes; all others count as 0. Set where the recorded
-    predictions hold no more, so that the service decides on what was certified."""
     temperatures: dict[Name, Positive] = Field(default_factory=dict)
-    """Member -> temperature by which its probabilities are rescaled before any rule sees them; 1 where not named."""
     certificate: Certificate | None = None
     compared: ReferenceComparison | None = None
     chosen_on: tuple[ItemHashes, ...] = ()
-    """The items on which members, rules and thresholds were chosen: no certificate may rest on them."""
 
     @model_validator(mode="after")
     def _only_the_last_tier_always_answers(self) -> Self:
@@ -467,25 +479,28 @@ class Cascade(FrozenModel):
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Every member of every tier, in the order in which they are asked."""
+        """The models of all tiers, in call order."""
         return tuple(m for tier in self.tiers for m in tier.members)
 
     def voters(self, tier: int) -> tuple[str, ...]:
-        """Members whose outputs count in tier number `tier`: its own, then those of the tiers that it carries, the latest
-        first."""
+        """Return the models whose outputs a tier uses: its own, then those of the tiers it carries, latest first.
+
+        Args:
+            tier: The tier's index, from 0.
+        """
         carried = self.tiers[tier - self.tiers[tier].carry : tier][::-1]
         return (*self.tiers[tier].members, *(m for earlier in carried for m in earlier.members))
 
     @property
     def in_words(self) -> str:
-        """The tiers in words: ``small + middle, then large``; ``in turn`` where a tier asks one after the other."""
+        """The tiers as text, such as ``small + middle, then large``; ``in turn`` marks staged dispatch."""
         return ", then ".join(
             " + ".join(tier.members) + (" in turn" if tier.dispatch == "staged" and len(tier.members) > 1 else "")
             for tier in self.tiers
         )
 
     def explain(self) -> str:
-        """The cascade's cost beside the reference model's, and the certainty of its accuracy."""
+        """Return a summary of the cascade's cost relative to the reference model, and of its certificate."""
         sentences = [] if self.compared is None else [self.compared.explain(self.in_words)]
         if self.compared is not None and self.compared.passed_over is not None:
             sentences.append(str(self.compared.passed_over))
@@ -499,12 +514,19 @@ class Cascade(FrozenModel):
         return self.explain()
 
     def is_carried(self, tier: int) -> bool:
-        """True where a later tier counts the outputs of tier number `tier`."""
+        """Return whether a later tier reuses a tier's outputs.
+
+        Args:
+            tier: The tier's index, from 0.
+        """
         return any(number - later.carry <= tier < number for number, later in enumerate(self.tiers))
 
     def tiers_fingerprint(self) -> str:
-        """SHA-256 of everything that affects decisions: all but name and certificate, and but the dispatch of a tier that no
-        later tier carries, since staged and parallel tiers route alike."""
+        """Return the SHA-256 of everything that affects decisions.
+
+        A tier's `dispatch` is included only if a later tier carries it, because staged and parallel tiers otherwise
+        route identically.
+        """
         content = self.model_dump(mode="json", include={"tiers", "top_k", "temperatures"})
         for number, tier in enumerate(content["tiers"]):
             if not self.is_carried(number):

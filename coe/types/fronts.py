@@ -16,7 +16,14 @@ BEST = "best"
 
 
 class Costs(FrozenModel):
-    """Costs of members' calls that no profile or price list gives: per call, or by token.
+    """Costs of model calls, per call or per token, for a search without profiles or a price list.
+
+    Attributes:
+        unit: ``usd``, or any other cost unit, such as ``s on an RTX 4090``, ``J`` or ``GMAC``.
+        source: The origin of the figures.
+        date: The date of the figures (YYYY-MM-DD).
+        per_call: The cost of one call, by model name.
+        by_token: Token prices in USD, by model name. A model may not also be in `per_call`.
 
     >>> costs = coe.Costs(unit="J", source="a power meter", per_call={"first": 0.1, "second": 0.1, "third": 0.1, "large": 9})
     >>> coe.search(coe.open(".").predictions(), costs).cost_unit
@@ -26,7 +33,6 @@ class Costs(FrozenModel):
     kind: Literal["costs"] = "costs"
     version: Literal[1] = 1
     unit: Annotated[str, Field(min_length=1)] = "usd"
-    """``usd``, or whatever is counted instead: ``s on an RTX 4090``, ``J``, ``GMAC``."""
     source: str
     date: Day | None = None
     per_call: dict[Name, NotNegative] = Field(default_factory=dict)
@@ -35,7 +41,7 @@ class Costs(FrozenModel):
     @model_validator(mode="after")
     def _one_price_each(self) -> Self:
         if not self.per_call and not self.by_token:
-            raise ValueError("per_call: give the cost of a call of each member, or prices by_token")
+            raise ValueError("per_call: set the cost per call of each model, or set by_token")
         twice = sorted(set(self.per_call) & set(self.by_token))
         if twice:
             raise ValueError(f"by_token: '{twice[0]}' already has a cost per_call")
@@ -68,7 +74,35 @@ class FrontPoint(ExtendedModel):
 
 
 class Front(ExtendedModel):
-    """The result of a search: cascades and single models by cost and accuracy, and which of them may replace the reference.
+    """The result of a search: the Pareto front of cost and accuracy, and the candidates for certification.
+
+    Attributes:
+        reference: The reference model.
+        epsilon: The maximum allowed value of `claim`.
+        delta: The allowed probability of a false certificate.
+        claim: The bounded quantity: ``excess`` (net accuracy loss), ``loss`` (the share of queries that only the
+            reference answers correctly) or ``disagreement``.
+        max_class_loss: The maximum loss of recall against the reference, by class.
+        strata_limits: For rebalanced data, the maximum loss in each stratum. Weighted by prevalence, the limits add up
+            to `epsilon`.
+        split: The split that was searched.
+        items: The number of items in that split.
+        method: ``exhaustive``, or a description of what was pruned and by which bound.
+        evaluated: The number of configurations evaluated.
+        cost_unit: ``usd``, or another unit such as device seconds, tokens or joules.
+        unit_cost: The mean cost of a call, by model.
+        oracle_cost_per_1k: The cost of 1,000 queries if each went directly to the cheapest correct model.
+        cost_source: The source and date of the unit costs.
+        points: The Pareto front, cheapest first.
+        singles: Every single model, cheapest first.
+        candidates: The cascades that `certify` tests. All are cheaper than the reference, and they are ordered from
+            safest to cheapest.
+        path: Cascades with pooled votes (`coe.cascade.path`), from safest to cheapest, which `certify` also tests. They
+            carry no guarantee until certified, so they appear in no other field.
+        chosen: The cheapest point that meets the accuracy target on the searched items, or the reference if none does.
+        verdict: A summary of the result.
+        chosen_on: The items used in the search, which must not be used for certification. None in files from release
+            0.1.0, which need a new search.
 
     >>> front = coe.open(".").front()
     >>> front.points[0].cost_per_1k < front.points[-1].cost_per_1k
@@ -82,48 +116,31 @@ class Front(ExtendedModel):
     epsilon: OpenFraction
     delta: OpenFraction
     claim: Claim = "excess"
-    """The quantity that must stay within epsilon."""
     max_class_loss: dict[str, OpenFraction] | None = None
-    """Class -> the most by which the share that is found of it may be below the reference's."""
     strata_limits: tuple[float, ...] = ()
-    """The most that may be lost of each stratum of a rebalanced sample, so that it adds up to `epsilon` in service."""
     split: str
     items: PositiveCount
     method: str
-    """``exhaustive``, or what was left out and by which bound."""
     evaluated: PositiveCount
-    """Number of configurations that were evaluated."""
     cost_unit: str = "usd"
-    """Dollars, or whatever else the costs count: seconds on a device, tokens, joules."""
     unit_cost: dict[str, NotNegative]
-    """Member -> mean cost of a call."""
     oracle_cost_per_1k: NotNegative = 0.0
-    """The cost of 1,000 queries if each went straight to the cheapest member that is right."""
     cost_source: str
-    """The source and date of the unit costs."""
     points: tuple[FrontPoint, ...]
-    """The Pareto front of accuracy and cost, cheapest first."""
     singles: tuple[FrontPoint, ...]
-    """Every single model, cheapest first."""
     candidates: tuple[FrontPoint, ...]
-    """The cascades that `certify` will test: cheaper than the reference, the safest first, each next one cheaper still."""
     path: tuple[FrontPoint, ...] = ()
-    """Cascades of pooled votes from safe to cheap (`coe.cascade.path`), which `certify` tests besides. Without a certificate they
-    promise nothing, so they are in no other field."""
     chosen: FrontPoint
-    """The cheapest that keeps the promise on the items searched; the reference itself where nothing cheaper does."""
     verdict: str
-    """The result in words."""
     chosen_on: ItemHashes | None = None
-    """The items that the search saw: no certificate may rest on them. None in fronts of release 0.1.0: search again."""
 
     @property
     def alone(self) -> FrontPoint:
-        """The reference on its own."""
+        """The point of the reference model alone."""
         return next(point for point in self.singles if point.cascade.members == (self.reference,))
 
     def explain(self) -> str:
-        """The result in one or two sentences."""
+        """Return a summary of the result in one or two sentences."""
         return self.verdict
 
     def __str__(self) -> str:

@@ -95,7 +95,7 @@ class Profile(ExtendedModel):
     def _timings_make_sense(self) -> Self:
         sizes = [t.batch_size for t in self.timings]
         if sizes != sorted(set(sizes)):
-            raise ValueError(f"timings must have rising batch sizes, got {sizes}")
+            raise ValueError(f"timings must have increasing batch sizes, got {sizes}")
         refuse_repeats(
             [f"{r.prompt_tokens}+{r.completion_tokens} tokens" for r in self.token_rates],
             "token_rates",
@@ -126,7 +126,10 @@ class Profile(ExtendedModel):
 
 
 class Profiles(FrozenModel):
-    """All measured, imported or estimated profiles, one per member and accelerator.
+    """Latency and memory profiles of models on accelerators.
+
+    Attributes:
+        profiles: One measured, imported or estimated profile per model and accelerator.
 
     >>> profile = coe.open(".").profiles().profiles[0]
     >>> profile.member, profile.origin
@@ -140,11 +143,19 @@ class Profiles(FrozenModel):
     @model_validator(mode="after")
     def _one_each(self) -> Self:
         pairs = [f"{p.member} on {p.accelerator}" for p in self.profiles]
-        refuse_repeats(pairs, "profiles", "keep one profile per member and accelerator")
+        refuse_repeats(pairs, "profiles", "keep one profile per model and accelerator")
         return self
 
     def find(self, member: str, accelerator: str) -> Profile | None:
-        """The profile of `member` on `accelerator`, or None."""
+        """Look up a profile.
+
+        Args:
+            member: The model's name.
+            accelerator: The accelerator's name, such as ``T4``.
+
+        Returns:
+            The profile, or None if there is none.
+        """
         for profile in self.profiles:
             if profile.member == member and profile.accelerator == accelerator:
                 return profile
@@ -239,7 +250,7 @@ class TokenPrice(PerToken, ExtendedModel):
     def _lengths_rise(self) -> Self:
         lengths = [tier.above_prompt_tokens for tier in self.usd_for_long_prompts]
         if lengths != sorted(set(lengths)):
-            raise ValueError(f"usd_for_long_prompts must have rising above_prompt_tokens, got {lengths}")
+            raise ValueError(f"usd_for_long_prompts must have increasing above_prompt_tokens, got {lengths}")
         return self
 
     @property
@@ -269,7 +280,12 @@ class ApiPrice(TokenPrice, _HostedModel):  # in this order a file names the mode
 
 
 class Prices(FrozenModel):
-    """A dated price list in one currency: of nodes, of hosted models, or of both.
+    """A dated price list of instance types, hosted models, or both.
+
+    Attributes:
+        currency: Always ``USD``.
+        offers: The instance types with their hourly prices.
+        apis: The prices of hosted models.
 
     >>> coe.machines(["aws/c7i.xlarge"]).offer("c7i.xlarge").vcpus
     4.0
@@ -285,12 +301,19 @@ class Prices(FrozenModel):
     def _one_each(self) -> Self:
         if not self.offers and not self.apis:
             raise ValueError("offers: a price list needs at least one offer (or an entry in apis)")
-        refuse_repeats([o.node_type for o in self.offers], "offers", "every offer needs its own node_type")
-        refuse_repeats([f"{a.model} of {a.provider}" for a in self.apis], "apis", "keep one price each")
+        refuse_repeats([o.node_type for o in self.offers], "offers", "each offer needs a unique node_type")
+        refuse_repeats([f"{a.model} of {a.provider}" for a in self.apis], "apis", "keep one price for each")
         return self
 
     def offer(self, node_type: str) -> Offer:
-        """The offer of `node_type`; `InvalidInput` if there is none."""
+        """Return the offer for an instance type.
+
+        Args:
+            node_type: The instance type's name in this list.
+
+        Raises:
+            InvalidInput: The list has no such offer.
+        """
         for offer in self.offers:
             if offer.node_type == node_type:
                 return offer
@@ -298,15 +321,22 @@ class Prices(FrozenModel):
         raise InvalidInput(Problem("prices", f"no offer has node_type '{node_type}'", remedy=f"known: {known}"))
 
     def api(self, model: str) -> ApiPrice:
-        """The price of the hosted `model`; `InvalidInput` if there is none, or one of several providers."""
+        """Return the price of a hosted model.
+
+        Args:
+            model: The hosted model's name.
+
+        Raises:
+            InvalidInput: The list has no such model, or has it from several providers.
+        """
         found = [a for a in self.apis if a.model == model]
         if len(found) == 1:
             return found[0]
         if found:
-            rule = f"several providers sell '{model}': {', '.join(a.provider for a in found)}"
+            rule = f"several providers offer '{model}': {', '.join(a.provider for a in found)}"
             raise InvalidInput(Problem("prices: apis", rule, remedy="keep one of them in the list"))
         known = ", ".join(a.model for a in self.apis)
-        raise InvalidInput(Problem("prices: apis", f"no hosted model is called '{model}'", remedy=f"known: {known}"))
+        raise InvalidInput(Problem("prices: apis", f"no hosted model is named '{model}'", remedy=f"known: {known}"))
 
 
 class FleetNode(FrozenModel):

@@ -191,7 +191,7 @@ class SolverReport(FrozenModel):
 
 
 class PlanFields(ExtendedModel):
-    """The content of a `Plan`, without its text."""
+    """The fields of a `Plan`, which documents them."""
 
     added: ClassVar[tuple[str, ...]] = ("scales", "tried")
     kind: Literal["plan"] = "plan"
@@ -200,66 +200,69 @@ class PlanFields(ExtendedModel):
     cascade: Cascade
     workload: Workload
     stats: CascadeStats
-    """Results of the cascade on the certification split."""
     scales: tuple[ProbabilityScale, ...] = ()
-    """For each tier, the way to calibrated probabilities; empty in plans of release 0.2.0 and earlier."""
     pool: Pool
     placements: Annotated[tuple[Placement, ...], Field(min_length=1)]
     router: RouterPlacement
     nodes: Annotated[tuple[PlannedNodes, ...], Field(min_length=1)]
     offers: tuple[Offer, ...]
-    """The offers of the nodes above, so that a plan needs no price list beside it."""
     apis: tuple[ApiPrice, ...] = ()
-    """The prices of the hosted models that placements call."""
     latency_bound_s: Positive
-    """Predicted upper bound of the promised latency quantile."""
     tier_latency_s: tuple[Positive, ...]
     cost: PredictedCost
     usage_lines: tuple[CostLine, ...]
     allocation_lines: tuple[CostLine, ...]
     solver: SolverReport
     baseline: Baseline | None = None
-    """The single model that the plan is compared with: the cheapest, or the reference. None where none keeps the promises."""
     unproven: Baseline | None = None
-    """A single model that costs no more than the plan and was accurate enough on the sample, but could not be certified."""
     python_path: str = ""
-    """Folder that must be importable where members run (that of the pool file)."""
     rejected: tuple[str, ...] = ()
-    """The cheapest alternatives that were not chosen, with the reason."""
     sensitivities: tuple[Sensitivity, ...] = ()
-    """Promises that cost money, and the savings from relaxing each a little."""
     loads: tuple[LoadPoint, ...] = ()
-    """The plan's cascade, or its one model, against the baseline at other loads, in rising order."""
     tried: tuple[Tried, ...] = ()
-    """What the cascade was chosen from, the cheapest first; empty in plans of release 0.2.0 and earlier."""
     profile_origins: dict[str, str] = Field(default_factory=dict)
-    """Deployment -> where its timings are from: measured, interpolated, estimated or given; source and date."""
     simulated: str | None = None
-    """The result of a simulation of the plan, where one was made."""
     inputs: dict[str, str]
-    """Name of each input -> fingerprint."""
 
     def offer(self, node_type: str) -> Offer:
-        """The offer behind a node type of the plan."""
+        """Return the offer for one of the plan's instance types.
+
+        Args:
+            node_type: The instance type.
+
+        Raises:
+            InvalidInput: The plan has no such offer.
+        """
         return Prices(offers=self.offers).offer(node_type)
 
     def api(self, model: str) -> ApiPrice:
-        """The price of a hosted model of the plan; `InvalidInput` where the plan does not say."""
+        """Return the price of one of the plan's hosted models.
+
+        Args:
+            model: The hosted model's name.
+
+        Raises:
+            InvalidInput: The plan has no price for it.
+        """
         return Prices(offers=self.offers, apis=self.apis).api(model)
 
     def link(self, placement: Placement) -> Link | None:
-        """The link that a placement's calls cross; None where it runs where the queries arrive."""
+        """Return the network link that a placement's calls cross, or None if it runs at the ingress site.
+
+        Args:
+            placement: One of `placements`.
+        """
         sites = self.workload.sites
         return None if sites is None or placement.api else sites.link(self.offer(placement.node_type).site)
 
     @property
     def slow_tiers(self) -> dict[int, float]:
-        """The tiers that few enough queries reach for the latency promise to leave them out -> seconds until their answers."""
+        """The cumulative latency, by tier index, of tiers that exceed the SLO but are reached too rarely to violate it."""
         until_s = enumerate(itertools.accumulate(self.tier_latency_s))
         return {tier: seconds for tier, seconds in until_s if seconds > self.workload.latency_s}
 
     @property
     def round_trip_s(self) -> dict[str, float]:
-        """Deployment -> round trip of the link that its calls cross; without those that cross none."""
+        """The network round-trip time of each deployment whose calls cross a link."""
         crossing = ((p.deployment, self.link(p)) for p in self.placements)
         return {deployment: link.round_trip_s for deployment, link in crossing if link is not None}

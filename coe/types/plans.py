@@ -13,7 +13,39 @@ from coe.types.plan_parts import CostLine, PlanFields
 
 
 class Plan(PlanFields):
-    """The models on each machine, their cost, and the reasons.
+    """A deployment plan: a cascade, its placement on nodes, and the predicted cost.
+
+    Attributes:
+        name: The name of the project.
+        cascade: The cascade to serve.
+        workload: The load and requirements that the plan meets.
+        stats: The cascade's results on the certification split.
+        scales: Each tier's probability calibration; empty in plans from release 0.2.0 and earlier.
+        pool: The models.
+        placements: The replicas and batch size of each model on each instance type.
+        router: The routers' instance type and number.
+        nodes: The number and price of the nodes of each instance type.
+        offers: The offers for those nodes, so that the plan needs no separate price list.
+        apis: The prices of the hosted models that the plan calls.
+        latency_bound_s: The predicted upper bound on latency at the SLO's quantile.
+        tier_latency_s: The predicted latency of each tier.
+        cost: The predicted usage cost (busy time) and allocation cost (all nodes).
+        usage_lines: The itemized usage cost per hour.
+        allocation_lines: The itemized allocation cost per hour.
+        solver: The optimizer's status and lower bound.
+        baseline: The single model that savings are measured against: the cheapest one, or the reference. None if no
+            single model meets the requirements.
+        unproven: A single model that costs no more than the plan and met the accuracy target on the sample, but could
+            not be certified.
+        python_path: The folder of the pool file, which must be importable where the models run.
+        rejected: The cheapest alternatives that were not chosen, with reasons.
+        sensitivities: The binding constraints, and the cost if each were relaxed slightly.
+        loads: The cost of the cascade and the baseline at other loads, in increasing order of load.
+        tried: The models and cascades considered, cheapest first; empty in plans from release 0.2.0 and earlier.
+        profile_origins: By deployment, the origin of its timings (measured, interpolated, estimated or given), with
+            source and date.
+        simulated: The result of simulating the plan, if it was simulated.
+        inputs: The fingerprint of each input, by name.
 
     >>> plan = coe.open(".").plan()
     >>> [node.node_type for node in plan.nodes]
@@ -21,9 +53,14 @@ class Plan(PlanFields):
     """
 
     def explain(self, profiles: Profiles | None = None, today: str | None = None) -> str:
-        """The bill line by line, the promises and their slack, the alternatives, and where figures come from.
+        """Describe the plan: itemized cost, headroom, alternatives, and the sources of its figures.
 
-        With `today` (YYYY-MM-DD) prices are shown with their age.
+        Args:
+            profiles: If given, the origins and dates of these profiles are listed.
+            today: If given (YYYY-MM-DD), prices are shown with their age.
+
+        Returns:
+            The text that `coe plan` prints below its first line.
         """
         sections = [
             _headline(self),

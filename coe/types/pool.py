@@ -44,7 +44,24 @@ def runner_called(name: str, file: str | None = None) -> str:
 
 
 class Member(ExtendedModel):
-    """One model of the pool: how to run it and where its code and weights are.
+    """A model in a pool: its runner, code and weights.
+
+    Attributes:
+        name: The model's name, unique within the pool.
+        runner: A key of `coe.members.base.RUNNERS`, or a dotted path ``package.module:Class``.
+        model: The import path of the factory or function, ``package.module:callable``. For transformers, the name on
+            the Hugging Face Hub.
+        weights: The file or folder of the trained model, relative to the pool file.
+        options: Keyword arguments for the factory.
+        description: A free-text description.
+        sha256: The fingerprint (`coe.members.code.fingerprint`) that the loaded model must have. Plans record the
+            certified one.
+        threshold: A decision threshold, as a class and the probability at which it is predicted. A plain number applies
+            to the positive class (1, true or yes) of a binary classifier.
+        columns: The table columns that the model reads, in order. Defaults to those named in its file, or all.
+        precision: The floating-point type of a torch or transformers model, on every device and for certification.
+            Defaults to float32.
+        engine: The inference engine of a torch module or ONNX graph. Defaults to eager torch or ONNX Runtime.
 
     >>> coe.Member(name="trees", runner="onnx", weights="trees.onnx").weights
     'trees.onnx'
@@ -52,30 +69,21 @@ class Member(ExtendedModel):
 
     name: Name
     runner: str = "torch"
-    """A key of `coe.members.base.RUNNERS` or a dotted path ``package.module:Class``."""
     model: str = ""
-    """Import path of the factory or function, ``package.module:callable``; for transformers the name on the hub."""
     weights: str | None = None
-    """The file or folder of the trained model, relative to the pool file."""
     options: dict[str, Any] = Field(default_factory=dict)
-    """Keyword arguments for the factory."""
     description: str = ""
     sha256: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")] | None = None
-    """The fingerprint (`coe.members.code.fingerprint`) that the loaded member must have; plans carry the certified one."""
     threshold: OpenFraction | Annotated[dict[str, OpenFraction], Field(min_length=1, max_length=1)] | None = None
-    """A class, and the probability from which it is the answer; a number alone is for the class 1, true or yes of two."""
     columns: tuple[str, ...] = ()
-    """The columns of a table that the model reads, in its order; by default those that its file names, or all."""
     precision: Precision | None = None
-    """The type that a torch or transformers model computes in, on every device and for its certificate; by default float32."""
     engine: Engine | None = None
-    """The engine of a torch module or an ONNX graph; by default eager torch, or ONNX Runtime."""
 
     added: ClassVar[tuple[str, ...]] = ("threshold", "columns", "precision", "engine")
 
     @property
     def computes_in(self) -> Precision:
-        """Its `precision`, or what its options imply."""
+        """The effective precision: `precision`, or the one that `options` implies."""
         return self.precision or (
             "float16" if self.runner == "transformers" and self.options.get("half") else "float32"
         )
@@ -84,13 +92,13 @@ class Member(ExtendedModel):
     def _runs_as_asked(self) -> Self:
         if self.precision is not None and self.runner not in ("torch", "transformers"):
             raise ValueError(
-                f"precision: is for torch and transformers, not {self.runner}; save the model in that type"
+                f"precision: applies to torch and transformers, not {self.runner}; save the model in that precision instead"
             )
         engines = {"torch": get_args(Engine), "onnx": ("onnxruntime", "tensorrt")}.get(self.runner, ())
         if self.engine is not None and self.engine not in engines:
-            raise ValueError(f"engine: must be {' or '.join(engines) or 'left out'} for runner {self.runner}")
+            raise ValueError(f"engine: must be {' or '.join(engines) or 'omitted'} for runner {self.runner}")
         if self.precision == "bfloat16" and (self.engine or self.options.get("engine")) in ("onnxruntime", "tensorrt"):
-            raise ValueError("precision: ONNX Runtime takes no inputs in bfloat16; write float16")
+            raise ValueError("precision: ONNX Runtime does not accept bfloat16 inputs; use float16")
         return self
 
     @field_validator("options")
@@ -99,7 +107,7 @@ class Member(ExtendedModel):
         """Refuse secrets: pools and plans are copied to every node, into repositories and into reports."""
         if (where := secret_in(options)) is not None:
             raise ValueError(
-                f"{where} holds a secret, which does not belong into a file: read it from an environment variable"
+                f"{where} contains a secret, which must not be stored in a file: read it from an environment variable"
             )
         return options
 
@@ -131,7 +139,19 @@ class Column(ExtendedModel):
 
 
 class Pool(ExtendedModel):
-    """The models that a cascade may be built from; they answer the same questions with the same classes.
+    """The candidate models for a cascade. All take the same input and predict the same classes.
+
+    Attributes:
+        name: The pool's name.
+        classes: The class names, in the order of the models' outputs.
+        input_shape: The shape of one item, without the batch axis; ``[1]`` unless items are float32 arrays.
+        input_dtype: The item type: ``float32`` (an array), ``text``, ``record`` (a table row) or ``picture`` (an image
+            file).
+        columns: The columns of a record.
+        is_pixels: Whether the arrays are images of shape (3, height, width) with values in 0..1, so that requests may
+            contain image files of that size.
+        members: The models.
+        ignored_columns: Other columns of the labeled table. Requests may include them, but no model receives them.
 
     >>> members = [coe.Member(name="first", runner="callable", model="models:first")]
     >>> pool = coe.Pool(classes=["inside", "outside"], input_shape=[8], members=members)
@@ -144,51 +164,54 @@ class Pool(ExtendedModel):
     name: Name = "pool"
     classes: Annotated[tuple[str, ...], Field(min_length=2)]
     input_shape: Annotated[tuple[PositiveCount, ...], Field(min_length=1)]
-    """Shape of one item, without the batch axis; [1] for text."""
     input_dtype: Literal["float32", "text", "record", "picture"] = "float32"
-    """The type of an item: numbers, one text, a row of a table with these `columns`, or the file of a picture."""
     columns: tuple[Column, ...] = ()
     is_pixels: bool = False
-    """True where the numbers are pictures, (3, height, width) in 0..1, so that requests may hold files of that size."""
     members: Annotated[tuple[Member, ...], Field(min_length=1)]
     ignored_columns: tuple[str, ...] = ()
-    """Other columns of the labelled table. A request may have them, and no model gets them."""
 
     added: ClassVar[tuple[str, ...]] = ("columns", "is_pixels", "ignored_columns")
 
     @model_validator(mode="after")
     def _names_are_unique(self) -> Self:
-        refuse_repeats([m.name for m in self.members], "members", "every member needs its own name")
-        refuse_repeats(list(self.classes), "classes", "every class needs its own name")
-        refuse_repeats([c.name for c in self.columns], "columns", "every column needs its own name")
+        refuse_repeats([m.name for m in self.members], "members", "each model needs a unique name")
+        refuse_repeats(list(self.classes), "classes", "each class needs a unique name")
+        refuse_repeats([c.name for c in self.columns], "columns", "each column needs a unique name")
         if self.input_dtype != "float32" and self.input_shape != (1,):
-            what = "an item of text" if self.is_text else f"a {self.input_dtype}"
+            what = "a text item" if self.is_text else f"a {self.input_dtype}"
             raise ValueError(f"input_shape: {what} has the shape [1], got {list(self.input_shape)}")
         if self.is_pixels and (len(self.input_shape) != 3 or self.input_shape[0] != 3):
             raise ValueError(f"input_shape: pixels have the shape [3, height, width], got {list(self.input_shape)}")
         if self.is_record != bool(self.columns):
-            raise ValueError("columns: are those of records, which need them")
+            raise ValueError("columns: must be set if and only if input_dtype is record")
         return self
 
     @property
     def is_text(self) -> bool:
-        """True where every item is one text: batches are arrays (n, 1) of str."""
+        """Whether items are texts. Batches are then (n, 1) arrays of str."""
         return self.input_dtype == "text"
 
     @property
     def is_record(self) -> bool:
-        """True where every item is a row of a table: batches are arrays (n, 1) of bytes, each a JSON object."""
+        """Whether items are table rows. Batches are then (n, 1) arrays of bytes, each a JSON object."""
         return self.input_dtype == "record"
 
     @property
     def is_picture(self) -> bool:
-        """True where every item is the file of a picture of any size: batches are arrays (n, 1) of bytes."""
+        """Whether items are image files of any size. Batches are then (n, 1) arrays of bytes."""
         return self.input_dtype == "picture"
 
     def member(self, name: str) -> Member:
-        """The member called `name`; `InvalidInput` if the pool has none."""
+        """Return a model by name.
+
+        Args:
+            name: The model's name.
+
+        Raises:
+            InvalidInput: The pool has no such model.
+        """
         for member in self.members:
             if member.name == name:
                 return member
         known = ", ".join(m.name for m in self.members)
-        raise InvalidInput(Problem("pool", f"no member is called '{name}'", remedy=f"the pool has: {known}"))
+        raise InvalidInput(Problem("pool", f"no model is named '{name}'", remedy=f"the pool has: {known}"))

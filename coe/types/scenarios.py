@@ -36,37 +36,39 @@ class Failures(FrozenModel):
 
 
 class Scaling(ExtendedModel):
-    """Replicas that follow the load: of a scenario, or of a service. The names and defaults are those of Ray Serve's autoscaling
-    configuration."""
+    """Replica autoscaling. Names and defaults follow Ray Serve's autoscaling configuration."""
 
     added: ClassVar[tuple[str, ...]] = ("max_routers",)
     kind: Literal["scaling"] = "scaling"
     version: Literal[1] = 1
     policy: Literal["ongoing", "reach"] = "reach"
-    """``ongoing`` is Serve's default, by each deployment's calls in flight. ``reach`` scales every tier by the load on the first
-    one times the upper confidence bound of the tier's reach, before its own queue grows."""
+    """``ongoing``, Ray Serve's default, scales each deployment by its in-flight calls. ``reach`` scales each tier
+    before its queue grows, by the incoming load times an upper confidence bound on the share of queries that reach it.
+    """
     min_replicas: PositiveCount = 1
-    """The fewest replicas of each member on each machine type."""
+    """Minimum replicas per model and instance type."""
     max_replicas: PositiveCount = 100
-    """The most of them."""
+    """Maximum replicas per model and instance type."""
     max_routers: PositiveCount | None = None
-    """The most routers, for which the cluster files then rent machines as they are needed. Without it up to `max_replicas` start
-    on free machines of the cluster, if the service listens on all addresses."""
+    """Maximum routers; the cluster files add nodes for them on demand. By default, up to `max_replicas` start on free
+    nodes, if the service listens on all addresses.
+    """
     target_ongoing_requests: Positive = 1.0
-    """For the policy ``ongoing``: calls in flight per replica. The router sends a replica at most two, so Serve's default of 2
-    would never add one."""
+    """For ``ongoing``: target in-flight calls per replica. The router sends at most two, so Ray Serve's default of 2
+    would never scale up.
+    """
     confidence: OpenFraction = 0.95
-    """For the policy ``reach``: the confidence of the upper bound of each member's calls per query."""
+    """For ``reach``: confidence level of the bound."""
     interval_s: Positive = 1.0
-    """The interval between decisions of the policy, and between its readings of the load."""
+    """Interval between load readings and scaling decisions."""
     look_back_s: Positive = 30.0
-    """The load is averaged over this time."""
+    """Window over which the load is averaged."""
     upscale_delay_s: NotNegative = 30.0
-    """Replicas are added when they were needed for so long."""
+    """Delay before adding replicas."""
     downscale_delay_s: NotNegative = 600.0
-    """Replicas are taken away when they were not needed for so long."""
+    """Delay before removing replicas."""
     node_idle_s: NotNegative = 300.0
-    """A node without replicas is given back after this time. Only simulated: a service scales replicas, not nodes."""
+    """Simulation only: idle time after which a node is released."""
 
     @model_validator(mode="after")
     def _makes_sense(self) -> Self:
@@ -76,7 +78,7 @@ class Scaling(ExtendedModel):
             )
         if self.look_back_s <= self.interval_s:
             raise ValueError(
-                f"look_back_s must be longer than interval_s, got {self.look_back_s:g} s of {self.interval_s:g} s"
+                f"look_back_s must be longer than interval_s, got {self.look_back_s:g} s and {self.interval_s:g} s"
             )
         return self
 

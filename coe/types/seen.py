@@ -61,7 +61,7 @@ class ItemHashes(FrozenModel):
         except (binascii.Error, zlib.error, ValueError):
             kept = 0
         if not 0 < kept <= self.items:
-            raise ValueError("packed: is damaged; make this file again")
+            raise ValueError("packed: is damaged; regenerate this file")
         return self
 
 

@@ -45,32 +45,34 @@ class ServedModel(FrozenModel):
     """The keys of a model's entry that say how its server is started and placed."""
 
     serve: Annotated[str, Field(min_length=1)] | None = None
-    """The command of a server that speaks OpenAI's protocol, with `{port}` in it."""
+    """Command that starts an OpenAI-compatible server; must contain `{port}`."""
     ray_llm: dict[str, Any] | None = None
-    """An `LLMConfig` of Ray Serve LLM, instead of a command."""
+    """A Ray Serve LLM `LLMConfig`, instead of `serve`."""
     env: dict[str, Annotated[str, BeforeValidator(_text)]] = Field(default={})
-    """Environment variables of the server."""
+    """The server's environment variables."""
     gpus: NotNegative | None = None
-    """Cards of one server: 1, 2 for tensor parallelism, 0.5 for half of one, 0 for none. By default the plan chooses."""
+    """GPUs per server, such as 2 (tensor parallelism), 0.5 or 0. By default, the planner chooses."""
     cpus: PositiveCount = 1
-    """The vCPUs of a server that has no card."""
+    """vCPUs per server without a GPU."""
     replicas: Annotated[int, Field(ge=1, le=1000)] = 1
-    """The fewest servers; more are planned where the load needs them."""
+    """Minimum number of servers; the planner adds more for the load."""
     machines: Annotated[tuple[str, ...], BeforeValidator(_names)] = ()
-    """The machines or cards that it may run on, such as [aws/g6.xlarge, L40S]; by default all."""
+    """Allowed instance or GPU types, such as `[aws/g6.xlarge, L40S]`; defaults to all."""
     parameters: Annotated[Positive, BeforeValidator(_parameters)] | None = None
-    """Its size, such as 8B. By default it is read from the model's folder, or from the hub."""
+    """Parameter count, such as 8B; by default read from the model's folder or the Hugging Face Hub."""
     hosted: TokenPrice | None = None
-    """The price of the same model at a provider, for comparison; by default that of its route's expensive model."""
+    """Price of the same model at a hosted API, for comparison; defaults to that of its route's expensive model."""
     stall_s: Positive = 120.0
-    """Seconds without a token, or without any sign of work while it starts, after which a server is given up."""
+    """Seconds without a token, or without startup progress, after which a server counts as failed."""
 
     @model_validator(mode="after")
     def _is_one_server(self) -> Self:
         if (self.serve is None) == (self.ray_llm is None):
             raise ValueError("needs either serve or ray_llm")
         if self.gpus is not None and self.gpus > 1 and not float(self.gpus).is_integer():
-            raise ValueError(f"gpus: {self.gpus:g} is a share above a whole card; write gpus: {int(self.gpus) + 1}")
+            raise ValueError(
+                f"gpus: must be an integer when above 1, got {self.gpus:g}; write gpus: {int(self.gpus) + 1}"
+            )
         return self
 
 

@@ -24,9 +24,9 @@ def share_problems(classes: Sequence[str], prevalence: Mapping[str, float]) -> I
     for name, share in prevalence.items():
         if name not in classes:
             known = f"the classes are: {', '.join(classes[:8])}{'…' if len(classes) > 8 else ''}"
-            yield Problem("prevalence", "names no class of the data", f"'{name}'", known)
+            yield Problem("prevalence", "is not a class in the data", f"'{name}'", known)
         elif not 0 < share < 1:
-            yield Problem(f"prevalence: {name}", "must lie between 0 and 1, ends excluded", f"{share:g}")
+            yield Problem(f"prevalence: {name}", "must be above 0 and below 1", f"{share:g}")
 
 
 @dataclass(frozen=True)
@@ -51,10 +51,12 @@ class Strata:
         others = tuple(name for name in there if name not in prevalence)
         total = sum(prevalence.values())
         if lacking := [name for name in prevalence if name not in there]:
-            rule = f"{prevalence[lacking[0]]:.3g} of the queries are of a class without a row in this sample"
-            raise InvalidInput(Problem("prevalence", rule, f"'{lacking[0]}'", "label some rows of it"))
+            rule = f"assigns {prevalence[lacking[0]]:.3g} of the queries to a class that has no rows in this sample"
+            raise InvalidInput(Problem("prevalence", rule, f"'{lacking[0]}'", "add labeled rows of that class"))
         if (others and total >= 1) or (not others and abs(total - 1) > _ROUNDING):
-            rest = f"and leave something for {others[0]}" if others else "or leave one class out: it gets the rest"
+            rest = (
+                f"and leave a share for {others[0]}" if others else "or omit one class, which then gets the remainder"
+            )
             raise InvalidInput(Problem("prevalence", "must add up to 1", f"{total:.6g}", f"correct the shares, {rest}"))
         named = [(name,) for name in prevalence]
         strata = (*named, others) if others else tuple(named)

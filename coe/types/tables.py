@@ -22,15 +22,18 @@ from coe.types.strata import Strata, share_problems
 
 @dataclass(frozen=True)
 class Outputs:
-    """The outputs of one tier's members for a batch of items. A single query is a batch of one.
+    """The outputs of one tier's models for a batch of items. A single query is a batch of one.
 
-    answers: (items, members) class index, `MISSING_VOTE` where a member did not answer, `ABSTAINED` where its output
-    holds no answer.
-    probs: (items, members, classes), or None where members only give answers. Rows without a vote are ignored.
-    top: None where `probs` covers every class; otherwise (items, members, k), the class of each entry of `probs`, which then has
-    the same shape and is sorted in descending order. Of the other classes only the sum is known.
-    classes: how many classes there are; needed only with `top`.
-    texts: the answers that the indices stand for, for rules that read them.
+    Attributes:
+        answers: Class indices of shape (items, models). `MISSING_VOTE` marks a model that did not respond, and
+            `ABSTAINED` an output that contains no answer.
+        probs: Probabilities of shape (items, models, classes), or None if the models return only answers. Rows without
+            a vote are ignored.
+        top: None if `probs` covers every class. Otherwise the class of each entry of `probs`, with shape (items,
+            models, k); `probs` then has the same shape and is sorted in descending order, and only the sum of the other
+            classes is known.
+        classes: The number of classes; required only with `top`.
+        texts: The answer text of each class index, for rules that read it.
     """
 
     answers: IntArray
@@ -41,11 +44,13 @@ class Outputs:
 
     def __post_init__(self) -> None:
         if self.answers.ndim != 2:
-            raise ValueError(f"answers must have shape (items, members), got {self.answers.shape}")
+            raise ValueError(f"answers must have shape (items, models), got {self.answers.shape}")
         if self.probs is not None and self.probs.shape[:2] != self.answers.shape:
-            raise ValueError(f"probs {self.probs.shape} and answers {self.answers.shape} disagree on items or members")
+            raise ValueError(
+                f"probs {self.probs.shape} and answers {self.answers.shape} differ in the number of items or models"
+            )
         if self.top is not None and (self.probs is None or self.probs.shape != self.top.shape or self.classes < 1):
-            raise ValueError("top needs probs of its own shape, and the number of classes")
+            raise ValueError("top requires probs of the same shape, and the number of classes")
 
     def columns(self, members: Sequence[int]) -> Outputs:
         """The outputs of the members at these positions, in this order."""
@@ -77,13 +82,14 @@ ItemDecision = tuple[int, bool, float, bool, bool]
 
 @dataclass(frozen=True)
 class Decision:
-    """The decisions of a tier on a batch of items; all arrays have shape (items,).
+    """A tier's decisions on a batch of items. All arrays have shape (items,).
 
-    answer: class index, `MISSING_VOTE` where no member answered at all.
-    accepted: True where the tier answers, False where it defers to the next.
-    score: the rule's score; it is compared with the quorum or the threshold.
-    degraded: True where at least one vote was missing.
-    settled: True where the missing votes, whatever they were, could change neither answer nor acceptance.
+    Attributes:
+        answer: The class index, or `MISSING_VOTE` if no model responded.
+        accepted: True if the tier answers, False if it escalates.
+        score: The rule's score, which is compared with the quorum or threshold.
+        degraded: True if at least one vote was missing.
+        settled: True if the missing votes could not have changed the answer or its acceptance.
     """
 
     answer: IntArray
@@ -184,20 +190,27 @@ def divided_group(groups: NDArray[np.str_], splits: NDArray[np.str_]) -> str | N
 
 @dataclass(frozen=True)
 class PredictionTable:
-    """Every member's output on the same items, with the labels: the data behind every offline result.
+    """The outputs of every model on the same n items, with their labels. All offline results are computed from it.
 
-    members: names, in column order.              items: (n,) unique ids.        labels: (n,) class index.
-    splits: (n,) one of `SPLITS` per item.        answers: (n, members) class index, `MISSING_VOTE` or `ABSTAINED`.
-    probs: (n, members, classes) float32 or None; with `top` (n, members, k) only the k most probable classes, descending.
-    top: (n, members, k) class of each entry of `probs`, or None where it covers every class.
-    content: (n,) hash of each item's input, or None where it is unknown.
-    sample: ``distinct`` where every content occurs once, ``traffic`` where items were drawn as requests come, copies included.
-    tokens: (n, members, 2) prompt and completion tokens of each call, or None where calls are not priced by token.
-    classes: class names; for free text every normalised answer that occurs, which the indices stand for.
-    sources: member name -> fingerprint of its code and weights, or where its outputs were imported from.
-    prevalence: class name -> its share of the queries in service, where the sample holds another; empty where it holds the same.
-    groups: (n,) the group of each item, such as its patient, or None where items are independent. A group lies in one split.
-    caps: the `group_caps` of the groups outside the certification split, which `split` hands on; empty in a whole table.
+    Attributes:
+        members: Model names, in column order.
+        classes: Class names. For free text, every normalized answer that occurs.
+        items: Unique item ids, shape (n,).
+        labels: True class indices, shape (n,).
+        splits: The split of each item, one of `SPLITS`, shape (n,).
+        answers: Predicted class indices, `MISSING_VOTE` or `ABSTAINED`, shape (n, models).
+        probs: float32 probabilities of shape (n, models, classes), or None. With `top`, the shape is (n, models, k),
+            for the k most probable classes in descending order.
+        sources: By model, the fingerprint of its code and weights, or the source of its imported outputs.
+        top: The class of each entry of `probs`, shape (n, models, k), or None if `probs` covers every class.
+        tokens: Prompt and completion tokens of each call, shape (n, models, 2), or None if calls are not priced per
+            token.
+        content: A hash of each item's input, shape (n,), or None if unknown.
+        sample: ``distinct`` if every input occurs once, or ``traffic`` for a sample of real traffic with duplicates.
+        prevalence: Class shares in production; empty if they match the sample.
+        groups: The group of each item, such as its patient, shape (n,), or None if items are independent. Each group
+            belongs to one split.
+        caps: The `group_caps` of the groups outside the certification split, set by `split`; empty in a complete table.
 
     >>> predictions = coe.open(".").predictions()
     >>> predictions.answers.shape, predictions.probs.shape
@@ -242,26 +255,33 @@ class PredictionTable:
         return len(self.items)
 
     def columns(self, members: Sequence[str]) -> list[int]:
-        """Column numbers of `members`; `InvalidInput` names those that the table lacks."""
+        """Return the column indices of models.
+
+        Args:
+            members: Model names.
+
+        Raises:
+            InvalidInput: A model is not in the table.
+        """
         lacking = [m for m in members if m not in self.members]
         if lacking:
             raise InvalidInput(
                 Problem(
                     "predictions",
-                    f"no predictions of {', '.join(lacking)}",
-                    remedy=f"ask them about these items, too; the table has: {', '.join(self.members)}",
+                    f"no predictions for {', '.join(lacking)}",
+                    remedy=f"run these models on the same items; the table has: {', '.join(self.members)}",
                 )
             )
         return [self.members.index(m) for m in members]
 
     @cached_property
     def strata(self) -> Strata | None:
-        """The items by how often they occur in service; None where the sample holds every class as often."""
+        """The strata that reweight the items to `prevalence`, or None if no reweighting is needed."""
         return Strata.of(self.labels, self.classes, self.prevalence) if self.prevalence else None
 
     @cached_property
     def group_numbers(self) -> IntArray:
-        """(items,): the groups, numbered from 0. Without groups each item is one."""
+        """The group index of each item, from 0. Without `groups`, each item is its own group."""
         return np.arange(len(self)) if self.groups is None else np.unique(self.groups, return_inverse=True)[1]
 
     @property
@@ -277,33 +297,46 @@ class PredictionTable:
         return group_caps(self.groups[other], self.labels[other], len(self.classes))
 
     def max_group_rows(self, classes: Sequence[int] | None = None) -> int:
-        """The rows (of these classes) up to which a group is weighted by its size in a certificate.
+        """Return the cap on a group's weight in a certificate, in rows.
 
-        It must not depend on the certification split, so it is the size of the largest group elsewhere; `InvalidInput` where
-        there is none.
+        The cap must not depend on the certification split, so it is the size of the largest group in the other splits.
+
+        Args:
+            classes: Count only rows with these class indices. Defaults to all rows.
+
+        Raises:
+            InvalidInput: There are no groups outside the certification split.
         """
         *by_class, whole = self._caps
         if not whole:
-            rule = "needs groups outside the certification split, which say how large a group can be"
+            rule = "needs groups outside the certification split to determine the maximum group size"
             raise InvalidInput(Problem("predictions", rule, remedy="put some groups into the calibration split"))
         return whole if classes is None else min(sum(by_class[c] for c in classes), whole) or whole
 
     @property
     def weights(self) -> FloatArray:
-        """(items,): the weight of each item in service; 1 on average."""
+        """The weight of each item under the production prevalence, with mean 1."""
         return np.ones(len(self)) if self.strata is None else self.strata.weights
 
     def mean(self, values: FloatArray | BoolArray) -> float:
-        """The mean of `values` (items,) over the queries in service."""
+        """Return a mean weighted by the production prevalence.
+
+        Args:
+            values: One value per item.
+        """
         return float(values.mean() if self.strata is None else (values * self.weights).mean())
 
     @property
     def top_k(self) -> int | None:
-        """The number of known probabilities per output; None where all are known, or none."""
+        """The number of stored probabilities per output, or None if all or none are stored."""
         return None if self.top is None else self.top.shape[2]
 
     def outputs(self, members: Sequence[str]) -> Outputs:
-        """The outputs of `members`, in that order, for every item."""
+        """Return the outputs of some models for every item.
+
+        Args:
+            members: Model names, in the order of the result's columns.
+        """
         cols = self.columns(members)
         return Outputs(
             self.answers[:, cols],
@@ -314,7 +347,11 @@ class PredictionTable:
         )
 
     def rows(self, mask: BoolArray | IntArray) -> PredictionTable:
-        """The table restricted to the items where `mask` holds, or to those at these positions."""
+        """Return a table with a subset of the items.
+
+        Args:
+            mask: A boolean mask, or the positions of the items to keep.
+        """
         return replace(
             self,
             items=self.items[mask],
@@ -329,7 +366,11 @@ class PredictionTable:
         )
 
     def as_in_service(self) -> tuple[IntArray, PredictionTable]:
-        """As many items in which each class occurs about as often as in service, with new ids; before them their positions."""
+        """Resample the items to match the production prevalence.
+
+        Returns:
+            The positions of the sampled items, and a table of the same size that holds them under new ids.
+        """
         at = np.arange(len(self)) if self.strata is None else self.strata.as_in_service()
         return at, replace(
             self,
@@ -347,7 +388,7 @@ class PredictionTable:
         )
 
     def distinct(self) -> PredictionTable:
-        """The table with each distinct content once, by the rules of `CountedOnce`; unchanged where contents are unknown."""
+        """Return the table without duplicate inputs, as `CountedOnce` defines; unchanged if `content` is None."""
         if self.content is None:
             return replace(self, sample="distinct")
         once = CountedOnce.of(self.content, self.labels, self.splits, self.groups)
@@ -356,7 +397,11 @@ class PredictionTable:
         )
 
     def only(self, members: Sequence[str]) -> PredictionTable:
-        """The table restricted to `members`, in that order."""
+        """Return a table with a subset of the models.
+
+        Args:
+            members: The models to keep, in order.
+        """
         cols = self.columns(members)
         return replace(
             self,
@@ -369,10 +414,18 @@ class PredictionTable:
         )
 
     def beside(self, other: PredictionTable) -> PredictionTable:
-        """This table joined with the members of another one for the same items. Where only one table has probabilities, the
-        answers of the other one get probability 1."""
+        """Join this table with another one's models.
+
+        If only one table has probabilities, the other one's answers get probability 1.
+
+        Args:
+            other: A table with the same items.
+
+        Raises:
+            ValueError: The items differ, or a table stores only the top k probabilities.
+        """
         if not np.array_equal(self.items, other.items) or self.top is not None or other.top is not None:
-            raise ValueError("tables side by side need the same items, and probabilities of all classes")
+            raise ValueError("joined tables need the same items, and probabilities for all classes")
         counted = self.tokens is not None or other.tokens is not None
         certain = self.probs is not None or other.probs is not None
         return replace(
@@ -396,19 +449,31 @@ class PredictionTable:
         return np.zeros((*self.answers.shape, 2), dtype=np.int32) if self.tokens is None else self.tokens
 
     def split(self, name: str) -> PredictionTable:
-        """The items of one split; `InvalidInput` if it is empty."""
+        """Return the items of one split.
+
+        Args:
+            name: The split, such as ``calibration``, ``certification`` or ``test``.
+
+        Raises:
+            InvalidInput: The split is empty.
+        """
         mask = self.splits == name
         if not mask.any():
             there = ", ".join(sorted(set(self.splits.tolist()))) or "none"
-            remedy = f"splits there: {there}"
+            remedy = f"available splits: {there}"
             if self.groups is not None:
-                remedy += f". Groups are not divided, and there are {self.group_count:,}; a certificate takes hundreds"
+                remedy += (
+                    f". Groups are never divided, and there are only {self.group_count:,}; certification needs hundreds"
+                )
             raise InvalidInput(Problem("predictions", f"the split '{name}' has no items", remedy=remedy))
         return self.rows(mask) if self.groups is None else replace(self.rows(mask), caps=self._caps)
 
     def fingerprint(self, members: Sequence[str] | None = None) -> str:
-        """SHA-256 over items, labels, the kind of sample, the prevalence, the groups and the outputs of `members` (all by
-        default, order as given)."""
+        """Return the SHA-256 of the items, labels, sample type, prevalence, groups and model outputs.
+
+        Args:
+            members: The models whose outputs are included, in order. Defaults to all.
+        """
         cols = self.columns(members if members is not None else self.members)
         digest = hashlib.sha256(b"" if self.sample == "distinct" else self.sample.encode())
         names = [self.members[c] for c in cols]
@@ -430,7 +495,9 @@ def _table_problems(table: PredictionTable) -> Iterable[Problem]:
     n, m, c = len(table.items), len(table.members), len(table.classes)
     where = "predictions"
     if table.top is not None and (table.top.ndim != 3 or not 1 <= table.top.shape[2] <= c or table.probs is None):
-        yield Problem(where, f"top must have shape ({n}, {m}, k), k in 1..{c}, beside probs", str(table.top.shape))
+        yield Problem(
+            where, f"top requires probs and must have shape ({n}, {m}, k) with k in 1..{c}", str(table.top.shape)
+        )
         return
     for name, array, shape in (
         ("labels", table.labels, (n,)),
@@ -443,10 +510,10 @@ def _table_problems(table: PredictionTable) -> Iterable[Problem]:
         ("groups", table.groups, (n,)),
     ):
         if array is not None and array.shape != shape:
-            yield Problem(where, f"{name} must have shape {shape}", str(array.shape), "all members need the same items")
+            yield Problem(where, f"{name} must have shape {shape}", str(array.shape), "all models need the same items")
             return
     if n == 0 or m == 0:
-        yield Problem(where, "a table needs at least one item and one member", f"{n} items, {m} members")
+        yield Problem(where, "a table needs at least one item and one model", f"{n} items, {m} models")
         return
     items, counts = np.unique(table.items, return_counts=True)
     if (counts > 1).any():
@@ -456,7 +523,7 @@ def _table_problems(table: PredictionTable) -> Iterable[Problem]:
     if table.sample == "distinct" and table.content is not None:
         yield from _copy_problems(table, _in_group(table.content, table.groups), where)
     if table.groups is not None and (divided := divided_group(table.groups, table.splits)):
-        yield Problem(f"{where}: groups", "each must lie in one split", divided)
+        yield Problem(f"{where}: groups", "each group must be in one split", divided)
     unknown = sorted(set(table.splits.tolist()) - set(SPLITS))
     if unknown:
         yield Problem(f"{where}: splits", f"must be among {', '.join(SPLITS)}", ", ".join(unknown))
@@ -465,11 +532,11 @@ def _table_problems(table: PredictionTable) -> Iterable[Problem]:
         yield Problem(f"{where}: item '{table.items[row]}'", f"the label must be in 0..{c - 1}", str(table.labels[row]))
     if (strange := (table.answers < ABSTAINED) | (table.answers >= c)).any():
         row, col = np.argwhere(strange)[0]
-        place = f"{where}: item '{table.items[row]}', member '{table.members[col]}'"
+        place = f"{where}: item '{table.items[row]}', model '{table.members[col]}'"
         yield Problem(place, f"the answer must be in 0..{c - 1}", str(table.answers[row, col]))
     if table.tokens is not None and (table.tokens < 0).any():
         row, col = np.argwhere((table.tokens < 0).any(axis=2))[0]
-        place = f"{where}: item '{table.items[row]}', member '{table.members[col]}'"
+        place = f"{where}: item '{table.items[row]}', model '{table.members[col]}'"
         yield Problem(place, "token counts must not be negative", str(table.tokens[row, col].tolist()))
     yield from share_problems(table.classes, table.prevalence)
     if table.probs is not None:
@@ -482,9 +549,9 @@ def _copy_problems(table: PredictionTable, content: NDArray[np.str_], where: str
     copies = np.flatnonzero(first[group] != np.arange(len(content)))
     if len(copies):
         one, other = table.items[copies[0]], table.items[first[group[copies[0]]]]
-        found = f"'{one}' is a copy of '{other}', and {len(copies) - 1} more are copies"
-        remedy = "make the predictions again; if the rows were drawn as requests come, say that the sample is traffic"
-        yield Problem(f"{where}: content", "each distinct content may be there once", found, remedy)
+        found = f"'{one}' duplicates '{other}', with {len(copies) - 1} more duplicates"
+        remedy = "regenerate the predictions; if the rows are a sample of real traffic, set sample to traffic"
+        yield Problem(f"{where}: content", "must not contain duplicates", found, remedy)
 
 
 def _probability_problems(table: PredictionTable, where: str) -> Iterable[Problem]:
@@ -494,7 +561,7 @@ def _probability_problems(table: PredictionTable, where: str) -> Iterable[Proble
         found = _first_bad_row(table, at)
         if found:
             row, col, rule, what = found
-            place = f"{where}: item '{table.items[row]}', member '{table.members[col]}'"
+            place = f"{where}: item '{table.items[row]}', model '{table.members[col]}'"
             yield Problem(place, rule, what, "apply softmax, or import the outputs as answers only")
             return
 
@@ -516,7 +583,10 @@ def _first_bad_row(table: PredictionTable, at: slice) -> tuple[int, int, str, st
         top = table.top[at]
         twice = np.diff(np.sort(top, axis=2), axis=2) == 0
         checks += [
-            ("the most probable classes must fall in probability", (np.diff(probs, axis=2) > _ROUNDING).any(axis=2)),
+            (
+                "the top classes must be in descending order of probability",
+                (np.diff(probs, axis=2) > _ROUNDING).any(axis=2),
+            ),
             ("probabilities must sum to at most 1 (within 0.005)", ~(total <= 1 + _HALF_ROUNDING)),
             ("classes must be in 0..classes-1", ((top < 0) | (top >= len(table.classes))).any(axis=2)),
             ("a class must be listed once", twice.any(axis=2)),

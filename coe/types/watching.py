@@ -14,10 +14,9 @@ OTLP_PATH = "/v1/traces"
 
 
 class LedgerLimits(ExtendedModel):
-    """Limits of a ledger: the size and lifetime of its files, and the records that may wait while the disk accepts none; the part
-    `ledger` of the deployment's arguments. The defaults suit about 1,000 queries per second.
+    """Ledger rotation, retention and buffering. The defaults suit about 1,000 queries/s.
 
-    At that rate a router writes some 160 KB/s: a file lasts for half an hour, a day takes 14 GB, or 5.4 GB compressed.
+    At that rate, a router writes about 160 KB/s, or 14 GB a day (5.4 GB compressed), and rotates every half hour.
     """
 
     model_config = ConfigDict(strict=True)
@@ -26,22 +25,23 @@ class LedgerLimits(ExtendedModel):
     kind: Literal["ledger_limits"] = "ledger_limits"
     version: Literal[1] = 1
     max_part_mib: PositiveCount = 256
-    """A file that has reached this size is closed, and the next one begun."""
+    """File size at which the ledger rotates."""
     max_part_hours: Positive = 24.0
-    """A file of this age is closed, too, so that the files of a quiet service can be archived day by day."""
+    """File age at which the ledger rotates."""
     compress: bool = False
-    """Write gzip, with a gzip member of its own for each group of records, so that a killed process damages no more than the last
-    group. Off by default: plain lines are readable up to the last whole one, and every tool can read them as they grow."""
+    """Write gzip; a killed process damages at most the last group of records. Plain files can be read while they grow."""
     keep_days: Positive | None = None
-    """Files of lines that were last written this long ago are deleted when a new file is begun, each with a line in the log and
-    in the ledger. Their hourly sums stay, and so does the bill. None deletes nothing."""
+    """At rotation, delete record files older than this, and log it. Hourly aggregates, and thus cost reports, are kept.
+    By default, nothing is deleted.
+    """
     max_waiting: PositiveCount = 100_000
-    """The most records that wait in memory (some 400 bytes each) while nothing can be written; others are counted and lost."""
+    """Maximum records (about 400 bytes each) buffered while writes fail; further ones are dropped and counted."""
     sample: Annotated[float, Field(ge=1e-9, le=1)] = 1.0
-    """The share of answers and calls that get a line, chosen at random, such as 0.01. The hourly sums count all of them."""
+    """Share of answers and calls to record individually, such as 0.01. Hourly aggregates count all of them."""
     parquet: str | None = None
-    """A folder or bucket (`s3://bucket/folder`, `gs://…`, `abfs://…`) that gets the lines as Parquet, and the sums, every five
-    minutes. `coe report` reads the sums of all clusters from there."""
+    """Folder or bucket (`s3://`, `gs://`, `abfs://`) that receives the records as Parquet, and the aggregates, every
+    five minutes. `coe report` reads all clusters' aggregates from it.
+    """
 
     @property
     def one_in(self) -> int:
@@ -53,7 +53,7 @@ class LedgerLimits(ExtendedModel):
     def _is_one_in_a_whole_number(cls, sample: float) -> float:
         one_in = round(1 / sample)
         if abs(one_in * sample - 1) > 0.011:
-            raise ValueError(f"must be one in a whole number, such as {1 / one_in:.3g}, got {sample:g}")
+            raise ValueError(f"must be the reciprocal of an integer, such as {1 / one_in:.3g}, got {sample:g}")
         return sample
 
     @field_validator("parquet")
@@ -63,27 +63,29 @@ class LedgerLimits(ExtendedModel):
             return place
         url = urlsplit(place)
         if url.password is not None:
-            raise ValueError("must hold no key, since it is written into serve.yaml; give the machines a role instead")
+            raise ValueError(
+                "must not contain credentials, because it is written to serve.yaml; give the nodes a role instead"
+            )
         if url.scheme not in ("s3", "gs", "gcs", "abfs", "abfss", "hdfs", "file") or not (url.netloc or url.path[1:]):
             raise ValueError(
-                f"must be a bucket (s3://bucket/folder, gs://bucket/folder) or a whole path (/mnt/ledgers), got '{place}'"
+                f"must be a bucket (s3://bucket/folder, gs://bucket/folder) or an absolute path (/mnt/ledgers), got '{place}'"
             )
         return place
 
 
 class Tracing(FrozenModel):
-    """The destination of OpenTelemetry's spans; the part `tracing` of the deployment's arguments. Fields left out take their
-    values from OpenTelemetry's environment variables."""
+    """OpenTelemetry tracing. Omitted keys default to the OpenTelemetry environment variables."""
 
     model_config = ConfigDict(strict=True)
 
     kind: Literal["tracing"] = "tracing"
     version: Literal[1] = 1
     endpoint: Annotated[str, Field(min_length=1)] | None = None
-    """The URL that receives OTLP over HTTP, such as http://collector:4318/v1/traces."""
+    """OTLP/HTTP endpoint, such as `http://collector:4318/v1/traces`."""
     service_name: Annotated[str, Field(min_length=1)] | None = None
+    """Service name on the spans."""
     sample: Fraction | None = None
-    """Share of requests that are traced, among those whose sender has not decided it."""
+    """Share of requests to trace, unless the caller made the sampling decision."""
 
     @field_validator("endpoint")
     @classmethod
@@ -93,9 +95,7 @@ class Tracing(FrozenModel):
             return None
         url = urlsplit(endpoint)
         if url.scheme not in ("http", "https") or not url.hostname:
-            raise ValueError(
-                f"must be the URL of OTLP over HTTP, such as http://collector:4318{OTLP_PATH}, got '{endpoint}'"
-            )
+            raise ValueError(f"must be an OTLP/HTTP URL, such as http://collector:4318{OTLP_PATH}, got '{endpoint}'")
         if url.path in ("", "/"):
-            raise ValueError(f"must name the path too, got '{endpoint}'; most collectors take {OTLP_PATH}")
+            raise ValueError(f"must include the path, got '{endpoint}'; most collectors use {OTLP_PATH}")
         return endpoint

@@ -44,9 +44,9 @@ class Sites(FrozenModel):
 
     @model_validator(mode="after")
     def _one_link_each(self) -> Self:
-        refuse_repeats([link.to_site for link in self.links], "links", "keep one link to a site")
+        refuse_repeats([link.to_site for link in self.links], "links", "keep one link per site")
         if any(link.to_site == self.ingress for link in self.links):
-            raise ValueError(f"links: '{self.ingress}' is where queries arrive; no link leads there")
+            raise ValueError(f"links: '{self.ingress}' is the ingress site, so it cannot be the target of a link")
         return self
 
     def link(self, site: str) -> Link | None:
@@ -57,7 +57,7 @@ class Sites(FrozenModel):
             if link.to_site == site:
                 return link
         known = ", ".join(link.to_site for link in self.links) or "none"
-        remedy = f"add a link to it (there are: {known}), or correct the site"
+        remedy = f"add a link to it (existing links: {known}), or correct the site"
         raise InvalidInput(Problem("sites: links", f"no link leads from {self.ingress} to '{site}'", remedy=remedy))
 
 
@@ -78,7 +78,36 @@ LATENCIES = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99}
 
 
 class Workload(ExtendedModel):
-    """The load to carry and the promises to keep.
+    """The load, latency SLO and accuracy guarantee that a plan must meet.
+
+    Attributes:
+        rate_per_s: The planned load, in queries/s.
+        latency_s: The latency SLO, in seconds, at `latency_quantile`.
+        latency_quantile: The quantile that the SLO applies to.
+        reference: The reference model.
+        max_accuracy_loss: The maximum accuracy loss against the reference; 0.01 is one percentage point.
+        is_label_free: Whether `max_accuracy_loss` bounds disagreement with the reference instead. Its answers then
+            serve as labels, so every accuracy in the plan is an agreement rate.
+        max_class_loss: The maximum loss of recall against the reference, by class.
+        mistake_usd: Misclassification costs by true and predicted class. The planner minimizes the total cost including
+            them.
+        delta: The accuracy and recall guarantees hold jointly with confidence 1 - delta.
+        target_utilisation: The maximum mean utilization of a replica.
+        batch_wait_s: The maximum time that the router waits for a batch to fill.
+        hedge_after: Hedge a call on an idle replica once it takes this multiple of its planned time. The first response
+            is used, and both are billed. A batch may queue behind another, so values below 2 hedge more than necessary.
+            None disables hedging.
+        min_replicas: The minimum number of replicas per model.
+        router_node_type: The routers' instance type. Defaults to the CPU instance type that gives the cheapest plan.
+        router_replicas: The minimum number of routers, each on its own node; at least two with `survive_node_loss`.
+        router_s_per_query: Measured router CPU seconds per query, including its model calls. None uses the estimate in
+            `coe.cost.capacity`.
+        on_demand_floor: The share of its load that each model can still serve if all spot nodes are reclaimed at once.
+            With 1, spot saves nothing; with 0, everything may run on spot.
+        survive_node_loss: Whether the remaining nodes must serve the full load after any one node fails, with no model
+            above `SURVIVING_UTILISATION`.
+        tokens: The distribution of LLM request lengths; the shares add up to 1.
+        sites: The sites of the nodes and the network links between them, if there are several.
 
     >>> workload = coe.Workload(rate_per_s=150, latency_s=0.2, reference="large", max_accuracy_loss=0.01)
     >>> workload.latency_quantile
@@ -90,55 +119,33 @@ class Workload(ExtendedModel):
     version: Literal[1] = 1
     rate_per_s: Positive
     latency_s: Positive
-    """The promise: the `latency_quantile` of response times is at most this."""
     latency_quantile: OpenFraction = 0.99
     reference: Name
-    """The member that accuracy is compared with."""
     max_accuracy_loss: OpenFraction
-    """The cascade may be at most this far below the reference (0.01 is one percentage point)."""
     is_label_free: bool = False
-    """True where `max_accuracy_loss` limits the share of answers that differ from the reference's. These stand in for labels, so
-    every accuracy in the plan is an agreement with the reference."""
     max_class_loss: dict[str, OpenFraction] | None = None
-    """Class -> the most by which the share that is found of it may be below the reference's. None: no such promise."""
     mistake_usd: dict[str, dict[str, NotNegative]] | None = None
-    """True class -> answer -> the price of that mistake. The cheapest plan is the one that costs least with its mistakes."""
     delta: OpenFraction = 0.05
-    """The promises of accuracy hold together with confidence 1-delta."""
     target_utilisation: Annotated[float, Field(gt=0, le=1)] = 0.6
-    """Replicas are counted so that none is busier than this on average."""
     batch_wait_s: NotNegative = 0.005
-    """The router waits at most this long for a batch to fill."""
     hedge_after: Annotated[float, Field(ge=1)] | None = None
-    """A call that takes this many times as long as planned for its batch is repeated on an idle replica, if there is one: the
-    first reply counts, and both are billed. A batch may have to wait for another one, so a value below 2 repeats more than
-    needed. None for never."""
     min_replicas: PositiveCount = 1
     router_node_type: Name | None = None
-    """The machine that the router runs on; by default the CPU-only one with which the plan is cheapest."""
     router_replicas: PositiveCount = 1
-    """The fewest routers: more are planned where the load needs them. Each has a node of its own; at least two with
-    `survive_node_loss`."""
     router_s_per_query: NotNegative | None = None
-    """Seconds of a router's one core for a query, member calls included, where you have measured them: its processor time divided
-    by its queries. None: as `coe.cost.capacity` has it."""
     on_demand_floor: Fraction = 1.0
-    """The part of its load that every member could still carry if all spot nodes vanished at once. 1 means that spot saves
-    nothing, 0 that everything may run on it."""
     survive_node_loss: bool = False
-    """If any one node is lost, the rest carry the whole load, with no member busier than `SURVIVING_UTILISATION`."""
     tokens: tuple[TokenLengths, ...] = ()
-    """Lengths of the requests to language models; the shares add up to 1."""
     sites: Sites | None = None
 
     @property
     def claim(self) -> Literal["excess", "disagreement"]:
-        """The claim that a certificate for this workload makes."""
+        """The quantity that a certificate for this workload bounds."""
         return "disagreement" if self.is_label_free else "excess"
 
     @property
     def measure(self) -> str:
-        """The word for the share of answers that equal the plan's labels."""
+        """The name of the quality metric: accuracy, or agreement if `is_label_free`."""
         return "agreement" if self.is_label_free else "accuracy"
 
     @model_validator(mode="after")
@@ -147,6 +154,6 @@ class Workload(ExtendedModel):
             raise ValueError(f"tokens: the shares must add up to 1, got {sum(t.share for t in self.tokens):g}")
         if self.survive_node_loss and self.router_replicas < 2:
             raise ValueError(
-                "survive_node_loss: one router on one node cannot survive its loss; set router_replicas to 2 or more"
+                "survive_node_loss: a single router cannot survive the loss of its node; set router_replicas to 2 or more"
             )
         return self

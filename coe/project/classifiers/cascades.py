@@ -54,7 +54,11 @@ class ProjectCascades(ProjectTimings):
     """A project with its guarantees, and the cascades that keep them."""
 
     def workload(self, load: str | float | None = None) -> Workload:
-        """The load and the promises, with the reference by name. `load` replaces the one in the file."""
+        """Return the load and requirements from `promise`, with the reference model resolved to its name.
+
+        Args:
+            load: Overrides the planned load, such as ``"400/s"``.
+        """
         promise, reference = self._promise, self.file.reference
         if reference == BEST:
             reference = most_accurate(self.predictions().split(SPLIT))
@@ -104,7 +108,7 @@ class ProjectCascades(ProjectTimings):
         return prices
 
     def front(self) -> Front:
-        """The cascades on the front, from cheap to accurate."""
+        """Search the cascades and return the Pareto front of cost and accuracy."""
         table, workload = self.predictions(), self.workload()
         costs = self._costs(table, workload)
 
@@ -131,9 +135,12 @@ class ProjectCascades(ProjectTimings):
         return self._stored_front(FRONT, {"most_tiers": str(self.file.most_tiers)}, make)
 
     def cascades(self) -> tuple[Cascade, ...]:
-        """The cascades whose accuracy is certified, the cheapest by its calls first; the last is the reference alone.
+        """Return the certified cascades, ordered by the cost of their calls. The last is the reference model alone.
 
-        With `cascade` in `coe.yaml` they are settings of that cascade only. Raises `CannotCertify` where none of these passes.
+        If `coe.yaml` has a `cascade`, only configurations of that cascade are returned.
+
+        Raises:
+            CannotCertify: No configuration of that cascade passes certification.
         """
         if not self.file.cascade:
             return self._certified(self.front())

@@ -126,7 +126,7 @@ class ProjectInputs(ProjectFolder):
 
     @cached_property
     def prices(self) -> Prices:
-        """The machines that may be rented, with their prices, and the prices of hosted models."""
+        """The prices of the available instance types and of the hosted models."""
         return self._machines.model_copy(update={"apis": tuple(self._hosted_prices())})
 
     @property

@@ -58,9 +58,10 @@ class ProjectPredictions(ProjectTeaching):
     """Models that were found to answer the same row in different ways."""
 
     def predictions(self) -> PredictionTable:
-        """The answers of every model to every row. A new or changed model is run alone; the answers of the others are kept.
+        """Return every model's predictions for every row. Only new or changed models are run; the rest are cached.
 
-        Raises `InvalidInput` for a model that answers otherwise than its library's own `predict`.
+        Raises:
+            InvalidInput: A model's answers differ from those of its library's own `predict`.
         """
         self._verify_stored()
         table = self.stored_predictions()
@@ -68,7 +69,7 @@ class ProjectPredictions(ProjectTeaching):
         return table
 
     def stored_predictions(self) -> PredictionTable:
-        """The same without asking models about rows that they have answered, for reports on the past."""
+        """Return the predictions without rerunning models to verify the cache, for reports on past traffic."""
         sources = self._sources()
         inputs = self._inputs(sources)
 
@@ -245,7 +246,7 @@ class ProjectPredictions(ProjectTeaching):
 
     @property
     def prevalence(self) -> dict[str, float]:
-        """Class -> its share of the queries, where the file gives it."""
+        """The class shares in production, from `prevalence` in `coe.yaml`."""
         return named(f"{self._where}: prevalence", self.file.prevalence, self.pool.classes)
 
     def _keeping(self, known: PredictionTable | None, inputs: Mapping[str, str]) -> Callable[[PredictionTable], None]:

@@ -50,17 +50,34 @@ class ProjectResults(ProjectCascades):
     """A folder with a `coe.yaml`, and what follows from it; `coe.project.project.Project` adds its service."""
 
     def plan(self, *, load: str | float | None = None, what_if: WhatIf = None) -> Plan:
-        """The cheapest plan that `cascade` and `placement` allow: models, their machines and replicas, and the cost.
+        """Find the cheapest plan that `cascade` and `placement` in `coe.yaml` allow.
 
-        load: replaces the one in the file, such as ``400/s``.    what_if: other prices and promises, such as
-        ``{"aws/g4dn.xlarge": 0.10, "p99": "100 ms"}``. Plans with either are not kept.
+        Plans made with `load` or `what_if` are not cached.
+
+        Args:
+            load: Overrides the planned load, such as ``"400/s"``.
+            what_if: Overrides prices and requirements, such as ``{"aws/g4dn.xlarge": 0.10, "p99": "100 ms"}``.
+
+        Raises:
+            Infeasible: No plan meets all requirements.
+            CannotCertify: The cascade in `coe.yaml` fails certification.
         """
         return self._plan_of(self.cascades(), load, what_if)
 
     def check(self, *, load: str | float | None = None, what_if: WhatIf = None) -> Check:
-        """Does it pay? Dollars per month against the best single model, and why. `load` and `what_if` are those of `plan`.
+        """Estimate the monthly cost and the savings over the baseline, like `coe check`.
 
-        A written cascade that misses the accuracy guarantee is priced all the same; the result then has a `refusal`.
+        An explicit cascade that fails certification is still priced; the result's `refusal` then gives the reason.
+
+        Args:
+            load: Overrides the planned load, as in `plan`.
+            what_if: Overrides prices and requirements, as in `plan`.
+
+        Returns:
+            A `Check`. Print it for a summary, or call `as_dict()` for the figures.
+
+        Raises:
+            Infeasible: No plan meets all requirements.
         """
         try:
             cascades, refusal = self.cascades(), ""
@@ -91,7 +108,7 @@ class ProjectResults(ProjectCascades):
         )
 
     def audits(self) -> Audits | None:
-        """The settings of shadow audits: as written, or else the default for the plan."""
+        """Return `service.audits` if it is set, or else the plan's default. None means that audits are off."""
         settings = self.file.service
         return settings.audits if "audits" in settings.model_fields_set else default_audits(self.plan())
 

@@ -50,7 +50,7 @@ class ProjectTeaching(ProjectInputs):
 
     @cached_property
     def data(self) -> DataSet:
-        """The rows of the search and the certificate. Under `differs` their labels are the reference's answers."""
+        """The rows used for search and certification. With `differs`, the labels are the reference model's answers."""
         if self._teacher is None:
             return self._rows
         rows = self._rows
@@ -67,7 +67,7 @@ class ProjectTeaching(ProjectInputs):
 
     @cached_property
     def pool(self) -> Pool:
-        """The models, students included, with the classes and inputs of the data."""
+        """The models, including students, with the data's classes and input format."""
         trained = [each for each in self._students if isinstance(each, Member)]
         return self._own_pool.model_copy(update={"members": (*trained, *self._own_pool.members)})
 
@@ -144,7 +144,7 @@ class ProjectTeaching(ProjectInputs):
         )
 
     def true_labels(self) -> IntArray:
-        """The labels that the file gives to the rows of `data`, as class indices; -1 where it gives none."""
+        """Return the data file's labels for the rows of `data` as class indices, with -1 for unlabeled rows."""
         return self._labels if self._teacher is None else self._labels[~self._is_training]
 
     @cached_property

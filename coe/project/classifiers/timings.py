@@ -56,7 +56,7 @@ class ProjectTimings(ProjectPredictions):
     """A project with the timings of its models."""
 
     def profiles(self) -> Profiles:
-        """The times of every model on every machine: measured on this one, and estimated for the others."""
+        """Return every model's profile on every instance type, measured on this machine and estimated for the others."""
         versions = self._model_versions()
         times = self._local_times(versions)
         inputs = {f"model {name}": version for name, version in versions.items()}
@@ -72,9 +72,12 @@ class ProjectTimings(ProjectPredictions):
         return self.cache.get(PROFILES, inputs, lambda path: files.read(path, Profiles), make, files.write)
 
     def measure(self, address: str) -> Profiles:
-        """Time the models on the machines of the Ray cluster at `address`. From then on plans use that in place of estimates.
+        """Profile the models on a Ray cluster. Later plans use these measurements instead of estimates.
 
-        On each GPU type the models also answer the certification rows again, and `coe check` reports decisions that change.
+        On each GPU type, the models also rerun the certification rows, and `coe check` reports changed decisions.
+
+        Args:
+            address: The Ray cluster's address.
         """
         from coe.deploy.profile import SIMULATED, profile_members  # imports Ray
         from coe.project.rollout import packages
