@@ -41,7 +41,7 @@ def test_the_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     ("error", "code", "message"),
     [
-        (KeyError("oops"), 1, "fault in coe, not in your files"),
+        (KeyError("oops"), 1, "bug in coe, not a problem with your files"),
         (KeyboardInterrupt(), 130, "interrupted\n"),
         (OSError(28, "No space left on device", "plan.yaml"), 1, "error: plan.yaml: No space left on device\n"),
     ],
@@ -131,15 +131,15 @@ def test_the_front_and_the_plan_are_drawn(starter: Path, tmp_path: Path, capsys:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["plan", "--at-most", "10%"], "--at-most: needs an older plan to compare with; name it: --against PLAN"),
+        (["plan", "--at-most", "10%"], "--at-most: needs an earlier plan to compare with; add --against PLAN"),
         (["plan", "--against", "old.yaml", "--json"], "--json and --against: cannot be combined"),
         (["plan", "load=9/s", "--write", "cluster"], "--what-if and --write: cannot be combined"),
         (["report", "--all", "--html", "report.html"], "--all and --html: cannot be combined"),
         (["report", "--html", "report.html", "--json"], "--html and --json: cannot be combined"),
-        (["check", __file__, "--json"], "--json: is for a project, not for a log of requests"),
-        (["check", "--requests-per-month", "9"], "--requests-per-month: is for a log of requests, not for a project"),
-        (["report", ROUTES, "--bench"], "--bench: is for classifiers, and these are routes between language models"),
-        (["report", ROUTES, "--all"], "--all: is for classifiers"),
+        (["check", __file__, "--json"], "--json: applies to a project, not to a request log"),
+        (["check", "--requests-per-month", "9"], "--requests-per-month: applies to a request log, not to a project"),
+        (["report", ROUTES, "--bench"], "--bench: applies to classifiers, not to an LLM gateway"),
+        (["report", ROUTES, "--all"], "--all: applies to classifiers"),
         (["check", "request.jsonl"], "request.jsonl: does not exist; name"),
     ],
 )
@@ -173,13 +173,13 @@ def test_values_that_cannot_be_read_are_refused_before_the_work(
 def test_a_dearer_plan_exits_with_4(starter: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     plan = shutil.copy(starter / ".coe/plan.yaml", tmp_path / "old.yaml")
     assert run(["plan", str(starter), "--against", str(plan), "--at-most", "0%"]) == 0
-    assert "the same per query" in capsys.readouterr().out
+    assert "the same cost per query" in capsys.readouterr().out
     old = coe.read(plan)
     assert isinstance(old, coe.Plan)
     cost = old.cost.model_copy(update={"usd_per_1k_allocation": old.cost.usd_per_1k_allocation / 2})
     coe.write(plan, old.model_copy(update={"cost": cost}))
     assert run(["plan", str(starter), "--against", str(plan), "--at-most", "10%"]) == 4
-    assert "allowed are 10%" in capsys.readouterr().err
+    assert "more than the allowed 10%" in capsys.readouterr().err
     assert run(["plan", str(starter), "--against", str(plan), "--at-most", "150%"]) == 0
 
 
@@ -191,11 +191,11 @@ def test_the_plan_is_simulated_under_a_load_a_trace_or_a_scenario(
     scenario.write_text("kind: scenario\nversion: 1\nnode_start_s: 2.0\n")
     simulate = ["simulate", str(starter), "--seconds", "3"]
     assert run([*simulate, "--load", "300/s"]) == 0
-    assert "keeps its latency promise" in capsys.readouterr().out
+    assert "meets its latency SLO" in capsys.readouterr().out
     assert run([*simulate, "--trace", str(trace), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)[0]["queries"] == 150
     assert run([*simulate, "--load", "50/s", "--scenario", str(scenario)]) == 0
     assert run([*simulate, "--load", "50/s", "--trace", str(trace)]) == 2
     capsys.readouterr()
     assert run([*simulate, "--load", "200000/s", "--seconds", "1"]) == 4
-    assert "the plan MISSES its latency promise" in capsys.readouterr().err
+    assert "the plan MISSES its latency SLO" in capsys.readouterr().err

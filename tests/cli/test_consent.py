@@ -70,8 +70,8 @@ def marks(folder: Path) -> int:
 @pytest.mark.slow
 def test_a_folder_is_asked_about_once_and_again_when_its_code_changes(folder: Path) -> None:
     said = on_terminal(folder, "\n")
-    assert "runs own_models:answer, own_models:other.\r\nCode can do here whatever you can." in said
-    assert "has run nothing and sent nothing" in said
+    assert "runs own_models:answer, own_models:other.\r\nThis code runs with your permissions." in said
+    assert "nothing was run or sent" in said
     assert marks(folder) == 0
     assert "Go on?" in on_terminal(folder, "y\n")
     assert marks(folder) == 1
@@ -110,7 +110,7 @@ def test_a_secret_of_another_service_is_sent_nowhere_unasked(folder: Path) -> No
         [PROGRAM, "check", folder], stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment
     )
     assert done.returncode == 2
-    assert "would send AWS_SECRET_ACCESS_KEY, which is no key of a model" in " ".join(done.stderr.split())
+    assert "would send AWS_SECRET_ACCESS_KEY, which is not a model's API key" in " ".join(done.stderr.split())
     assert marks(folder) == 0
 
 

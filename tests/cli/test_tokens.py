@@ -25,7 +25,7 @@ def test_clients_are_listed_and_revoked(
     assert service.owner(f"Bearer {anna}") is None
     assert service.owner(f"Bearer {bert}") == "bert"
     assert run(["token", "revoke", "anna"]) == 2
-    assert "tokens have: bert" in capsys.readouterr().err
+    assert "clients with tokens: bert" in capsys.readouterr().err
     assert run(["token", "revoke", "bert"]) == 0
     assert service.owner(f"Bearer {bert}") is None
 

@@ -41,10 +41,10 @@ def test_the_demo_prints_one_screen_and_keeps_its_promises(demo: subprocess.Comp
     """Of accuracy always; of latency where the other tests leave the machine time for it, else the screen says so."""
     text = " ".join(demo.stdout.split())
     if demo.returncode == MISSED:
-        assert re.search(r"Promises missed: latency: promised [^;]*\. With a GPU for each", text), text
+        assert re.search(r"Not met: latency: promised [^;]*\. With a GPU for each", text), text
     else:
         assert demo.returncode == 0, demo.stderr[-4000:] + demo.stdout[-2000:]
-        assert "Every promise was kept." in text
+        assert "All requirements were met." in text
     lines = demo.stdout.splitlines()
     assert "a month saved" in demo.stdout
     assert "if they agree" in demo.stdout
@@ -78,7 +78,7 @@ def test_only_the_planned_machines_are_started(project: coe.Project) -> None:
 def test_a_gpu_of_this_machine_is_timed(project: coe.Project) -> None:
     """By the same code on the processor, where there is none."""
     timed = runpy.run_path(str(EXAMPLE / "demo.py"))["on_own_gpu"](project, "L4")
-    assert re.match(r"The L4 in this machine is real: large answers 64 digits there in [\d.]+ m?s\.", timed)
+    assert re.match(r"On this machine's real L4, large classifies 64 digits in [\d.]+ m?s\.", timed)
 
 
 def test_a_cluster_that_was_started_for_fewer_machines_is_replaced(project: coe.Project) -> None:

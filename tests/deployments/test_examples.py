@@ -92,7 +92,7 @@ def test_the_example_of_the_hub_is_trained_and_certified(tmp_path: Path) -> None
     (folder / "all.csv").write_text("text,label\n" + "".join(f"{do} {what} {n},{what}\n" for do, what, n in requests))
     runpy.run_path(str(folder / "train.py"))["main"](str(folder / "all.csv"))
     check = Project(folder).check()
-    assert [line.partition(" answers as SentenceTransformer")[0] for line in check.comparisons] == ["small", "large"]
+    assert [line.partition(" matches SentenceTransformer")[0] for line in check.comparisons] == ["small", "large"]
     assert check.plan.cascade.tiers[0].members == ("small",)
     assert check.plan.stats.accuracy > 0.95
 

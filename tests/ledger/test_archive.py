@@ -73,7 +73,7 @@ def test_a_folder_that_deployed_nothing_bills_all_clusters_of_a_store(
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ({"parquet": "ledgers"}, "a whole path"),
+        ({"parquet": "ledgers"}, "an absolute path"),
         ({"parquet": "s3://a:b@c/d"}, "no key"),
         ({"sample": 0.3}, "such as 0.333"),
     ],

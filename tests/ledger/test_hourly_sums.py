@@ -113,7 +113,7 @@ def test_lines_stand_in_for_damaged_sums_and_without_both_the_bill_says_so(
     assert_is_bill_of(bill(tmp_path, by_sums=True), records)
     for path in tmp_path.glob("*.jsonl"):
         path.unlink()
-    assert "the bill lacks their calls" in " ".join(bill(tmp_path).notes)
+    assert "the report omits their calls" in " ".join(bill(tmp_path).notes)
 
 
 @pytest.mark.slow
@@ -161,7 +161,7 @@ def test_clusters_add_up_and_so_does_the_single_model(tmp_path: Path, told_by: s
     one, both = (bill(tmp_path / name, by_sums=by_sums) for name in ("one", "both"))
     assert both.cost("allocation").usd == pytest.approx(2 * one.cost("allocation").usd)
     assert both.month.saved_usd == pytest.approx(2 * one.month.saved_usd)
-    assert "2 clusters served this plan (east, west); their rents are added up." in both.notes
+    assert "2 clusters served this plan (east, west); their node costs are summed." in both.notes
 
 
 def test_a_copy_counts_once_and_a_killed_routers_cluster_is_billed_while_another_serves(tmp_path: Path) -> None:
@@ -177,7 +177,7 @@ def test_a_copy_counts_once_and_a_killed_routers_cluster_is_billed_while_another
 def test_more_routers_than_planned_without_a_cluster_get_a_note(tmp_path: Path) -> None:
     for name in ("a", "b"):
         write(tmp_path, traffic(1), name=name)
-    assert "the rent is that of one" in " ".join(bill(tmp_path).notes)
+    assert "only one cluster is billed" in " ".join(bill(tmp_path).notes)
 
 
 @given(st.lists(st.lists(st.sampled_from(["],[", '"', "\n", "null", "é", "\\"])).map("".join)))

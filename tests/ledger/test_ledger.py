@@ -112,7 +112,7 @@ def test_files_that_are_no_ledgers_are_refused(tmp_path: Path) -> None:
     (tmp_path / "a.jsonl").write_text('{"kind":"plan"}\n')
     with pytest.raises(WrongKind, match="must be the header of a ledger"):
         read_ledger(tmp_path)
-    with pytest.raises(InvalidInput, match="holds no ledger"):
+    with pytest.raises(InvalidInput, match="contains no ledger"):
         read_ledger(tmp_path / "nowhere")
     (tmp_path / "a.jsonl").write_text("")
     with pytest.raises(InvalidInput, match="is empty"):

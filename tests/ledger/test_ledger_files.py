@@ -79,7 +79,7 @@ def test_a_ledger_that_goes_on_says_so_and_one_that_ended_does_not(tmp_path: Pat
     ledger = opened(tmp_path)
     ledger.append(answer(1))
     ledger.flush()
-    assert any("is not closed: the router still runs" in note for note in read_ledger(tmp_path).notes)
+    assert any("is not closed: the router is still running" in note for note in read_ledger(tmp_path).notes)
     ledger.close()
     assert read_ledger(tmp_path).notes == ()
 
@@ -90,12 +90,12 @@ def test_a_file_that_is_gone_is_missed_with_its_records(tmp_path: Path) -> None:
     read = read_ledger(tmp_path)
     assert list(read.records) == records[:2] + records[3:]
     assert read.unaccounted == 1
-    assert read.notes == ("run: run_00003.jsonl is missing; 1 records are not there.",)
+    assert read.notes == ("run: run_00003.jsonl is missing; 1 records are missing.",)
     (tmp_path / "run.jsonl").unlink()
     assert read_ledger(tmp_path).unaccounted == 2
     alone = read_ledger(tmp_path / "run_00004.jsonl")
     assert alone.unaccounted == 0
-    assert alone.notes[0] == "run: 3 records in its 3 files before this one were not read."
+    assert alone.notes[0] == "run: 3 records in the 3 preceding files were not read."
 
 
 def test_lines_taken_out_of_a_file_are_missed(tmp_path: Path) -> None:
@@ -107,7 +107,7 @@ def test_lines_taken_out_of_a_file_are_missed(tmp_path: Path) -> None:
     lines = path.read_text().splitlines(keepends=True)
     path.write_text("".join(lines[:2] + lines[4:]))
     read = read_ledger(path)
-    assert (read.unaccounted, read.notes) == (2, ("run: 2 records have been taken out of run.jsonl.",))
+    assert (read.unaccounted, read.notes) == (2, ("run: 2 records were removed from run.jsonl.",))
 
 
 def test_old_files_are_deleted_only_where_asked_for_and_never_silently(
@@ -134,7 +134,7 @@ def test_old_files_are_deleted_only_where_asked_for_and_never_silently(
     read = read_ledger(tmp_path)
     assert read.unaccounted == 0
     gone = (
-        "3 files (run.jsonl to run_00003.jsonl) are deleted, as keep_days says: no report has their dollars any more."
+        "3 files (run.jsonl to run_00003.jsonl) are deleted under keep_days, and the costs are no longer in any report."
     )
     assert read.notes == (gone,)
     write_ledger(tmp_path / "other.jsonl", "plan-2", 0.0, [answer(8)])
@@ -153,7 +153,7 @@ def test_a_report_over_a_ledger_whose_first_files_were_deleted_says_so(tmp_path:
     ledger.close()
     read = read_ledger(tmp_path)
     assert [r.query_id for r in read.records if isinstance(r, Answer)] == ["q2", "q3"]
-    assert read.notes == ("run: 2 files (run.jsonl to run_00002.jsonl) are with 2 records deleted, as keep_days says.",)
+    assert read.notes == ("run: 2 files (run.jsonl to run_00002.jsonl) are deleted under keep_days (2 records).",)
     assert read.unaccounted == 0
 
 

@@ -139,9 +139,7 @@ def test_other_plans_files_are_not_read_but_for_what_they_deleted(tmp_path: Path
     reader = LedgerReader(tmp_path, "plan-1")
     assert len(list(reader)) == 1
     assert reader.missing_records == 0
-    assert reader.notes == (
-        "run: 2 files (run.jsonl to run_00002.jsonl) are with 2 records deleted, as keep_days says.",
-    )
+    assert reader.notes == ("run: 2 files (run.jsonl to run_00002.jsonl) are deleted under keep_days (2 records).",)
 
 
 def test_calls_of_a_batch_are_told_from_each_other() -> None:

@@ -79,7 +79,9 @@ def test_a_model_that_was_retrained_behind_a_function_is_asked_again_alone(tmp_p
     project = coe.project.project.Project(tmp_path, lambda step, *_: told.append(step))
     assert (project.predictions().answers[:, 1] == (cut < X)).all()
     assert asked().count("small") <= FEW_ROWS
-    assert any("large no longer gives its stored answers" in step and "`weights`" in step for step in told)
+    assert any(
+        "The outputs of large no longer match its cached predictions" in step and "`weights`" in step for step in told
+    )
     assert project._revision("large") == coe.open(tmp_path)._revision("large") != project._revision("small")
 
 
@@ -89,7 +91,7 @@ def test_a_random_model_keeps_its_answers_until_it_changes_by_more_than_chance(t
     before = coe.open(tmp_path).predictions().fingerprint()
     project = coe.open(tmp_path)
     assert project.predictions().fingerprint() == before, "a new draw would use up the certificate's confidence"
-    assert "large gives different answers to the same row" in " ".join(project._prediction_notes())
+    assert "large is nondeterministic" in " ".join(project._prediction_notes())
     train(tmp_path, 0.8, noise=0.05)
     assert coe.open(tmp_path).predictions().answers[:, 1].mean() == pytest.approx(0.2, abs=0.03)
 
@@ -151,7 +153,7 @@ def test_a_folder_of_weights_is_watched_and_has_the_same_fingerprint_on_a_cluste
 
 
 @pytest.mark.parametrize(
-    ("weights", "rule"), [(".", "must not hold coe.yaml"), ("empty", "must hold the model's files")]
+    ("weights", "rule"), [(".", "must not contain coe.yaml"), ("empty", "must contain the model's files")]
 )
 def test_a_folder_that_cannot_be_watched_is_refused(tmp_path: Path, weights: str, rule: str) -> None:
     write(tmp_path, f'{{function: "retrained:large", weights: {weights}}}')

@@ -195,7 +195,7 @@ def test_missing_machines_are_named_beside_those_that_the_cluster_has(
     told = missing_machines(plan, {n.node_type: n.count for n in plan.nodes}, service.unlabelled_nodes())
     assert f"10.0.0.1 (no accelerator): --labels coe.dev/node-type={plan.router.node_type}" in told
     assert f"10.0.0.2 ({card}): --labels coe.dev/node-type={types[card]}" in told
-    assert "10.0.0.3 (V100): not of this plan" in told
+    assert "10.0.0.3 (V100): not in this plan" in told
 
 
 def test_a_gateway_runs_on_the_head_with_the_functions_of_its_routes(

@@ -178,7 +178,7 @@ def test_a_run_has_the_times_of_the_services_clock(ahead_s: float, monkeypatch: 
 
 
 def test_a_run_without_answers_ends_with_the_reason() -> None:
-    refused = "none of 50 queries was answered: 50 with status 503.*the queues are full"
+    refused = "none of the 50 queries were answered: 50 with status 503.*the queues are full"
     with stub(status=503) as service, pytest.raises(Unavailable, match=refused):
         drive(service.url, DATA, rate_per_s=500.0)
 

@@ -50,8 +50,11 @@ def test_a_model_that_misses_the_fraud_is_passed_over_and_named(folder: Path) ->
     held_out = project.predictions().split("certification")
     rows = int((held_out.labels == held_out.classes.index("fraud")).sum())
     assert check.plan.cascade.members == ("large",)
-    assert f"Passed over: never. Its calls cost less, but it finds 0 of the {rows} rows of class 'fraud'" in str(check)
-    assert "To serve it all the same, write `accuracy: within 3% of never`." in str(check)
+    assert (
+        f"Rejected: never. It is cheaper per call, but correctly classifies only 0 of the {rows} rows of class 'fraud'"
+        in str(check)
+    )
+    assert "To serve it anyway, write `accuracy: within 3% of never`." in str(check)
     assert f"Class 'fraud', {rows} rows: large finds 100% ({rows})." in str(check)
     assert "Class 'fine'" not in str(check)
     assert check.plan.baseline is not None
@@ -69,7 +72,10 @@ def test_a_class_of_too_few_rows_to_judge_is_said_to_need_more(tmp_path: Path) -
     (tmp_path / "coe.yaml").write_text(YAML)
     check = coe.open(tmp_path).check()
     assert check.plan.cascade.members == ("never",)
-    assert "never finds 0% (0), large 100% (1); so few rows may be chance: add some of this class." in str(check)
+    assert (
+        "0% (0) for never, 100% (1) for large; with so few rows this may be noise, so add rows of this class."
+        in str(check)
+    )
 
 
 def test_programs_get_the_same(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -93,6 +99,6 @@ def test_the_remedy_serves_it_and_says_what_it_finds(folder: Path) -> None:
 
 def test_a_promise_that_only_the_blind_model_keeps_is_refused_with_the_reason(folder: Path) -> None:
     with pytest.raises(
-        Infeasible, match="nothing cheaper that finds every class could be certified. Passed over: never"
+        Infeasible, match="nothing cheaper that preserves the recall of every class could be certified. Rejected: never"
     ):
         coe.open(folder).plan(what_if={"p99": "1.5 ms"})

@@ -12,8 +12,8 @@ from coe.types import Tier
     ("tier", "words"),
     [
         (Tier(members=("large",)), "always"),
-        (Tier(members=("a",), rule="score", threshold=0.9), "if it is sure"),
-        (Tier(members=("a", "b"), rule="score", threshold=0.6), "if they are sure"),
+        (Tier(members=("a",), rule="score", threshold=0.9), "if it is confident"),
+        (Tier(members=("a", "b"), rule="score", threshold=0.6), "if they are confident"),
         (Tier(members=("a", "b"), quorum=2), "if they agree"),
         (Tier(members=("a", "b", "c"), quorum=2), "if 2 agree"),
     ],

@@ -42,11 +42,11 @@ def test_short_forms_say_what_long_ones_say(tmp_path: Path) -> None:
     ("old", "new", "told"),
     [
         ("200 ms", "fast", "coe.yaml:6: promise.p99: must be a duration such as 200 ms"),
-        ("of large,", "of larg,", "coe.yaml:6: promise.accuracy: no model is called 'larg'; did you mean 'large'?"),
+        ("of large,", "of larg,", "coe.yaml:6: promise.accuracy: no model is named 'larg'; did you mean 'large'?"),
         ("load:", "laod:", "promise.laod: is not a known key; did you mean 'load'?"),
         ("machines:", "machine:", "coe.yaml:5: machine: is not a known key; did you mean 'machines'?"),
-        ("p99: 200 ms, ", "", "promise: needs one latency, such as p99: 200 ms"),
-        ("1%", "120%", "must be a share such as 1%"),
+        ("p99: 200 ms, ", "", "promise: needs exactly one latency SLO, such as p99: 200 ms"),
+        ("1%", "120%", "must be a percentage such as 1%"),
         ("machines:", "most_tiers: 1\nmachines:", "coe.yaml:5: most_tiers: must be 2 or 3, got 1"),
     ],
 )

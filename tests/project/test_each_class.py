@@ -37,7 +37,7 @@ def test_limits_are_read_as_people_write_them(written: object, limits: object) -
 
 def test_names_are_those_of_the_data_as_yaml_reads_them() -> None:
     assert named("here", {"false": 0.1, "1": 0.2}, ["yes", "no", "1"]) == {"no": 0.1, "1": 0.2}
-    with pytest.raises(InvalidInput, match="here: names no class of the data, got 'frod'; did you mean 'fraud'?"):
+    with pytest.raises(InvalidInput, match="here: is not a class in the data, got 'frod'; did you mean 'fraud'?"):
         named("here", {"frod": 0.1}, ["fine", "fraud"])
 
 

@@ -100,7 +100,7 @@ def test_the_services_limits_and_tokens_are_the_gateways(tmp_path: Path) -> None
     ("entry", "told"),
     [
         ("{model: gpt-4o-mini, key: KEY}", "mini: must be a language model.*, got an entry with model, key"),
-        ("[{openai: gpt-4o-mini, key: KEY}]", "mini: must be the name of a file, or keys"),
+        ("[{openai: gpt-4o-mini, key: KEY}]", "mini: must be a file name, or a mapping"),
         ("{openai: gpt-4o-mini, key: KEY}", "mini.key: must be the name of an environment variable"),
         ("{openai: gpt-4o-mini, key: [KEY]}", "mini.key: must be the name of an environment variable"),
         ("{openai: gpt-4o-mini, at: 'https://user:KEY@host/v1'}", r"mini.at\[0\]: must be an address such as"),
@@ -128,11 +128,11 @@ def test_a_model_without_a_price_is_refused_with_the_remedy(tmp_path: Path) -> N
     [
         (
             "{openai: my-own, at: URL, usd_per_million_prompt_tokens: 1}",
-            "usd_per_million_prompt_tokens is half a price; add usd_per_million_completion_tokens, which may be 0",
+            "usd_per_million_prompt_tokens alone is an incomplete price; add usd_per_million_completion_tokens, which may be 0",
         ),
         (
             "{groq: openai/gpt-oss-120b, key: GROQ_API_KEY}",
-            "write `openai` for `groq`, and beside the model's name: at: 'https://api.groq.com/openai/v1', key: GROQ_API_KEY",
+            "write `openai` instead of `groq`, and add: at: 'https://api.groq.com/openai/v1', key: GROQ_API_KEY",
         ),
     ],
     ids=["half a price", "a provider's name"],
@@ -150,9 +150,9 @@ def test_check_says_whom_the_routes_ask_and_at_which_prices(tmp_path: Path, caps
     project(tmp_path, "http://127.0.0.1:9")
     assert run(["check", str(tmp_path)]) == 0
     printed = capsys.readouterr()
-    assert "gpt-4o: asks mini and nano first, else dear; at most 3% of the replies may be worse\n" in printed.out
+    assert "gpt-4o: mini and nano first, then dear; at most 3% of responses may be worse\n" in printed.out
     assert (
-        "dear  gpt-4o: $2.5 for a million tokens in, $10 out, switched off by its provider on 2027-01-14\n"
+        "dear  gpt-4o: $2.5 per million input tokens, $10 per million output tokens, retired by its provider on 2027-01-14\n"
         in printed.out
     )
     assert "next: coe up --local, or coe check requests.jsonl" in printed.err
@@ -163,9 +163,7 @@ def test_check_says_whom_the_routes_ask_and_at_which_prices(tmp_path: Path, caps
 def test_verbs_for_classifiers_say_that_there_are_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     project(tmp_path, "http://127.0.0.1:9")
     assert run(["plan", str(tmp_path)]) == 2
-    assert (
-        "describes routes of language models, not classifiers; see what is in it: coe check" in capsys.readouterr().err
-    )
+    assert "describes an LLM gateway, not classifiers; list its routes with `coe check`" in capsys.readouterr().err
 
 
 def test_the_report_says_what_its_ledger_lacks(tmp_path: Path) -> None:
@@ -180,7 +178,7 @@ def test_the_report_says_what_its_ledger_lacks(tmp_path: Path) -> None:
     )
     lines = written.read_text().splitlines(keepends=True)
     written.write_text("".join(lines[:2] + lines[3:]))
-    assert "monday: 1 records have been taken out of monday.jsonl." in in_words(report(found))
+    assert "monday: 1 records were removed from monday.jsonl." in in_words(report(found))
 
 
 @pytest.mark.slow
@@ -199,7 +197,7 @@ def test_a_log_says_what_the_route_would_have_saved(tmp_path: Path) -> None:
 def surveyed(folder: Path, file: Path) -> str:
     """What is said about a log before anything is asked."""
     told: list[str] = []
-    with pytest.raises(Unavailable, match="nothing was asked"):
+    with pytest.raises(Unavailable, match="no requests were sent"):
         check_log(project(folder, "http://127.0.0.1:9"), file, go_on=lambda text: bool(told.append(text)))
     return told[0]
 
@@ -231,7 +229,7 @@ def test_a_log_is_read_as_people_save_it(tmp_path: Path, write: Callable[[str], 
 def test_a_line_of_a_log_that_is_no_json_is_named(tmp_path: Path, line: str) -> None:
     file = log(tmp_path / "log.jsonl", 3)
     file.write_text(f"{file.read_text()}{line}\n")
-    with pytest.raises(InvalidInput, match=r"log.jsonl:4: is not JSON.* one JSON object in each line"):
+    with pytest.raises(InvalidInput, match=r"log.jsonl:4: is not JSON.* one JSON object per line"):
         surveyed(tmp_path, file)
 
 
@@ -255,7 +253,7 @@ def test_the_routes_judge_is_asked_about_a_log_too(tmp_path: Path, judge: str | 
 
 def test_nothing_is_asked_without_consent(tmp_path: Path) -> None:
     provider = Provider(answers=CHEAP)
-    with running(provider) as url, pytest.raises(Unavailable, match="nothing was asked"):
+    with running(provider) as url, pytest.raises(Unavailable, match="no requests were sent"):
         check_log(project(tmp_path, url), log(tmp_path / "log.jsonl", 50), go_on=lambda _: False)
     assert not provider.seen
 
@@ -270,7 +268,7 @@ def test_who_gets_the_prompts_is_said_before_the_first_request(
         text.replace("routes:", "  strong: {openai: gpt-4.1, at: http://judge:1/v1}\nroutes:")
     )
     assert run(["check", str(found.folder)]) == 0
-    told = "every comparable request is also sent to: mini at 127.0.0.1:9, nano at 127.0.0.1:9. Where replies differ, it goes to "
+    told = "every comparable request is also sent to: mini at 127.0.0.1:9, nano at 127.0.0.1:9. If the responses differ, it is also sent to "
     assert f"{told}their judge: strong at judge:1." in capsys.readouterr().out
 
 
@@ -296,7 +294,7 @@ def test_settings_of_classifiers_are_refused(tmp_path: Path) -> None:
 def test_a_client_that_no_gateway_knows_cannot_be_forgotten(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     found = project(tmp_path, "http://127.0.0.1:9")
     assert run(["forget", "shop", str(found.folder)]) == 2
-    assert "has nothing of that client, got shop; run this on the gateway's node" in capsys.readouterr().err
+    assert "has no data for that client, got shop; run this command .* on the gateway's node" in capsys.readouterr().err
 
 
 @pytest.mark.slow

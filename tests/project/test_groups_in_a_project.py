@@ -39,9 +39,11 @@ def test_the_key_that_the_warning_names_works_when_copied(tmp_path: Path) -> Non
     (warning,) = [each for each in project(tmp_path, 20, "visits.csv").check().warnings if "patient_id" in each]
     assert "20 values in 1,000 rows" in warning
     said = str(project(tmp_path, 20, re.findall(r"`data: (.*)`", warning)[0]).check())
-    assert re.search(r"\d+ groups prove nothing about 5 points; \d+ without a loss would", said)
+    assert re.search(
+        r"Too few groups \(\d+\) to certify a limit of 5 points\. That takes \d+ groups with no losses", said
+    )
     assert "Certified" not in said
-    assert "looks like an id" not in said
+    assert "looks like a repeated id" not in said
 
 
 @pytest.mark.slow
@@ -76,6 +78,6 @@ def test_a_model_that_counts_from_zero_is_not_read_as_one_that_knows_the_labels(
         return float((table.answers[:, 0] == table.labels).mean())
 
     assert accuracy("m: own.skops") > 0.9
-    with pytest.raises(InvalidInput, match="counts its classes from 0") as refusal:
+    with pytest.raises(InvalidInput, match="numbers its classes from 0") as refusal:
         accuracy("m: zero.skops")
     assert accuracy(re.findall(r"m: \{.*\}", str(refusal.value))[0]) > 0.9

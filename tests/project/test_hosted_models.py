@@ -30,14 +30,14 @@ def folder(tmp_path: Path) -> Path:
 
 def test_nothing_is_spent_without_consent(folder: Path) -> None:
     (folder / "coe.yaml").write_text(FILE.replace("URL", "http://127.0.0.1:9/v1"))
-    with pytest.raises(InvalidInput, match=r"real requests would be sent, which cost about \$0\.\d\d; agree to it"):
+    with pytest.raises(InvalidInput, match=r"would send real requests that cost about \$0\.\d\d; approve them"):
         coe.open(folder).check()
 
 
 def test_replies_are_not_free_where_only_prompts_have_a_price(folder: Path) -> None:
     text = FILE.replace("URL", "http://127.0.0.1:9/v1").replace("max_tokens: 5", "usd_per_million_prompt_tokens: 1", 1)
     (folder / "coe.yaml").write_text(text)
-    with pytest.raises(InvalidInput, match="models.mini: .*half a price; add usd_per_million_completion_tokens"):
+    with pytest.raises(InvalidInput, match="models.mini: .*an incomplete price; add usd_per_million_completion_tokens"):
         assert coe.open(folder).prices
     text = text.replace("prompt_tokens: 1", "prompt_tokens: 1, usd_per_million_completion_tokens: 0")
     (folder / "coe.yaml").write_text(text)

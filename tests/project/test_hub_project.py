@@ -53,7 +53,7 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
     monkeypatch.setattr(member, "simulated_device", lambda: None)
     for _ in range(2):
         check = project(tmp_path, "m: m").check()
-        assert "m answers as its pipeline on 20 rows" in str(check)
+        assert "m matches its pipeline on 20 rows" in str(check)
     pool, placement = check.plan.pool, check.plan.placements[0]
     assert pool.classes == ("a", "c", "b")
     served = member.loaded(pool, placement, str(tmp_path)).predict(np.array(ITEMS)[:, None])
@@ -63,9 +63,9 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
     assert "the probability of 'b' from the certified" in _difference("m", np.array([0, 0, 1]), certified)["m"]
     right = Texts._tokens
     monkeypatch.setattr(Texts, "_tokens", lambda self, items: right(self, [text[:-1] for text in items]))
-    with pytest.raises(InvalidInput, match="must answer as its pipeline.*a made-up item"):
+    with pytest.raises(InvalidInput, match="must match its pipeline.*a synthetic item"):
         member.loaded(pool, placement, str(tmp_path))
-    with pytest.raises(InvalidInput, match=r"differs on the item '\d+', got [\d.]+ for '.' in place of"):
+    with pytest.raises(InvalidInput, match=r"differs on the item '\d+', got [\d.]+ for '.' instead of"):
         project(tmp_path, "other: m").check()
 
 
@@ -73,10 +73,10 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
 def test_labels_in_another_order_are_refused_with_the_line_that_mends_it(tmp_path: Path, labels: Any) -> None:
     """Names in a wrong order: https://github.com/yya518/FinBERT/issues/17."""
     labelled(tmp_path, ("c", "a", "b"), labels=labels)
-    with pytest.raises(InvalidInput, match="0% right answers, and 100% in another") as refused:
+    with pytest.raises(InvalidInput, match="0% correct answers, and 100% with another") as refused:
         project(tmp_path, "m: m", told := []).predictions()
-    assert "ask the models" not in told
-    table = project(tmp_path, str(refused.value).partition("own order: ")[2]).predictions()
+    assert "running the models" not in told
+    table = project(tmp_path, str(refused.value).partition("model's order: ")[2]).predictions()
     assert (table.answers[:, 0] == table.labels).all()
 
 
@@ -84,7 +84,7 @@ def test_the_mistakes_of_all_models_come_before_any_is_asked(tmp_path: Path) -> 
     labelled(tmp_path)
     saved(tmp_path / "tags", problem_type="multi_label_classification")
     saved(tmp_path / "pets", labels=("cat", "dog"))
-    with pytest.raises(InvalidInput, match=r"'tags'.*several labels at once.*\n.*'pets'.*classes of the data"):
+    with pytest.raises(InvalidInput, match=r"'tags'.*multi-label classification.*\n.*'pets'.*same classes as the data"):
         project(tmp_path, "m: m, tags: tags, pets: pets", told := []).check()
     assert not [step for step in told if step.startswith("ask")]
 
@@ -95,9 +95,9 @@ def test_a_sample_comes_first_and_its_answers_are_kept(tmp_path: Path, monkeypat
     monkeypatch.setattr(hub_models, "LONG_S", 0.0)
     table = project(tmp_path, "m: m, guess: guess", told := []).predictions()
     assert table.probs[:, 0] == pytest.approx(probs, abs=1e-4)
-    early = "\n".join(told[: told.index("ask the models")])
+    early = "\n".join(told[: told.index("running the models")])
     assert "has 100% of" in early
-    assert "Unlikely to pay" in early
+    assert "Savings are unlikely" in early
 
 
 def test_photos_reach_a_model_of_the_hub_and_a_function_as_files(tmp_path: Path) -> None:

@@ -85,5 +85,5 @@ def test_probabilities_that_would_fill_the_memory_are_refused_before_anybody_is_
     names, member = tuple(map(str, range(100_000))), Member(name="a", runner="callable", model="no:no")
     data = DataSet(items[:, None].astype(np.float32), items, items.astype(np.str_), np.full(len(items), "test"), names)
     pool = Pool(name="wide", classes=names, input_shape=(1,), members=(member,))
-    with pytest.raises(InvalidInput, match=r"100,000 classes.*8 GiB are allowed, got 11.2 GiB"):
+    with pytest.raises(InvalidInput, match=r"100,000 classes.*must fit in 8 GiB, got 11.2 GiB"):
         predict(pool, ".", data)

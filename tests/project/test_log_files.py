@@ -86,7 +86,7 @@ def test_every_form_has_the_same_overview(
         (tmp_path / name).write_bytes(content)
     assert run(["check", *written]) == 0
     told = capsys.readouterr().out
-    assert "a month for gpt-5.5, 67% of it for replies that can be compared (300 requests in the log)." in told
+    assert "a month for gpt-5.5, 67% of it for comparable responses (300 requests in the log)." in told
 
 
 def test_the_overview_ends_with_a_coe_yaml_that_works(

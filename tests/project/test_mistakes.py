@@ -22,12 +22,12 @@ def test_prices_are_read_as_people_write_them(written: object) -> None:
 
 @pytest.mark.parametrize("written", ["120 EUR", "-5 USD", True, "much"])
 def test_what_is_no_amount_of_dollars_is_refused(written: object) -> None:
-    with pytest.raises(ValueError, match="must be dollars such as 120 USD"):
+    with pytest.raises(ValueError, match="must be an amount such as 120 USD"):
         ProjectFile.model_validate({"models": {"a": "a.onnx"}, "mistakes": {"fraud": {"none": written}}})
 
 
 def test_a_price_without_an_answer_is_refused_with_the_right_form() -> None:
-    with pytest.raises(ValueError, match=r"must name the true class, then the answer: \{fraud: \{none: 120 USD\}\}"):
+    with pytest.raises(ValueError, match=r"to the predicted class and its cost, such as \{fraud: \{none: 120 USD\}\}"):
         ProjectFile.model_validate({"models": {"a": "a.onnx"}, "mistakes": {"fraud": "120 USD"}})
 
 
@@ -41,9 +41,9 @@ def test_mistakes_are_on_the_bill_weighted_as_in_service(tmp_path: Path) -> None
     text = text.replace("timings: {", "timings: {fair: {core: {1: 0.0001, 8: 0.0002}}, ")
     text += "mistakes: {no: {a: 0.001 USD}}\n"
     (tmp_path / "coe.yaml").write_text(text)
-    with pytest.raises(InvalidInput, match=r"add `prevalence: \{'no': 0.5%\}` with the right share, or 50%"):
+    with pytest.raises(InvalidInput, match=r"add `prevalence: \{'no': 0.5%\}` with the true share, or 50%"):
         coe.open(tmp_path).check()
-    for shares, rule in (("{noo: 1%}", "names no class of the data"), ("{no: 1%, a: 1%}", "must add up to 1")):
+    for shares, rule in (("{noo: 1%}", "is not a class in the data"), ("{no: 1%, a: 1%}", "must add up to 1")):
         (tmp_path / "coe.yaml").write_text(f"{text}prevalence: {shares}\n")
         with pytest.raises(InvalidInput, match=rf"^{tmp_path}/coe.yaml: prevalence: {rule}"):
             coe.open(tmp_path).check()
@@ -55,6 +55,6 @@ def test_mistakes_are_on_the_bill_weighted_as_in_service(tmp_path: Path) -> None
     per_month = 730 * 3600 * 1000 * 0.01 * missed * 0.001
     assert check.as_dict()["mistakes_usd_per_month"] == pytest.approx(per_month)
     assert check.plan.cascade.members != ("large",), "a rare class may lose more than 3 of 100"
-    assert "Of that, mistakes cost $" in str(check)
-    assert "Mistakes, per hour" in str(check.plan)
+    assert "This includes $" in str(check)
+    assert "Misclassification cost per hour" in str(check.plan)
     assert "in service 0.01 of the queries are 'no'" in str(check.plan)

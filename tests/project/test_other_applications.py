@@ -92,7 +92,7 @@ def test_where_its_route_or_name_is_taken_the_message_has_the_line_to_write(
     serving(monkeypatch, first=cascade(plan("first")))
     told = place(found, plan("shop"))
     for part in (
-        "serves the project first, and it has the route /, which this one wants",
+        "serves the project first, and it already uses the route /",
         "write in coe.yaml: `service: {route_prefix: /shop}`",
         "write `name: first` there",
         f"coe up --replace --address {CLUSTER}",
@@ -100,7 +100,7 @@ def test_where_its_route_or_name_is_taken_the_message_has_the_line_to_write(
         assert part in told
     assert place(project(tmp_path / "second/shop", route="/shop"), plan("shop")) == "shop", "the line works"
     serving(monkeypatch, shop=stranger())
-    assert "the application shop, and it has the name shop, too" in place(found, plan("shop"))
+    assert "the application shop, and it is also named shop" in place(found, plan("shop"))
     assert "write in coe.yaml: `name: shop-2`" in place(found, plan("shop"))
     assert place(project(tmp_path / "third/shop", "shop-2"), plan("shop-2")) == "shop-2"
 
@@ -180,7 +180,7 @@ def test_up_ends_only_what_has_its_place_and_only_with_replace(tmp_path: Path, m
     monkeypatch.setattr(routes_deployment, "connected", lambda _: nullcontext())
     monkeypatch.setattr(applications, "end", steps.append)
     monkeypatch.setattr(routes_deployment, "change_to", lambda *_: steps.append("deploy"))
-    with pytest.raises(Unavailable, match="the application hello, and it has the route /"):
+    with pytest.raises(Unavailable, match="the application hello, and it already uses the route /"):
         kind_of(found).up(address=CLUSTER)
     assert not steps
     kind_of(found).up(address=CLUSTER, replace=True)

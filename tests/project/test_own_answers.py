@@ -279,7 +279,7 @@ def test_times_reach_a_pipeline_in_their_zone_however_a_request_writes_them(own:
 
 
 def test_offsets_of_summer_and_winter_in_a_csv_file_are_refused(own: Any) -> None:
-    with pytest.raises(InvalidInput, match=r"several offsets from UTC.*to_parquet"):
+    with pytest.raises(InvalidInput, match=r"several UTC offsets.*to_parquet"):
         project(*at_night(own, "Europe/Berlin")).predictions()
 
 
@@ -326,7 +326,7 @@ def test_an_answer_that_float32_changes_is_reported() -> None:
     train = pd.DataFrame({"a": [1.0] * 50 + [1.2] * 50, "b": 1.0})  # the split is at 1.1, which float32 rounds up
     model = lightgbm.LGBMClassifier(n_estimators=5, n_jobs=1, verbose=-1).fit(train, train.a > 1)
     rows = pd.DataFrame({"a": [1.1, *[1.0] * 100, *[1.2] * 100], "b": np.arange(201.0)})
-    assert "1 of 201 rows otherwise" in notes(project(saved(model, "m.txt"), rows, (rows.a > 1.1).astype(int)))
+    assert "own predict on 1 of 201 rows" in notes(project(saved(model, "m.txt"), rows, (rows.a > 1.1).astype(int)))
 
 
 def test_a_file_with_semicolons_and_decimal_commas_is_compared_too() -> None:
@@ -368,7 +368,7 @@ def test_the_remedy_for_sparse_training_data_gives_the_models_own_answers() -> N
 )
 def test_the_remedy_for_labels_from_one_gives_the_models_own_answers(write: Callable[[], str]) -> None:
     own = np.array(answers(project(file := write(), file="r.npz")), dtype=int)
-    with pytest.raises(InvalidInput, match="counts its classes from 0") as caught:
+    with pytest.raises(InvalidInput, match="numbers its classes from 0") as caught:
         project(file, labels=TRUTH + 1, file="r.npz").predictions()
     line = caught.value.problems[0].remedy.partition("m: ")[2]
     assert answers(project(line, labels=TRUTH + 1, file="r.npz")) == names(own + 1)

@@ -35,7 +35,7 @@ def answered(project: coe.Project, plan: Plan, name: str) -> None:
 def test_a_new_plan_does_not_forget_what_the_ones_before_it_cost(tmp_path: Path) -> None:
     (tmp_path / "coe.yaml").write_text("models: {small: small.onnx}\ndata: rows.csv\n")
     project = coe.open(tmp_path)
-    with pytest.raises(InvalidInput, match="has answered nothing yet"):
+    with pytest.raises(InvalidInput, match="has not answered any queries yet"):
         past_bills(project)
     first = case.plan()
     answered(project, first, "monday")
@@ -92,7 +92,7 @@ def test_a_bench_of_the_plan_before_is_not_credited_to_this_one(
     bench.bench(project, url="http://127.0.0.1:9")
     assert bills.report(project, benched=True).served.answered == 10
     answered(project, case.plan().model_copy(update={"name": "later"}), "tuesday")
-    with pytest.raises(InvalidInput, match="was of another plan than is served now; run: coe bench"):
+    with pytest.raises(InvalidInput, match="ran against a different plan than the one now served; run: coe bench"):
         bills.report(project, benched=True)
 
 
@@ -104,7 +104,7 @@ def test_the_sum_says_which_records_it_lacks(tmp_path: Path) -> None:
     written.write_text("".join(line for line in written.read_text().splitlines(keepends=True) if "earlier" not in line))
     assert past_bills(project)[0].served.answered == 11, "the hourly sums still have them"
     (project.cache.path(LEDGER) / "monday_00001.sums").unlink()
-    assert "monday: 1 records have been taken out of monday.jsonl." in render_history(past_bills(project))
+    assert "monday: 1 records were removed from monday.jsonl." in render_history(past_bills(project))
 
 
 def test_a_sum_never_lacks_a_bill_without_a_word(tmp_path: Path) -> None:
@@ -113,5 +113,5 @@ def test_a_sum_never_lacks_a_bill_without_a_word(tmp_path: Path) -> None:
     answered(project, case.plan(), "monday")
     (lost,) = project.cache.path("served").glob("*.yaml")
     lost.unlink()
-    with pytest.raises(InvalidInput, match="no longer that plan, so its bill is unknown"):
+    with pytest.raises(InvalidInput, match="that plan is missing, so its cost cannot be computed"):
         past_bills(project)

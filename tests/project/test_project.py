@@ -53,7 +53,7 @@ def test_nothing_is_made_twice(folder: Path) -> None:
 
 def test_another_load_only_places_the_models_again(folder: Path) -> None:
     edit(folder, "load: 2000/s", "load: 1900/s")
-    assert set(steps_of(folder)) <= {"search cascades", "place the models"}
+    assert set(steps_of(folder)) <= {"searching cascades", "optimizing the placement"}
 
 
 def test_a_plan_has_the_names_that_the_file_has_now(folder: Path) -> None:
@@ -72,7 +72,9 @@ def test_a_new_model_is_asked_alone(folder: Path) -> None:
     edit(folder, "  large:  models:large", "  large:  models:large\n  fourth: models:first")
     before = (folder / ".coe/predictions.npz").stat().st_mtime_ns
     asked: list[int] = []
-    coe.open(folder, lambda step, _done, total: asked.append(total) if step == "ask the models" else None).predictions()
+    coe.open(
+        folder, lambda step, _done, total: asked.append(total) if step == "running the models" else None
+    ).predictions()
     assert max(asked) == len(coe.open(folder).data)
     assert (folder / ".coe/predictions.npz").stat().st_mtime_ns > before
 
@@ -82,7 +84,7 @@ def test_changed_code_asks_its_models_again(folder: Path) -> None:
         pass
 
     def on_step(step: str, _done: int, _total: int) -> None:
-        if step == "ask the models":
+        if step == "running the models":
             raise AsksAgain
 
     (folder / "models.py").write_text((folder / "models.py").read_text() + "\n# changed\n")
@@ -96,7 +98,7 @@ def test_another_release_asks_the_models_that_run_here_again(folder: Path) -> No
     for entry in entries.values():
         entry["inputs"]["coe"] = "0.2.0"
     (folder / ".coe/made.json").write_text(json.dumps(entries))
-    assert "ask the models" in steps_of(folder)
+    assert "running the models" in steps_of(folder)
     assert steps_of(folder) == []
 
 
@@ -160,7 +162,7 @@ def test_cluster_files_replace_no_folder_of_yours(folder: Path, tmp_path: Path) 
     with pytest.raises(InvalidInput, match="project: would be overwritten"):
         write_cluster_files(coe.open(folder), tmp_path)
     assert (tmp_path / "project/notes.txt").read_text() == "mine"
-    with pytest.raises(InvalidInput, match="is the project's own folder; name another one"):
+    with pytest.raises(InvalidInput, match="is the project folder; choose another folder"):
         write_cluster_files(coe.open(folder), folder / "../" / folder.name)
 
 
@@ -207,7 +209,7 @@ def test_files_that_would_not_reach_the_machines_are_refused(folder: Path, tmp_p
     (folder / "../first.txt").write_text("weights")
     edit(folder, "models:first", '{function: "models:first", weights: ../first.txt}')
     with pytest.raises(
-        InvalidInput, match=r"coe.yaml: models.first: must be in the project's folder.*, got ../first.txt; move it"
+        InvalidInput, match=r"coe.yaml: models.first: must be in the project folder.*, got ../first.txt; move it"
     ):
         write_cluster_files(coe.open(folder), tmp_path / "cluster")
     assert not (tmp_path / "cluster").exists()
@@ -242,7 +244,7 @@ def test_one_model_is_served_alone_where_a_cascade_costs_as_much(folder: Path) -
     check = coe.open(folder).check(load="5/s")
     assert check.plan.cascade.members == ("large",)
     assert str(check).startswith("One model is enough: large alone costs")
-    assert "A cascade is certified, too, but costs no less at this load." in str(check)
+    assert "A cascade was also certified, but is not cheaper at this load." in str(check)
 
 
 @pytest.mark.parametrize(
@@ -252,7 +254,7 @@ def test_one_model_is_served_alone_where_a_cascade_costs_as_much(folder: Path) -
         (
             lambda made: (made / "looks.yaml").write_text("["),
             coe.Project.cascades,
-            "how often these labels have certified",
+            "how often these labels have been used for certification",
         ),
         (
             lambda made: (made / "served-plan.yaml").write_text("a: b"),
@@ -284,10 +286,10 @@ def test_times_that_the_file_states_take_the_place_of_estimates(folder: Path) ->
 
 def test_stated_times_of_unknown_models_and_machines_are_refused(folder: Path) -> None:
     edit(folder, "promise:", "timings: {frist: {CPU-c7i.large: {1: 2 ms}}}\npromise:")
-    with pytest.raises(InvalidInput, match=r"timings.frist: no model is called 'frist'; did you mean 'first'\?"):
+    with pytest.raises(InvalidInput, match=r"timings.frist: no model is named 'frist'; did you mean 'first'\?"):
         coe.open(folder)
     edit(folder, "frist: {CPU-c7i.large", "first: {H100")
-    with pytest.raises(InvalidInput, match=r"timings.first: is no accelerator of your machines.*H100.*CPU-c7i"):
+    with pytest.raises(InvalidInput, match=r"timings.first: is not an accelerator in `machines`.*H100.*CPU-c7i"):
         coe.open(folder).profiles()
 
 
@@ -310,15 +312,15 @@ def test_times_come_from_a_file_that_was_imported(folder: Path) -> None:
     assert found.find(known.member, known.accelerator) == new
     assert {p.member for p in found.profiles} == set(coe.open(folder).file.models)
     files.write(folder / "known.yaml", Profiles(profiles=(new.model_copy(update={"member": "another"}),)))
-    with pytest.raises(InvalidInput, match="timings: has no time of any of these models"):
+    with pytest.raises(InvalidInput, match="timings: has no timing for any of these models"):
         coe.open(folder).profiles()
 
 
 @pytest.mark.parametrize(
     ("written", "told"),
     [
-        ("{first: {core: {1: fast}}}", r"timings: must be a file, or times such as .*; look at first\.core\.1"),
-        ("{first: {T4: 8 ms}}", r"look at first\.T4"),
+        ("{first: {core: {1: fast}}}", r"timings: must be a file, or timings such as .*; check first\.core\.1"),
+        ("{first: {T4: 8 ms}}", r"check first\.T4"),
         ("profils.yaml", r"profils\.yaml: does not exist"),
     ],
 )

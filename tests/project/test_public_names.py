@@ -37,7 +37,7 @@ def test_answers_that_one_has_become_a_prediction_table() -> None:
         coe.predictions({"names": np.full(2000, "d")}, labels, rows)
     with pytest.raises(coe.InvalidInput, match=r"must be 2000 answers, or probabilities of shape \(2000, 3\)"):
         coe.predictions({"numbers": sure[:9]}, labels, rows)
-    with pytest.raises(coe.InvalidInput, match="rows: must be 2000, one for each label, got 1999"):
+    with pytest.raises(coe.InvalidInput, match="rows: must have length 2000, one row per label, got 1999"):
         coe.predictions({"numbers": sure}, labels, rows[1:])
 
 

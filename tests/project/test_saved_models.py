@@ -93,7 +93,7 @@ def test_a_pickled_pipeline_answers_as_its_predict_and_requests_may_have_unread_
     Path(file).write_bytes(pickle.dumps(PIPELINE)) if file == "m.sav" else joblib.dump(PIPELINE, file)
     opened = project(f"{{joblib: {file}}}")
     assert_answers(opened, PIPELINE.predict(REST), OBJECTS)
-    with pytest.raises(InvalidInput, match="customerId: is no column of the data"):
+    with pytest.raises(InvalidInput, match="customerId: is not a column of the data"):
         served(opened, [OBJECTS[0] | {"customerId": 1}])
 
 
@@ -124,9 +124,9 @@ def test_a_pickle_elsewhere_is_loaded_only_with_its_hash(name: str, tmp_path: Pa
     form = f'{{joblib: "{name}", sha256: {sha256("../m.pkl")}}}'
     assert offline(project(form)) == PIPELINE.predict(REST).tolist()
     joblib.dump(Marks(), "../m.pkl")
-    with pytest.raises(InvalidInput, match="must have the hash that `sha256` gives"):
+    with pytest.raises(InvalidInput, match="must match the hash in `sha256`"):
         offline(project(form))
-    with pytest.raises(InvalidInput, match="outside the project's folder.*sha256: HASH"):
+    with pytest.raises(InvalidInput, match="outside the project folder.*sha256: HASH"):
         offline(project(f'{{joblib: "{name}"}}'))
     assert not Path("ran").exists()
 
@@ -138,7 +138,7 @@ def test_another_version_of_scikit_learn_is_named(monkeypatch: pytest.MonkeyPatc
         patch.setattr(sklearn.base, "__version__", "1.2.2")
         joblib.dump(PIPELINE, "m.pkl", compress=3)
         joblib.dump(broken, "broken.pkl")
-    told = f"saved by scikit-learn 1.2.2, and {sklearn.__version__} is installed"
+    told = f"saved with scikit-learn 1.2.2, but {sklearn.__version__} is installed"
     assert told in " ".join(project("{joblib: m.pkl}")._prediction_notes())
     with pytest.raises(InvalidInput, match=told):
         offline(project("{joblib: broken.pkl}"))
@@ -153,7 +153,7 @@ def test_own_code_in_a_pickle_is_deployed_with_it(is_from_script: bool, monkeypa
     Path("m.pkl").write_bytes(content.replace(b"cown_steps\n", b"c__main__\n"))
     del sys.modules["own_steps"]
     if is_from_script:
-        with pytest.raises(InvalidInput, match=r"copy it into steps.py, and add `modules: \[steps\]`"):
+        with pytest.raises(InvalidInput, match=r"copy that code into steps.py, and add `modules: \[steps\]`"):
             offline(project("{joblib: m.pkl}"))
     opened = project("{joblib: m.pkl, modules: [own_steps]}" if is_from_script else "{joblib: m.pkl}")
     assert opened.pool.member("m").options["modules"] == ["own_steps"]
@@ -240,14 +240,14 @@ def test_a_function_gets_the_columns_that_it_names_and_may_return_one_probabilit
     assert_answers(opened, np.where(REST.a > 0, "stay", "leave"), REST[NUMBERS].to_dict("records"))
     with pytest.raises(InvalidInput, match="must be the probability of the second class.*expit"):
         offline(project('{function: "by_name:logit", columns: b}'))
-    with pytest.raises(InvalidInput, match="columns that the data do not have, got d"):
+    with pytest.raises(InvalidInput, match="columns that are missing from the data, got d"):
         offline(project('{function: "by_name:rule", columns: [d, a]}'))
 
 
 def test_one_of_several_texts_must_be_named() -> None:
     pd.read_csv("texts.csv").assign(title=TEXTS[:80]).to_csv("two.csv", index=False)
     model = make_pipeline(TfidfVectorizer(), LogisticRegression()).fit(TEXTS[:160], Y)
-    with pytest.raises(InvalidInput, match=r"got review, title; name it: `data: \{file: two.csv, text: review\}`"):
+    with pytest.raises(InvalidInput, match=r"got review, title; select one: `data: \{file: two.csv, text: review\}`"):
         offline(project(dumped(model), "two.csv"))
     assert_answers(project(dumped(model), "{file: two.csv, text: review}"), model.predict(TEXTS[160:]), TEXTS[160:])
 
@@ -262,7 +262,7 @@ def test_a_value_that_a_model_cannot_take_is_shown_with_line_and_column(
     joblib.dump(LogisticRegression().fit(X[NUMBERS], Y), "m.pkl")
     xgboost.XGBClassifier(n_estimators=2, n_jobs=1).fit(X[NUMBERS], CODES[:160]).save_model("m.ubj")
     ROWS.assign(c=cells).to_csv("rest.csv", index=False)
-    with pytest.raises(InvalidInput, match=f"^rest.csv:{line}: c: must be a number or a truth value.*got '{value}'"):
+    with pytest.raises(InvalidInput, match=f"^rest.csv:{line}: c: must be a number or a boolean.*got '{value}'"):
         offline(project(form))
 
 
@@ -292,7 +292,7 @@ def test_an_mlflow_folder_needs_its_kind_only_for_a_pickle(mlflow: Any) -> None:
         project(saved(mlflow, "sklearn", PIPELINE, serialization_format="skops")), PIPELINE.predict(REST), OBJECTS
     )
     assert not unagreed()
-    with pytest.raises(InvalidInput, match=r'holds a pickle.*write \{mlflow: "old"\}'):
+    with pytest.raises(InvalidInput, match=r'contains a pickle.*write \{mlflow: "old"\}'):
         offline(project(saved(mlflow, "sklearn", PIPELINE, "old", serialization_format="cloudpickle")))
     assert_answers(project("{mlflow: old}"), PIPELINE.predict(REST), OBJECTS)
     assert str(unagreed()) == "runs the pickle old/model.pkl"
@@ -367,7 +367,7 @@ def test_sagemakers_archive_is_unpacked() -> None:
     assert_answers(project("{sagemaker: model.tar.gz}"), PIPELINE.predict(REST), OBJECTS)
     assert not list(Path().rglob("xgboost-model"))
     Path("model.tar.gz").rename("../model.tar.gz")
-    with pytest.raises(InvalidInput, match="needs its hash"):
+    with pytest.raises(InvalidInput, match="its hash is required"):
         offline(project("{sagemaker: ../model.tar.gz}"))
     assert offline(project(f"{{sagemaker: ../model.tar.gz, sha256: {sha256('../model.tar.gz')}}}"))
 
@@ -375,7 +375,7 @@ def test_sagemakers_archive_is_unpacked() -> None:
 @pytest.mark.parametrize(("path", "content"), [("../../../outside", b"x"), ("{folder}/outside", b"x"), ("link", None)])
 def test_an_archive_writes_nothing_outside_its_folder(path: str, content: bytes | None, tmp_path: Path) -> None:
     packed({path.format(folder=tmp_path): content})
-    with pytest.raises(InvalidInput, match="must hold only files and folders, with paths inside"):
+    with pytest.raises(InvalidInput, match="must contain only files and folders, with paths inside"):
         offline(project("model.tar.gz"))
     assert not [*tmp_path.rglob("outside"), *tmp_path.rglob("link")]
 
@@ -406,7 +406,7 @@ def test_init_proposes_a_project_that_runs_and_loads_no_pickle() -> None:
     assert not Path("ran").exists()
     assert "the pickle models/pipe.pkl" in str(unagreed())
     assert coe.open(".").predictions().members == ("trees", "linear", "pipe")
-    with pytest.raises(InvalidInput, match="coe.yaml: is there already"):
+    with pytest.raises(InvalidInput, match="coe.yaml: already exists"):
         init(Path())
 
 
@@ -415,6 +415,6 @@ def test_init_agrees_to_nothing_in_a_folder_with_models_and_no_table(capsys: pyt
         table.unlink()
     joblib.dump(PIPELINE, "m.pkl")
     init(Path())
-    assert "has models but no table" in capsys.readouterr().err
+    assert "has models but no data file" in capsys.readouterr().err
     project("{joblib: m.pkl}", "points.csv")
     assert unagreed()

@@ -67,7 +67,7 @@ def test_a_whole_module_with_one_output(way: str, ending: Any) -> None:
         else:
             torch.jit.script(net).save("m.pt") if way == "script" else torch.save(net, "m.pt")
     file = "m.pt2" if way.startswith("export") else "m.pt"
-    with pytest.raises(InvalidInput, match=f"may run any code.*: {file}"):
+    with pytest.raises(InvalidInput, match=f"can run arbitrary code.*: {file}"):
         offline(project(file))
     assert_binary(f"{{{'pickle' if way == 'pickle' else 'torch'}: {file}}}")
 
@@ -93,7 +93,7 @@ def test_a_lightning_checkpoint_is_read_without_its_loss_and_runs_no_code() -> N
     assert_binary('{torch: "one_logit:net", weights: last.ckpt}')
     assert not Path("ran").exists()
     torch.save({"state_dict": weights | {"model.1.weight": torch.ones(1)}}, "more.ckpt")
-    with pytest.raises(InvalidInput, match="do not fit.*1.weight"):
+    with pytest.raises(InvalidInput, match="do not match.*1.weight"):
         offline(project('{torch: "one_logit:net", weights: more.ckpt}'))
 
 
@@ -115,7 +115,7 @@ def test_a_graph_with_one_output(shape: list[Any]) -> None:
     graph(shape, WEIGHT)
     assert_binary("m.onnx")
     graph(shape, WEIGHT, "Sigmoid")
-    with pytest.raises(InvalidInput, match="gives a probability.*output: probabilities"):
+    with pytest.raises(InvalidInput, match="but returns a probability.*output: probabilities"):
         offline(project("m.onnx"))
     assert_binary("{onnx: m.onnx, output: probabilities}")
 
@@ -158,7 +158,7 @@ def test_a_transformer_reads_a_pair_of_texts() -> None:
         )
     rows = pd.DataFrame({"hypothesis": second, "idx": range(12), "premise": first, "label": list("abc") * 4})
     rows.to_csv("pairs.csv", index=False)
-    with pytest.raises(InvalidInput, match=r"a pair of texts in the model's order: `text: \["):
+    with pytest.raises(InvalidInput, match=r"a text pair, in the model's order: `text: \["):
         offline(project("bert", "pairs.csv"))
     table = project("bert", "{file: pairs.csv, text: [premise, hypothesis]}").predictions()
     np.testing.assert_allclose(table.probs[:, 0], logits.softmax(dim=1), atol=1e-4)

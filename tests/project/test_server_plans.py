@@ -89,7 +89,7 @@ def test_dollars_worked_out_by_hand(tmp_path: Path, capsys: Capture) -> None:
     assert "It does not pay" in coe(capsys, "plan --what-if escalated=90% aws/g6e.xlarge=3")
     Path("old.json").write_text(text)
     project(tmp_path, machines="aws/p5.4xlarge", traffic=traffic, promise={"load": 5, "p99": "20 s"})
-    assert "allowed are 10%" in coe(capsys, "plan --against old.json --at-most 10%", 4)
+    assert "more than the allowed 10%" in coe(capsys, "plan --against old.json --at-most 10%", 4)
 
 
 def test_imported_runs_replace_the_estimate(tmp_path: Path, capsys: Capture) -> None:

@@ -34,9 +34,11 @@ def test_the_small_machine_that_would_lower_the_bill_is_named_with_it() -> None:
     plan = coe.plan(*inputs, Prices(offers=offers), work, reasons=False)
     assert plan.cascade.members == ("large",)
     said = with_a_small_machine(plan, *inputs, Prices(offers=offers), work)
-    assert re.search(r"small.* run on CPUs only, and every machine for models has a GPU\. With .*/cpu-node among", said)
+    assert re.search(
+        r"small.* run on CPUs only, but every instance type in `machines` has a GPU\. Adding .*/cpu-node would", said
+    )
     opened = Prices(offers=tuple(o.model_copy(update={"for_routers": False}) for o in offers))
     cheaper = monthly(coe.plan(*inputs, opened, work, reasons=False)).usd
     assert cheaper < monthly(plan).usd
-    assert f"it would be {dollars(cheaper)} a month instead of {dollars(monthly(plan).usd)}." in said
+    assert f"lower the cost to {dollars(cheaper)} a month from {dollars(monthly(plan).usd)}." in said
     assert with_a_small_machine(plan, *inputs, opened, work) == "", "there is a place for all"

@@ -142,7 +142,7 @@ def test_aws_commitments_and_spot_count_as_paid_and_later_hours_as_planned(tmp_p
     assert usd(found, kind="machines", source="ledger") == pytest.approx(4.68)
     assert usd(found, kind="addresses", source="estimate") == pytest.approx(0.015)
     assert usd(found, kind="control_plane", source="estimate") == pytest.approx(0.4)
-    assert "$4.68 are at the plan's prices" in " ".join(render_statement(found).split())
+    assert "$4.68 is billed at the plan's prices" in " ".join(render_statement(found).split())
     large = {"model": "large", "kind": "machines", "end_s": START_S + 7200}
     assert usd(found, **large) == pytest.approx(usd(statement(kind_of(own)), **large) * 2.0 / 3.6)
 
@@ -211,8 +211,8 @@ def test_a_focus_export_needs_its_tag_and_its_exchange_rate(tmp_path: Path) -> N
 def test_an_export_that_lacks_an_hour_gets_a_note_and_one_that_lacks_a_cost_is_refused(tmp_path: Path) -> None:
     own, path, rows = project(tmp_path), tmp_path / "cur.csv", aws_rows()
     path.write_text(as_csv(rows[1:]))
-    (note,) = (note for note in statement(kind_of(own), exports=[path]).notes if "every machine have the tag" in note)
-    assert note.startswith("g4dn.xlarge costs $2.16 before discounts, and $2.88 by the ledger.")
+    (note,) = (note for note in statement(kind_of(own), exports=[path]).notes if "every node is tagged" in note)
+    assert note.startswith("g4dn.xlarge costs $2.16 before discounts in the export, but $2.88 in the ledger.")
     path.write_text(as_csv([{**rows[0], "lineItem/UnblendedCost": ""}]))
     with pytest.raises(InvalidInput, match="cur.csv:2: lineItem/UnblendedCost"):
         statement(kind_of(own), exports=[path])
@@ -221,7 +221,7 @@ def test_an_export_that_lacks_an_hour_gets_a_note_and_one_that_lacks_a_cost_is_r
 def test_two_versions_of_a_month_are_refused(tmp_path: Path) -> None:
     for version in ("20261201T050000Z", "20261201T130000Z"):
         aws_export(tmp_path / "cur" / version, "csv.gz")
-    with pytest.raises(InvalidInput, match="would count twice"):
+    with pytest.raises(InvalidInput, match="would be counted twice"):
         statement(kind_of(project(tmp_path)), exports=[tmp_path / "cur"])
 
 

@@ -127,7 +127,7 @@ def test_the_range_of_dollars_is_that_of_plans_at_both_ends_of_the_error(tmp_pat
         ends.append(coe.monthly(given).usd)
     assert ends[0] < coe.monthly(opened.plan()).usd < ends[1]
     assert usd_range(opened.plan()) == pytest.approx(ends, rel=0.08)
-    assert "a month. To narrow that: coe plan --measure ADDRESS" in str(opened.check())
+    assert "a month. To narrow the range: coe plan --measure ADDRESS" in str(opened.check())
 
 
 @pytest.mark.usefixtures("runs")
@@ -159,7 +159,9 @@ def test_given_times_on_a_gpu_count_for_a_function_and_not_for_a_cpu_only_model(
     monkeypatch.setattr("coe.profiling.estimate.CPU_ONLY", ("callable",))
     opened = project(tmp_path / "trees", more=given)
     assert origins(opened.profiles()) == {CPU: "estimated"}
-    assert "timings: the times of large on T4 are not used, since it runs on CPUs only." in opened.check().warnings
+    assert (
+        "timings: the entry for large on T4 is ignored, because the model runs on CPUs only." in opened.check().warnings
+    )
 
 
 @pytest.mark.parametrize(("factor", "is_kept"), [(1.1, True), (4.0, False)], ids=["right", "wrong"])

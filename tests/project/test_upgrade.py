@@ -28,7 +28,7 @@ def test_answers_and_plan_are_made_again_but_timings_and_looks_stay(starter: Pat
     folder = Path(shutil.copytree(starter, tmp_path / starter.name))
     looks = (folder / ".coe" / LOOKS).read_bytes()
     mark_as_made_by_other_code(folder)
-    assert steps_of(folder) == ["ask the models", "place the models"]
+    assert steps_of(folder) == ["running the models", "optimizing the placement"]
     assert (folder / ".coe" / LOOKS).read_bytes() == looks
     assert steps_of(folder) == []
 

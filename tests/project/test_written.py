@@ -140,7 +140,7 @@ def test_a_missed_recall_guarantee_is_named(folder: Path) -> None:
     ("keys", "words"),
     [
         ({"cascade": [{"ask": "a", "answer_if": "all agree"}, "large"]}, r"cascade\[0\]: one model cannot disagree"),
-        ({"cascade": [{"ask": ["a", "b"], "answer_if": "3 agree"}, "large"]}, "quorum 3 is more than the 2"),
+        ({"cascade": [{"ask": ["a", "b"], "answer_if": "3 agree"}, "large"]}, "quorum 3 exceeds the tier's 2"),
         ({"cascade": [{"ask": ["a", "b", "c"], "answer_if": "2 agree"}, "large"]}, "always accepts with 2 classes"),
         ({"cascade": [{"ask": "a", "answer_if": "confidence > 0.9"}, "large"]}, "must be written like 'all agree'"),
         ({"cascade": [{"ask": "a", "answer_if": "confidence >= 90"}, "large"]}, r"threshold must be in \(0, 1\]"),
@@ -170,7 +170,7 @@ def test_a_written_placement_is_priced_beside_the_cheapest(folder: Path) -> None
     assert where["large"] == ("g6.xlarge", 2, 1.0)
     usd = USD_PER_MONTH["g4dn.xlarge"] + 2 * USD_PER_MONTH["g6.xlarge"] + USD_PER_MONTH["c6a.large"]
     assert check.as_dict()["usd_per_month"] == pytest.approx(usd)
-    assert "keeps its latency promise" in check.plan.simulated
+    assert "meets its latency SLO" in check.plan.simulated
     least = coe.monthly(project(folder, cascade=AGREE).plan()).usd
     assert check.placement().startswith(f"Your placement: ${usd:,.0f} a month. Cheapest: ${least:,.0f}, with ")
 
@@ -221,7 +221,7 @@ def test_a_cheaper_model_is_a_decision(folder: Path, capsys) -> None:
     assert re.search(
         r"is not certified\. .* accuracy is 9\d\.\d% \(large: 100\.0%\), and its recall of class '\w+' \d+%", text
     )
-    assert "The reference, large, has no price, since no plan for it keeps the latency promise" in text
+    assert "The reference, large, has no price, because no plan for it satisfies the latency SLO" in text
     assert run(["check", str(folder)]) == 0
     assert "next: choose in coe.yaml" in capsys.readouterr().err
     accuracy, cascade = re.search(r"write `accuracy: (.*?)` and `cascade: \[(.*?)\]`", text).groups()

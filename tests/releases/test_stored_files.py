@@ -141,14 +141,14 @@ def test_a_front_of_0_1_0_can_be_read_and_certifies_nothing() -> None:
     assert isinstance(front, Front)
     assert front.chosen.cost_per_1k < front.alone.cost_per_1k
     assert front.points[0].losses is None, "unknown, and not none"
-    with pytest.raises(InvalidInput, match="does not say which items its search saw.*search again: coe.search"):
+    with pytest.raises(InvalidInput, match="does not record which items its search used.*search again: coe.search"):
         coe.certify(front, table)
     again = coe.search(table, front.unit_cost, front.reference, front.epsilon)
     assert coe.certify(again, table).certificate is not None
 
 
 def test_gears_are_refused_with_what_took_their_place() -> None:
-    with pytest.raises(InvalidInput, match=r"gears are gone.*scaling: \{policy: reach\}.*promise: \{load"):
+    with pytest.raises(InvalidInput, match=r"gears were removed.*scaling: \{policy: reach\}.*promise: \{load"):
         coe.read(STORED / "0.1.0" / "gears.yaml")
 
 

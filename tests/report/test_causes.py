@@ -15,11 +15,11 @@ def calls(*, lost: float = 0, item_s: float = 0.03) -> list[CallsSeen]:
 @pytest.mark.parametrize(
     ("arriving", "seen", "cause", "command"),
     [
-        (180.2, calls(lost=50), "180 queries per second arrive, and 125 are planned", "coe plan --what-if load=181/s"),
+        (180.2, calls(lost=50), "the load is 180 queries/s (planned for 125)", "coe plan --what-if load=181/s"),
         (125, calls(lost=12), "12% of the calls of large on l4-node failed or were late", "coe doctor"),
-        (125, calls(item_s=0.06), "large on l4-node takes 60.0 ms for an item, and 30.0 ms were planned", "coe report"),
-        (125, calls(), "queries that come in bursts, or a busy machine", "coe simulate"),
-        (0, [], "queries that come in bursts, or a busy machine", "coe simulate"),
+        (125, calls(item_s=0.06), "large on l4-node takes 60.0 ms per item (planned: 30.0 ms)", "coe report"),
+        (125, calls(), "bursty traffic or an overloaded node", "coe simulate"),
+        (0, [], "bursty traffic or an overloaded node", "coe simulate"),
     ],
     ids=["load", "lost calls", "slow model", "bursts", "nothing seen"],
 )
@@ -32,4 +32,4 @@ def test_the_likeliest_cause_comes_first(arriving: float, seen: list[CallsSeen],
 def test_an_exception_of_a_model_is_the_cause_whatever_the_load() -> None:
     broken = CallsSeen("small", "t4-node", 100, lost=10, item_s=0.001, item_planned_s=0.001, raised="KeyError: 'age'")
     told = likely_cause(500, 125, [broken, *calls(lost=50)])
-    assert told == "Likely cause: small on t4-node raised KeyError: 'age'. Next: mend the model, then coe up"
+    assert told == "Likely cause: small on t4-node raised KeyError: 'age'. Next: fix the model, then run coe up"

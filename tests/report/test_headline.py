@@ -31,8 +31,8 @@ def said(of: Plan, rate_per_s: float) -> str:
     ("loads", "rate_per_s", "sentence"),
     [
         ((), 1.0, f"${ALONE_USD - PLANNED_USD:,.0f} a month saved (38%): $3,416 instead of $5,519 for large alone."),
-        ((), 0.0, "No queries come, and the machines cost $3,416 a month."),
-        ((), 0.1, "$3,416 a month paid. What one model alone would cost at this load is not known."),
+        ((), 0.0, "No traffic, but the nodes cost $3,416 a month."),
+        ((), 0.1, "$3,416 a month paid. The cost of a single model at this load is unknown."),
         (((0.2, 1.0, 1.0),), 0.1, "Nothing saved at this load: $3,416 a month paid, and large alone would cost $730."),
         (((0.2, 4.68, 4.68),), 0.1, "Nothing saved at this load: $3,416 a month either way."),
         (
@@ -52,7 +52,7 @@ def test_savings_hold_for_the_load_that_comes(
 def test_below_it_stand_the_planned_load_and_a_cheaper_plan() -> None:
     at_the_planned_load, smaller = below_headline(plan((0.2, 1.0, 1.0)), monthly(plan()), 0.1)
     assert at_the_planned_load == "At the planned load: $2,102 a month saved (38%)."
-    assert smaller == "Machines for up to 0.2 would cost $730 (load in coe.yaml)."
+    assert smaller == "A plan for 0.2 queries/s would cost $730 (set `load` in coe.yaml)."
     assert below_headline(plan(), monthly(plan()), 1.0) == ()
 
 
@@ -60,7 +60,7 @@ def test_a_slow_bench_leads_with_the_planned_load_and_real_traffic_does_not() ->
     slow = plan((0.2, 1.0, 1.0))
     assert verdict(slow, monthly(slow), 0.1, is_bench=True) == (
         "At the planned load of 1/s: $2,102 a month saved (38%): $3,416 instead of $5,519 for large alone.",
-        "This bench ran at 0.1/s. At that load a month costs $3,416, and large alone would cost $730.",
+        "This benchmark ran at 0.1 queries/s. At that load the service costs $3,416 a month, and large alone would cost $730.",
     )
     assert verdict(slow, monthly(slow), 0.1, is_bench=False)[0].startswith("Nothing saved at this load")
 

@@ -244,7 +244,7 @@ def test_a_router_is_compared_with_its_part_of_the_planned_load() -> None:
     answers: list[Record] = [Answer(str(n), t0 + n / 2, t0 + n / 2 + 0.1, 0, 0, 1.0, False) for n in range(119)]
     view = live_view(counted(answers, t0, plan.model_copy(update={"workload": work, "router": router})), t0 + 60)
     assert view.planned_rate_per_s == 1.0
-    assert view.alarms == ("1.98 answers per second in the last minute, and 1 planned.",)
+    assert view.alarms == ("Throughput in the last minute: 1.98 queries/s (planned for 1).",)
 
 
 def test_nothing_yet() -> None:
@@ -253,7 +253,7 @@ def test_nothing_yet() -> None:
     assert view.in_time is None
     assert [w.rate_per_s for w in view.windows] == [0, 0, 0]
     assert not view.alarms
-    with pytest.raises(InvalidInput, match="nothing has happened"):
+    with pytest.raises(InvalidInput, match="there are none yet"):
         report_so_far(running)
 
 
@@ -268,7 +268,7 @@ def test_nothing_yet() -> None:
     ids=["tier", "node type of a call", "node type", "answer's tier"],
 )
 def test_records_of_another_plan_are_refused(stranger: Record) -> None:
-    with pytest.raises(InvalidInput, match="must be of the plan"):
+    with pytest.raises(InvalidInput, match="must belong to the plan"):
         RunningTotals(case.plan(), 0.0).add(stranger, 1.0)
 
 
@@ -285,7 +285,7 @@ def test_where_a_tenth_got_no_answer_no_other_share_is_told() -> None:
     sure: list[Record] = [Answer(str(n), t0, t0 + 0.1, 0, 0, 1.0, False) for n in range(270)]
     lost: list[Record] = [Answer(f"l{n}", t0, t0 + 1, -1, MISSING_VOTE, 0.0, True, "failed") for n in range(30)]
     alarms = "\n".join(live_view(counted(sure + lost, t0), t0 + 2).alarms)
-    assert "30 of 300 queries of the last hour got no answer (10.0%)" in alarms
+    assert "30 of 300 queries in the last hour failed (10.0%)" in alarms
     assert "99%" not in alarms
 
 
@@ -295,11 +295,11 @@ def test_alarms_say_what_is_wrong() -> None:
     failed: list[Record] = [Answer("lost", t0, t0 + 1, -1, MISSING_VOTE, 0.0, True, "failed")]
     calls: list[Record] = [BatchRun(1, "large", "a100-node", 1.0, 1, t0, 0.5, "failed")]
     alarms = "\n".join(live_view(counted(slow + failed + calls, t0), t0 + 2).alarms)
-    cause = "Likely cause: 100 queries per second arrive, and 1 are planned. Next: coe plan --what-if load=101/s"
+    cause = "Likely cause: the load is 100 queries/s (planned for 1). Next: coe plan --what-if load=101/s"
     since = f", since {formatting.moment(t0)}. {cause}"
-    assert f"1 of 201 queries of the last hour got no answer (0.5%){since}" in alarms
-    assert f"99% of the last hour's queries were answered within 1.51 s, 1.01 s more than promised{since}" in alarms
-    assert "100 answers per second in the last minute, and 1 planned" in alarms
+    assert f"1 of 201 queries in the last hour failed (0.5%){since}" in alarms
+    assert f"The p99 latency in the last hour was 1.51 s, 1.01 s above the SLO{since}" in alarms
+    assert "Throughput in the last minute: 100 queries/s (planned for 1)" in alarms
     assert "1 of 1 calls of large on a100-node failed or were late" in alarms
     quiet: list[Record] = [Answer(str(n), t0 + n, t0 + n + 0.1, 0, 0, 1.0, False) for n in range(100)]
     assert not live_view(counted(quiet, t0), t0 + 100).alarms

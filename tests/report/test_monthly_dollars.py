@@ -23,7 +23,7 @@ def month(usd: float, **more: object) -> Monthly:
         (month(325), "Nothing saved: the cascade costs $325 a month, as does large alone."),
         (month(195, what="small"), "$130 a month saved (40%): $195 for small alone instead of $325 for large alone."),
         (month(325, is_single=True), "One model is enough: large alone costs $325 a month."),
-        (Monthly(usd=12.4), "$12.40 a month. No single model keeps these promises on these machines."),
+        (Monthly(usd=12.4), "$12.40 a month. No single model meets the requirements on these instance types."),
     ],
 )
 def test_the_sentence(found: Monthly, sentence: str) -> None:

@@ -184,7 +184,7 @@ def test_html_escapes_names(report: Report) -> None:
 
 def test_html_without_labels_and_baseline(bare: Report) -> None:
     page = Page(render_html(bare))
-    assert "No single model keeps these promises" in page.text
+    assert "No single model meets the requirements" in page.text
 
 
 # --- Plots ------------------------------------------------------------------------------------------------------------

@@ -99,7 +99,7 @@ def test_calls_that_early_decisions_saved_cost_nothing_and_are_counted_apart() -
     assert other.saved_items == 3
     assert other.model_copy(update={"saved_items": 0}) == one
     assert after.costs == before.costs
-    assert any(note.startswith("Early decisions saved 3 questions to members, about $") for note in after.notes)
+    assert any(note.startswith("Early decisions saved 3 model calls, about $") for note in after.notes)
 
 
 def test_queries_worked_out_by_hand() -> None:
@@ -127,9 +127,7 @@ def test_promises_are_judged_each_on_its_own() -> None:
     assert promise(result, "certificate") is True  # 1 of 10 does not contradict 5%: its interval starts at 0.3%
     assert promise(result, "answers") is True
     assert promise(result, "ledger") is True
-    assert (
-        next(p.observed for p in result.promises if p.name == "accuracy") == "10.00 points below, which may be chance"
-    )
+    assert next(p.observed for p in result.promises if p.name == "accuracy") == "10.00 points below (not significant)"
     assert result.missed == ()
     assert result.loss is not None
     assert result.loss.verdict == "not contradicted"
@@ -212,7 +210,7 @@ def test_the_single_models_fees_are_those_of_the_queries_that_came() -> None:
 def test_the_verdict_without_a_single_model_that_keeps_the_promises() -> None:
     result = report(plan=case.plan(baseline=False))
     assert result.against is None
-    assert "No single model keeps these promises" in result.verdict[0]
+    assert "No single model meets the requirements" in result.verdict[0]
 
 
 # --- The window -------------------------------------------------------------------------------------------------------
@@ -259,7 +257,7 @@ def test_more_nodes_than_planned_are_billed_and_noted() -> None:
     )
     result = report(records=more)
     assert result.cost("allocation").usd == pytest.approx(0.015)
-    assert any("2 nodes of t4-node were rented and 1 planned" in note for note in result.notes)
+    assert any("2 nodes of t4-node (1 planned)" in note for note in result.notes)
 
 
 def test_the_ledgers_price_is_billed_and_a_change_is_noted() -> None:
@@ -272,7 +270,7 @@ def test_the_ledgers_price_is_billed_and_a_change_is_noted() -> None:
     usd = {line.name: line.usd for line in (*result.usage_lines, *result.other_lines)}
     assert usd["tier 2: large on a100-node"] == pytest.approx(0.008)
     assert usd["idle: a100-node"] == pytest.approx(0.012)
-    assert any("a100-node was billed at $7.20 per hour and planned at $3.60" in note for note in result.notes)
+    assert any("a100-node was billed at $7.20 per hour (planned: $3.60)" in note for note in result.notes)
 
 
 def test_busier_than_rented_is_shown_and_noted() -> None:
@@ -280,7 +278,7 @@ def test_busier_than_rented_is_shown_and_noted() -> None:
     result = report(records=(*case.records(), extra))
     idle = next(line for line in result.other_lines if line.name == "idle: a100-node")
     assert idle.usd == pytest.approx(0.010 - 0.013)
-    assert any("busy for longer than it was rented" in note for note in result.notes)
+    assert any("exceeds its billed time" in note for note in result.notes)
 
 
 @pytest.mark.parametrize(
@@ -317,7 +315,7 @@ def test_failed_requests_break_the_promise_of_answers_and_say_nothing_about_the_
     result = report(bench=case.bench().model_copy(update={"answers": tuple(answers)}))
     assert (result.served.failed, result.served.answered) == (1, 9)
     assert (result.accuracy[0].accuracy, result.accuracy[0].items) == (pytest.approx(7 / 9), 9)
-    assert any("1 of 10 requests failed" in n and "the accuracy leaves them out" in n for n in result.notes)
+    assert any("1 of 10 requests failed" in n and "are excluded from the accuracy" in n for n in result.notes)
     assert result.latency is not None
     assert result.latency.observed_s is None  # 99% were not answered at all
     assert (promise(result, "latency"), promise(result, "answers")) == (False, False)
@@ -337,7 +335,7 @@ def test_a_run_without_answers_contradicts_no_certificate() -> None:
 
 def test_latencies_of_a_client_that_could_not_keep_up_carry_a_note() -> None:
     late = case.bench().model_copy(update={"late_p99_s": 0.4})
-    assert [n for n in report(bench=late).notes if "keep up: queries left up to 0.400 s late" in n]
+    assert [n for n in report(bench=late).notes if "keep up and sent queries up to 0.400 s late" in n]
     assert not [n for n in report().notes if "keep up" in n]
 
 

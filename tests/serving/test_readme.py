@@ -1,4 +1,4 @@
-"""The README's commands do what it says, as a newcomer types them."""
+"""The quickstart's commands do what it says, as a newcomer types them."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from coe.project.classifiers.bills import ESTIMATED
 
 ROOT = Path(__file__).parent.parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
+QUICKSTART = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8")
 
 
 def test_readme_and_contributing_name_the_commands_of_ci_and_make_knows_them() -> None:
@@ -56,9 +57,9 @@ for program, *words in json.load(sys.stdin):
 @pytest.mark.smoke
 @pytest.mark.serving
 def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
-    """Every line of the README's blocks; before the last one, `coe down`, an edit and `coe up` again. They are typed in a process
+    """Every line of the quickstart; before the last one, `coe down`, an edit and `coe up` again. They are typed in a process
     of its own, since this one may be connected to another cluster."""
-    install, *blocks = re.findall(r"```sh\n(.*?)```", README, flags=re.DOTALL)
+    install, *blocks = re.findall(r"```sh\n(.*?)```", QUICKSTART, flags=re.DOTALL)
     assert install.strip() == "pip install ."
     lines = [shlex.split(line, comments=True) for block in blocks for line in block.splitlines()]
     assert {words[0] for words in lines} == {"coe", "cd", "curl"}
@@ -89,14 +90,14 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
         )
         assert done.returncode == 0, done.stderr
         printed = dict(zip([" ".join(c[:2]) for c in commands], done.stdout.split("\0"), strict=False))
-        shown = re.search(r"```\n(About .*?)```", README, flags=re.DOTALL)
+        shown = re.search(r"```\n(About .*?)```", QUICKSTART, flags=re.DOTALL)
         assert " ".join(printed["coe check"].split()).startswith(" ".join(shown[1].split())), "on any machine"
         saving = re.search(r"\$\d+ a month saved \(\d+%\)", shown[1])[0]
         assert saving in " ".join(printed["coe report"].split())[:120], "at the planned load"
-        assert "answers. Live page: http://127.0.0.1:" in printed["coe up"]
+        assert "is ready. Dashboard: http://127.0.0.1:" in printed["coe up"]
         assert '"answer":"inside"' in printed[f"curl localhost:{port}/predict"]
-        assert " right; half within" in printed["coe bench"]
-        assert "Where the dollars went" in printed["coe report"]
+        assert re.search(r"accuracy [\d.]+%; latency p50", printed["coe bench"])
+        assert "Cost breakdown" in printed["coe report"]
         assert ESTIMATED in " ".join(done.stdout.split())
         assert not re.search("starting beside|restarting", done.stderr), "another load restarts nothing"
         state = local_cluster.current(folder / ".coe")

@@ -58,7 +58,7 @@ CASES: list[tuple[str, dict[str, Any], str]] = [
         "tiers[0].quorom: is not a known key; did you mean 'quorum'?",
     ),
     ("unknown key on top", edited(CASCADE, "tires", []), "tires: is not a known key; did you mean 'tiers'?"),
-    ("quorum too high", edited(CASCADE, "tiers.0.quorum", 3), "tiers[0]: quorum 3 is more than the 2 members"),
+    ("quorum too high", edited(CASCADE, "tiers.0.quorum", 3), "tiers[0]: quorum 3 exceeds the tier's 2 models"),
     ("quorum one", edited(CASCADE, "tiers.0.quorum", 1), "tiers[0]: quorum 1 always accepts"),
     ("quorum as share", edited(CASCADE, "tiers.0.quorum", 0.67), "tiers[0].quorum: input should be a valid integer"),
     ("no gate", edited(CASCADE, "tiers.0.quorum", ...), "tiers[0] always accepts, so tiers[1] is never reached"),
@@ -88,7 +88,7 @@ CASES: list[tuple[str, dict[str, Any], str]] = [
     (
         "name",
         edited(CASCADE, "tiers.0.members", ["\u6a21\u578b"]),
-        "members[0]: may have letters a to z, digits and _ . + - /",
+        "members[0]: may contain only ASCII letters, digits and _ . + - /",
     ),
     (
         "name is shown",
@@ -97,7 +97,11 @@ CASES: list[tuple[str, dict[str, Any], str]] = [
     ),
     ("other currency", {**prices(), "currency": "EUR"}, "currency: must be 'USD', got \"EUR\""),
     ("wrong version", {**CASCADE, "version": 0}, "version: must be 1, got 0"),
-    ("newer version", {**CASCADE, "version": 2}, "newer release of coe: this one reads up to version 1, got version 2"),
+    (
+        "newer version",
+        {**CASCADE, "version": 2},
+        "newer release of coe; this release reads up to version 1, got version 2",
+    ),
 ]
 
 
@@ -137,7 +141,7 @@ def test_every_mistake_of_a_file_is_reported_at_once_with_its_line(tmp_path: Pat
         ("\x7fELF", "is not valid YAML"),
         ("kind: cascade\nversion: 1\ntiers: &a [*a]\n", "is no file of ours, got maximum recursion depth"),
         ("kind: cascade\nversion: " + "9" * 5000, "is no file of ours, got Exceeds the limit"),
-        ("kind: cascade\nname: !!set {a}\n", "holds a value that is none of ours"),
+        ("kind: cascade\nname: !!set {a}\n", "contains an unsupported value"),
         ("kind: [cascade]\n", "must be a file of kind cascade"),
     ],
     ids=[
@@ -275,7 +279,7 @@ def test_unusable_predictions_are_refused_with_item_and_member(changes: dict[str
 def test_members_must_have_answered_the_same_items() -> None:
     table = factories.table(n=40)
     with pytest.raises(
-        InvalidInput, match=r"answers must have shape \(40, 4\), got \(39, 4\); all members need the same"
+        InvalidInput, match=r"answers must have shape \(40, 4\), got \(39, 4\); all models need the same"
     ):
         type(table)(table.members, table.classes, table.items, table.labels, table.splits, table.answers[:39])
 
@@ -322,9 +326,9 @@ def header(**changes: Any) -> np.ndarray:
         ({"header": header(version=2)}, "newer release of coe"),
         ({"header": header(members=None)}, "header.members: must be a list of names, got null"),
         ({"header": header(classes=[1, 2])}, "header.classes: must be a list of names"),
-        ({"labels": np.array([0.5])}, r"labels: must hold class indices \(whole numbers\), got float64"),
-        ({"answers": np.array([["0"]])}, r"answers: must hold class indices \(whole numbers\), got <U1"),
-        ({"probs": np.array([[[1, 0]]])}, "probs: must hold probabilities"),
+        ({"labels": np.array([0.5])}, r"labels: must contain class indices \(integers\), got float64"),
+        ({"answers": np.array([["0"]])}, r"answers: must contain class indices \(integers\), got <U1"),
+        ({"probs": np.array([[[1, 0]]])}, "probs: must contain probabilities"),
     ],
 )
 def test_an_npz_that_is_nearly_a_prediction_table(tmp_path: Path, arrays: dict[str, Any], message: str) -> None:
@@ -447,7 +451,7 @@ def no_calibration(splits: np.ndarray) -> np.ndarray:
 
 TROUBLES: list[tuple[str, str, Change, int, str]] = [
     ("unknown key", "plan", in_file("workload.yaml", "latency_ms", 5), 2, "latency_ms: is not a known key"),
-    ("quorum too high", "calibrate", in_file("cascade.yaml", "tiers.0.quorum", 4), 2, "quorum 4 is more than the 3"),
+    ("quorum too high", "calibrate", in_file("cascade.yaml", "tiers.0.quorum", 4), 2, "quorum 4 exceeds the tier's 3"),
     (
         "a tier that never accepts",
         "calibrate",
@@ -467,7 +471,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         "calibrate",
         in_two_classes,
         2,
-        "tiers[0]: quorum 2 of 3 members always accepts with 2 classes",
+        "tiers[0]: quorum 2 of 3 models always accepts with 2 classes",
     ),
     ("no profile, searching", "search", without_profiles_of("large"), 2, "profiles: large: has no profile on any"),
     ("no profile, planning", "plan", without_profiles_of("large"), 2, "profiles: large: has no profile on any"),
@@ -476,7 +480,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         "calibrate",
         in_file("cascade.yaml", "tiers.1.members", ["huge"]),
         2,
-        "predictions: no predictions of huge; ask them about these items, too",
+        "predictions: no predictions for huge; run these models on the same items",
     ),
     (
         "no such reference",
@@ -485,13 +489,13 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         2,
         "'huge' is not in the predictions; known: small, middle, other, large",
     ),
-    ("not in the pool", "plan", in_file("pool.yaml", "members.3.name", "huge"), 2, "no member is called 'large'"),
+    ("not in the pool", "plan", in_file("pool.yaml", "members.3.name", "huge"), 2, "no model is named 'large'"),
     (
         "mismatched items",
         "calibrate",
         in_arrays(answers=lambda a: a[:-1]),
         2,
-        "answers must have shape (4000, 4), got (3999, 4); all members need the same items",
+        "answers must have shape (4000, 4), got (3999, 4); all models need the same items",
     ),
     (
         "NaN",
@@ -509,7 +513,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         "calibrate",
         in_arrays(labels=one_class),
         2,
-        "the calibration split must hold at least two classes, got only 'class-3'",
+        "the calibration split must contain at least two classes, got only 'class-3'",
     ),
     ("negative price", "plan", in_file("prices.yaml", "offers.1.usd_per_hour", -1), 2, "must be >= 0, got -1"),
     (
@@ -520,7 +524,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         "offers[1].usd_per_hour: is missing",
     ),
     (
-        "no such node type",
+        "no such instance type",
         "plan",
         in_file("workload.yaml", "router_node_type", "huge"),
         2,
@@ -536,7 +540,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         "plan",
         in_arrays(labels=lambda y: np.roll(y, 1)),
         2,
-        "the predictions changed after it was certified on them",
+        "the predictions have changed since it was certified on them",
     ),
     (
         "certificate of other tiers",
@@ -552,9 +556,9 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         2,
         "has no certificate",
     ),
-    ("too fast", "plan", in_file("workload.yaml", "latency_s", 0.001), 3, "the latency promise of 0.001 s"),
-    ("too many", "plan", in_file("workload.yaml", "rate_per_s", 1e7), 3, "would make a plan possible"),
-    ("too exact", "calibrate", in_file("workload.yaml", "max_accuracy_loss", 1e-4), 5, "cannot be claimed at 95%"),
+    ("too fast", "plan", in_file("workload.yaml", "latency_s", 0.001), 3, "the latency SLO of 0.001 s"),
+    ("too many", "plan", in_file("workload.yaml", "rate_per_s", 1e7), 3, "would make a plan feasible"),
+    ("too exact", "calibrate", in_file("workload.yaml", "max_accuracy_loss", 1e-4), 5, "cannot be certified at 95%"),
 ]
 
 

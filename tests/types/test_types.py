@@ -45,7 +45,7 @@ def test_the_bar_is_what_the_score_must_reach(tier: Tier, bar: float) -> None:
         ({"quorum": 1}, "always accepts"),
         ({"rule": "score", "threshold": 0.0}, "always accept"),
         ({"rule": "score", "threshold": 1.2}, "never accept"),
-        ({"members": ("a", "a")}, "the same answer twice"),
+        ({"members": ("a", "a")}, "gives the same answer"),
         ({"members": ()}, "at least 1"),
         ({"quorum": 2.5}, "integer"),
     ],
@@ -138,7 +138,7 @@ def test_splits_part_the_table() -> None:
 
 
 def test_outputs_that_disagree_are_refused() -> None:
-    with pytest.raises(ValueError, match="disagree on items or members"):
+    with pytest.raises(ValueError, match="differ in the number of items or models"):
         Outputs(np.zeros((3, 2), dtype=np.int64), np.zeros((3, 1, 4), dtype=np.float32))
 
 
@@ -173,7 +173,7 @@ def test_times_and_lists_that_contradict_themselves_are_refused() -> None:
     with pytest.raises(ValidationError, match="below latency_p50_s"):
         BatchTiming(batch_size=1, latency_p50_s=0.2, latency_p99_s=0.1)
     profile = factories.profile("small", "T4", 0.001)
-    with pytest.raises(ValidationError, match="rising batch sizes"):
+    with pytest.raises(ValidationError, match="increasing batch sizes"):
         factories.profile("small", "T4", 0.001).model_validate(
             {**profile.model_dump(), "timings": profile.timings[::-1]}
         )
@@ -184,7 +184,7 @@ def test_times_and_lists_that_contradict_themselves_are_refused() -> None:
 
 
 def test_names_that_are_not_there_are_answered_with_those_that_are() -> None:
-    with pytest.raises(InvalidInput, match="no member is called 'tiny'; the pool has: small, middle"):
+    with pytest.raises(InvalidInput, match="no model is named 'tiny'; the pool has: small, middle"):
         factories.pool().member("tiny")
     with pytest.raises(InvalidInput, match="no offer has node_type 'tpu'; known: cpu-node"):
         factories.prices().offer("tpu")
