@@ -100,10 +100,10 @@ def baseline_noun(best: Placed, baseline: Placed, certified: Set[tuple[Tier, ...
         is_uncertified=is_uncertified,
         note=(
             f"{member} alone{' (uncertified)' if is_uncertified else ''} costs "
-            f"${theirs.usd_per_hour_allocation:.3f} per hour rented, "
-            f"${theirs.usd_per_hour_usage:.3f} used. The cascade "
-            f"{_saving(ours.usd_per_hour_allocation, theirs.usd_per_hour_allocation)} rented and "
-            f"{_saving(ours.usd_per_hour_usage, theirs.usd_per_hour_usage)} used."
+            f"${theirs.usd_per_hour_allocation:.3f} per hour "
+            f"(usage cost ${theirs.usd_per_hour_usage:.3f}). By allocation cost, the cascade "
+            f"{_saving(ours.usd_per_hour_allocation, theirs.usd_per_hour_allocation)}; by usage cost, it "
+            f"{_saving(ours.usd_per_hour_usage, theirs.usd_per_hour_usage)}."
         ),
     )
 

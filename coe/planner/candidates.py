@@ -113,7 +113,7 @@ class Placed(Candidate):
     def in_dollars(self) -> str:
         """Both bases in words, and the price of mistakes."""
         mistakes = f", and ${self.mistakes_usd_per_hour:.3f} for mistakes" if self.mistakes_usd_per_hour else ""
-        return f"${self.usd_per_hour:.3f} per hour rented (${self.cost.usd_per_hour_usage:.3f} used){mistakes}"
+        return f"${self.usd_per_hour:.3f} per hour (usage cost ${self.cost.usd_per_hour_usage:.3f}){mistakes}"
 
 
 def candidate(cascade: Cascade, inputs: PlanningInputs) -> Candidate:
@@ -250,7 +250,7 @@ def place_one(
 
 
 def _too_dear(incumbent_usd_per_hour: float) -> str:
-    return f"costs more than ${incumbent_usd_per_hour:.3f} per hour, or no placement meets the constraints"
+    return f"costs more than ${incumbent_usd_per_hour:.3f} per hour, or no placement meets the requirements"
 
 
 def _place(of: Candidate, incumbent_usd_per_hour: float, remaining: Remaining | None) -> Placed | str:
@@ -265,7 +265,7 @@ def _place(of: Candidate, incumbent_usd_per_hour: float, remaining: Remaining | 
     if solution is None and incumbent_usd_per_hour < float("inf"):
         return _too_dear(incumbent_usd_per_hour)
     if solution is None:
-        return "no placement meets the constraints"
+        return "no placement meets the requirements"
     if broken := check(of.problem, solution):
         raise Unavailable(f"the solver's placement of {of.cascade.in_words} is invalid: {'; '.join(broken)}")
     placed = Placed(of.cascade, of.stats, of.problem, solution, workload=of.workload)
@@ -320,7 +320,7 @@ def _why_impossible(problem: PlacementProblem) -> str:
     if problem.latency_s < least_s < math.inf:
         enough = rounded_up(least_s - 1e-9)  # the search allows this much more
         return f"needs a latency SLO of at least {enough} s instead of {problem.latency_s:g} s"
-    return "no placement meets the constraints"
+    return "no placement meets the requirements"
 
 
 def dispatch_variants(cascade: Cascade) -> Iterator[Cascade]:

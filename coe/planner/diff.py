@@ -51,17 +51,17 @@ def diff(before: Plan, after: Plan, names: tuple[str, str] = ("before", "after")
 def _dollars(before: Plan, after: Plan) -> Iterator[PlanChange]:
     """Both bases, a month and per million queries."""
     for key, times, words in (
-        ("usd_per_hour_allocation", HOURS_PER_MONTH, "rented, per month"),
-        ("usd_per_hour_usage", HOURS_PER_MONTH, "used, per month"),
-        ("usd_per_1k_allocation", 1000, "rented, per million queries"),
-        ("usd_per_1k_usage", 1000, "used, per million queries"),
+        ("usd_per_hour_allocation", HOURS_PER_MONTH, "allocation cost per month"),
+        ("usd_per_hour_usage", HOURS_PER_MONTH, "usage cost per month"),
+        ("usd_per_1k_allocation", 1000, "allocation cost per million queries"),
+        ("usd_per_1k_usage", 1000, "usage cost per million queries"),
     ):
         old, new = times * getattr(before.cost, key), times * getattr(after.cost, key)
         yield PlanChange(words, f"${old:,.2f}", f"${new:,.2f}", new / old - 1 if old else None)
     if before.stats.mistakes_usd is not None or after.stats.mistakes_usd is not None:
         old, new = (1e6 * (plan.stats.mistakes_usd or 0.0) for plan in (before, after))
         yield PlanChange(
-            "mistakes, per million queries", f"${old:,.2f}", f"${new:,.2f}", new / old - 1 if old else None
+            "cost of mistakes per million queries", f"${old:,.2f}", f"${new:,.2f}", new / old - 1 if old else None
         )
 
 
@@ -136,9 +136,9 @@ def as_text(found: PlanDiff) -> str:
 def _sections(found: PlanDiff) -> Iterator[tuple[str, tuple[PlanChange, ...]]]:
     for title, changes in (
         ("Dollars", found.dollars),
-        ("Rented", found.lines),
+        ("Allocation cost", found.lines),
         ("Deployments", found.placements),
-        ("Targets and cascade", found.promises),
+        ("Guarantees, SLOs and cascade", found.promises),
     ):
         if changes:
             yield title, changes

@@ -120,7 +120,7 @@ def test_a_diff_adds_up() -> None:
         after.cost.usd_per_1k_allocation / before.cost.usd_per_1k_allocation - 1
     )
     assert any(c.what == "load" and (c.before, c.after) == ("50/s", "400/s") for c in found.promises)
-    assert "rented, per month" in as_text(found)
+    assert "allocation cost per month" in as_text(found)
     same = diff(before, before)
     assert not same.lines
     assert not same.placements
