@@ -1,12 +1,12 @@
-"""A cascade with scikit-learn's conventions: from estimators and labelled rows to a certified cascade in one `fit`.
+"""A scikit-learn estimator that trains, searches and certifies a cascade in one `fit`.
 
     model = coe.CascadeClassifier([ridge, forest], max_loss=0.01).fit(X, y)
     print(model.certificate_)
     model.predict(X_new)
     model.save("my-cascade")              # a folder for `coe.open`, `coe check` and `coe up`
 
-Estimators are trained on one part of the rows. Cascades of them are searched on a second part, and the best is certified on a
-third, with the same functions that the command line uses.
+The rows are split three ways. The estimators are trained on the training split, cascades are searched on the calibration split,
+and the best one is certified on the certification split, with the same functions that the command line uses.
 """
 
 from __future__ import annotations
@@ -83,54 +83,49 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.\-]*")
 
 
 class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  # scikit-learn has no types
-    """A classifier that asks cheap estimators first, and expensive ones only about rows on which the cheap ones are not sure.
+    """A scikit-learn classifier that runs cheap estimators first and escalates uncertain rows to expensive ones.
 
-    `fit` finds the cheapest cascade that is certified to lose at most `max_loss` accuracy against the reference. Where there is
-    none, or too few rows for a certificate, it warns, the reference answers alone, and `certificate_` is None.
+    `fit` finds the cheapest cascade whose accuracy is certified to be at most `max_loss` below the reference model's
+    (see `coe.certify` for the procedure). If there is none, or there are too few rows for a certificate, `fit` warns,
+    the reference model answers every row, and `certificate_` is None.
 
-    Parameters
-    ----------
-    estimators : list of classifiers, or of (name, classifier); or one fitted classifier
-        They are cloned and trained, and may be pipelines. Those that stay as they were fitted (`FrozenEstimator`, ``prefit``)
-        get a warning: the certificate holds only if `fit` gets no row that they were trained on. With one fitted classifier,
-        ``fit(X)`` needs no `y`: it trains cheap students on that model's answers.
-    max_loss : float
-        Accuracy that may be lost against the reference; 0.01 is one percentage point. Without `y`, the share of rows on
-        which the answer may differ from the model's.
-    max_class_loss : float, or mapping of labels to floats, optional
-        The most by which the share that is found of a class may be below the reference's: for every class, or for those named.
-        It is certified with the accuracy, which says little about a rare class.
-    costs : mapping of names to US dollars per call, optional
-        By default the time counts that each estimator takes on this machine. It differs a little from run to run: give costs for
-        results that repeat.
-    reference : str
-        Name of the estimator to compare with; ``best`` is the most accurate one.
-    confidence : float
-        Of the certificate.
-    random_state : int, RandomState or None
-        Draws the rows to train, search and certify on.
+    Args:
+        estimators: A list of classifiers or of (name, classifier) pairs, which may be pipelines. They are cloned and
+            trained. Estimators that stay as they were fitted (`FrozenEstimator`, ``prefit``) cause a warning, because
+            the certificate is valid only if `fit` receives none of their training rows. Alternatively, one fitted
+            classifier: ``fit(X)`` then needs no `y`, and distills cheap students from that model's predictions.
+        max_loss: The largest allowed drop in accuracy relative to the reference model; 0.01 is one percentage point.
+            Without `y`, the largest allowed fraction of rows on which the cascade disagrees with the fitted model.
+        max_class_loss: The largest allowed drop in recall relative to the reference model: one number for every class,
+            or a mapping from labels to numbers. It is certified together with accuracy, which says little about a rare
+            class.
+        costs: A mapping from estimator names to US dollars per call. By default, the cost of an estimator is its
+            measured time on this machine. Timings vary slightly between runs, so pass costs for reproducible results.
+        reference: The name of the estimator to compare with. ``"best"`` selects the most accurate one.
+        confidence: The confidence level of the certificate.
+        random_state: An int, a `RandomState` or None. It controls the split into training, calibration and
+            certification rows, and seeds the estimators that have no `random_state` set.
 
-    Attributes
-    ----------
-    cascade_ : who is asked, and when the answer counts.
-    certificate_ : what is certified; `explain()` says it in a sentence.
-    cost_, reference_cost_ : of 1,000 rows, by the cascade and by the reference alone; in seconds where no costs were given.
-    named_estimators_ : the trained estimators by name.
-    classes_ : the labels, sorted.
+    Attributes:
+        cascade_: The selected `Cascade`: the estimators of each tier, and the rule by which the tier answers.
+        certificate_: The certified guarantee, or None. Its `explain()` states it in a sentence.
+        cost_: The cascade's cost per 1,000 rows: in US dollars, or in seconds if `costs` was not given.
+        reference_cost_: The cost of the reference model alone, in the same unit.
+        named_estimators_: The trained estimators, by name.
+        classes_: The sorted class labels.
 
-    Examples
-    --------
-    >>> from sklearn.datasets import make_classification
-    >>> from sklearn.linear_model import LogisticRegression
-    >>> from sklearn.neighbors import KNeighborsClassifier
-    >>> X, y = make_classification(3000, n_informative=10, random_state=0)
-    >>> pairs = [("linear", LogisticRegression()), ("neighbours", KNeighborsClassifier())]
-    >>> costs = {"linear": 0.00001, "neighbours": 0.0002}
-    >>> model = coe.CascadeClassifier(pairs, max_loss=0.02, costs=costs, random_state=0).fit(X, y)
-    >>> model.cascade_.in_words
-    'linear, then neighbours'
-    >>> model.cost_ < model.reference_cost_
-    True
+    Examples:
+        >>> from sklearn.datasets import make_classification
+        >>> from sklearn.linear_model import LogisticRegression
+        >>> from sklearn.neighbors import KNeighborsClassifier
+        >>> X, y = make_classification(3000, n_informative=10, random_state=0)
+        >>> pairs = [("linear", LogisticRegression()), ("neighbours", KNeighborsClassifier())]
+        >>> costs = {"linear": 0.00001, "neighbours": 0.0002}
+        >>> model = coe.CascadeClassifier(pairs, max_loss=0.02, costs=costs, random_state=0).fit(X, y)
+        >>> model.cascade_.in_words
+        'linear, then neighbours'
+        >>> model.cost_ < model.reference_cost_
+        True
     """
 
     cascade_: Cascade
@@ -168,13 +163,20 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     # --- Training -----------------------------------------------------------------------------------------------------
 
     def fit(self, X: Any, y: Any = None, groups: Any = None) -> Self:  # noqa: N803  # scikit-learn's name
-        """Train the estimators, search the cascades of them, and certify the cheapest that is good enough.
+        """Train the estimators, search their cascades, and certify the cheapest one that meets the guarantee.
 
-        y : array-like of shape (n_samples,), optional
-            The labels. Without them `estimators` must be one fitted classifier, and X should be new to it.
-        groups : array-like of shape (n_samples,), optional
-            The group of each row, such as its patient, where rows are not independent. Each group is used for only one of
-            training, search and certificate, and the certificate holds for new groups.
+        Args:
+            X: The input rows, as a dense array-like or a DataFrame.
+            y: The labels, of shape (n_samples,). Without labels, `estimators` must be one fitted classifier, and `X`
+                should not contain its training rows.
+            groups: The group of each row, such as a patient id, of shape (n_samples,). Pass it if rows are not
+                independent. Each group is assigned to a single split, and the certificate then applies to new groups.
+
+        Returns:
+            The fitted classifier.
+
+        Raises:
+            ValueError: If a parameter or the data is invalid.
         """
         named = self._checked()
         self._is_label_free = (
@@ -395,13 +397,27 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     # --- Prediction ---------------------------------------------------------------------------------------------------
 
     def predict(self, X: Any) -> NDArray[Any]:  # noqa: N803
-        """The class of each row. Later tiers are only asked about rows that earlier ones pass on."""
+        """Predict the class of each row. Later tiers run only on the rows that earlier tiers escalate.
+
+        Args:
+            X: The input rows, with the same features as in `fit`.
+
+        Returns:
+            The predicted labels, of shape (n_samples,).
+        """
         answer, _ = self._answers(X)
         return self.classes_[answer]
 
     def predict_proba(self, X: Any) -> NDArray[np.float64]:  # noqa: N803
-        """(rows, classes): mean probabilities of the estimators whose answer counted. The answer's is the largest, unless
-        one of them has a decision threshold."""
+        """Predict class probabilities, averaged over the estimators that voted in the answering tier.
+
+        Args:
+            X: The input rows, with the same features as in `fit`.
+
+        Returns:
+            An array of shape (n_samples, n_classes), in the order of `classes_`. The predicted class has the largest
+            probability, unless one of these estimators has a decision threshold.
+        """
         _, probs = self._answers(X)
         return probs
 
@@ -444,12 +460,21 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     # --- Service ------------------------------------------------------------------------------------------------------
 
     def save(self, folder: str | Path) -> Path:
-        """Write a folder that `coe.open` reads and `coe up` serves: coe.yaml, the estimators, and the rows held back from them.
+        """Write a project that `coe.open` reads and `coe up` serves: coe.yaml, the estimators and the held-out rows.
 
-        An existing coe.yaml that names these estimators and their rows is kept, with the promises in it. The project searches
-        again, by dollars, and its certificate takes into account that `fit` has read the same labels. Raises `InvalidInput` where
-        no rows were held back, where a cell is no number, text or date, and where an existing coe.yaml names other rows: the
-        estimators may have been trained on them.
+        An existing coe.yaml that lists these estimators and rows is kept, including its `promise` key. The project
+        repeats the search with costs in dollars, and its certificate accounts for the test that `fit` already ran on
+        the same labels.
+
+        Args:
+            folder: The project folder. It is created if necessary.
+
+        Returns:
+            The path of the folder.
+
+        Raises:
+            InvalidInput: If no rows were held out, if a cell is not a number, text or date, or if an existing coe.yaml
+                lists different models, groups or rows. The estimators may have been trained on other rows.
         """
         check_is_fitted(self)
         if self._held_back is None:

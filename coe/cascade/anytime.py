@@ -86,7 +86,19 @@ def upper_bound(hits: int, draws: int, delta: float, prior: Prior = RARE, known:
 
 @dataclass(frozen=True)
 class Bounds:
-    """Both bounds after some looks. Each holds with 1-delta at all times at once, so the tightest so far holds, too."""
+    """An anytime-valid confidence sequence for a Bernoulli rate, from a beta-binomial mixture martingale.
+
+    Each of the two one-sided bounds holds at all times simultaneously with probability at least ``1 - delta``. You can
+    therefore check them as often as you like, and the tightest bound so far remains valid.
+
+    Attributes:
+        delta: The error probability of each bound.
+        prior: The Beta mixing distribution. It affects the width of the bounds, but not their validity.
+        hits: The number of events so far.
+        draws: The number of observations so far.
+        low: The lower confidence bound.
+        high: The upper confidence bound.
+    """
 
     delta: float
     prior: Prior = RARE
@@ -96,7 +108,15 @@ class Bounds:
     high: float = 1.0
 
     def after(self, hits: int, draws: int) -> Self:
-        """The bounds after `hits` of `draws` in all, earlier ones included. They may be updated after every draw, or seldom."""
+        """Update the bounds, after every observation or at any other interval.
+
+        Args:
+            hits: The total number of events, including earlier ones.
+            draws: The total number of observations, including earlier ones.
+
+        Returns:
+            The updated bounds.
+        """
         low = lower_bound(hits, draws, self.delta, self.prior, self.low)
         high = upper_bound(hits, draws, self.delta, self.prior, self.high)
         return type(self)(self.delta, self.prior, hits, draws, low, high)

@@ -55,19 +55,40 @@ may need fewer machines."""
 
 
 def certify(front: Front, predictions: PredictionTable, looks: Looks | None = None) -> Cascade:
-    """The cheapest cascade of the front that the certification items support, at worst the reference on its own.
+    """Certify the cheapest cascade of a search result on the certification split.
 
-    One that finds less than half of what the reference finds of some class is passed over, however accurate it is on the whole.
+    The procedure is Learn then Test. Each candidate has the null hypothesis that its risk (the `claim` of `coe.search`)
+    exceeds `max_loss`. Candidates are tested in an order fixed on the calibration split, with the fallback procedure, a
+    generalization of fixed-sequence testing that controls the family-wise error rate at `delta`. The test depends on
+    the claim:
 
-    `looks` are those of the previous certificate, if labels of the project were used for one before. The comparison with the
-    reference is in the cascade's `compared`, and in words in its `explain()`. Raises `InvalidInput` for items that the search
-    saw.
+    - ``excess``: an exact paired test with the Berger-Boos correction.
+    - ``loss`` and ``disagreement``: an exact binomial test.
+    - Any claim on grouped rows: a test by betting, in which only the groups are assumed to be independent.
 
-    >>> predictions = coe.open(".").predictions()
-    >>> costs = {"first": 0.00001, "second": 0.00001, "third": 0.00001, "large": 0.001}
-    >>> cascade = coe.certify(coe.search(predictions, costs, reference="large"), predictions)
-    >>> print(cascade.certificate)
-    At most 1.00% less accurate than large, with 95% confidence: ...
+    Recall targets are added by an intersection-union test, so they need no further correction. A cascade with less than
+    half of the reference model's recall on some class is skipped, whatever its overall accuracy.
+
+    Args:
+        front: The result of `coe.search`.
+        predictions: The prediction table. Only its certification split is tested. These items must be drawn
+            independently from the distribution of future queries, and must not have been used for training or search.
+        looks: The `looks` of the previous certificate, if the project's labels were used for one before. Repeated tests
+            then share `delta` (alpha spending).
+
+    Returns:
+        The cheapest cascade that passed, with its `certificate`, or the reference model alone if none passed. The
+        cascade's `compared` attribute holds the comparison with the reference model, and `explain()` describes it.
+
+    Raises:
+        InvalidInput: If the certification split is empty or contains items that the search used.
+
+    Examples:
+        >>> predictions = coe.open(".").predictions()
+        >>> costs = {"first": 0.00001, "second": 0.00001, "third": 0.00001, "large": 0.001}
+        >>> cascade = coe.certify(coe.search(predictions, costs, reference="large"), predictions)
+        >>> print(cascade.certificate)
+        At most 1.00% less accurate than large, with 95% confidence: ...
     """
     return certify_all(front, predictions, looks)[0]
 

@@ -1,4 +1,4 @@
-"""A contract test for deferral rules: run it on your own rule before you serve with it.
+"""A contract test for deferral rules. Run it on a custom rule before you serve with it.
 
 from coe.cascade.contract import check_rule
 check_rule(my_package.rules.entropy)
@@ -20,11 +20,23 @@ _TEXTS = ("the white house", "a white house", "white houses", "Paris, France", "
 
 
 def check_rule(rule: Rule, seed: int = 0) -> None:
-    """Raise AssertionError that says which clause of the contract `rule` breaks.
+    """Test a deferral rule against the rule contract, on random inputs.
 
-    Clauses: shapes and types; a batch is scored as its items are; the input is left alone; the answer is a class that
-    some member voted for; a missing vote can neither raise the score above `highest`, nor lower it, nor change an answer
-    called certain.
+    The contract has these clauses:
+
+    - The result has the right shapes and types.
+    - An item gets the same result alone as in a batch.
+    - The input is not modified.
+    - The answer is a class that some model voted for.
+    - Filling in a missing vote never lowers the score, raises it above `highest`, or changes an answer marked as
+      certain.
+
+    Args:
+        rule: A function from a tier's `Outputs` to a `Scored`.
+        seed: The seed for the random inputs.
+
+    Raises:
+        AssertionError: If the rule violates a clause. The message names the clause.
     """
     rng = np.random.default_rng(seed)
     for _ in range(ROUNDS):

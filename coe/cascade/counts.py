@@ -40,12 +40,30 @@ def has_classes(claim: Claim, table: PredictionTable, reference: str) -> bool:
 
 
 def p_value(observed: int, items: int, epsilon: float) -> float:
-    """P(Bin(items, epsilon) <= observed): the probability of so few losses if the rate were epsilon."""
+    """Compute the p-value of the exact one-sided binomial test of the null hypothesis "the loss rate is at least epsilon".
+
+    Args:
+        observed: The number of losses.
+        items: The number of independent items.
+        epsilon: The loss rate under the null hypothesis.
+
+    Returns:
+        P(Bin(items, epsilon) <= observed).
+    """
     return float(bdtr(observed, items, epsilon))
 
 
 def loss_upper_bound(observed: int, items: int, delta: float) -> float:
-    """Exact one-sided (1-delta) upper confidence bound of the loss rate (Clopper and Pearson 1934)."""
+    """Compute the exact one-sided Clopper-Pearson upper confidence bound on a loss rate.
+
+    Args:
+        observed: The number of losses.
+        items: The number of independent items.
+        delta: The error probability. The confidence level is ``1 - delta``.
+
+    Returns:
+        The upper bound, between 0 and 1.
+    """
     return 1.0 if observed >= items else float(betaincinv(observed + 1, items - observed, 1 - delta))
 
 
@@ -272,7 +290,15 @@ def class_shows(own: ClassLoss, level: float) -> bool:
 
 
 def rows_enough(epsilon: float, level: float) -> int:
-    """The fewest rows of a class that prove a limit at this level, if none of them is lost."""
+    """Compute the minimum sample size of a class for certifying a recall target, if no losses are observed.
+
+    Args:
+        epsilon: The largest allowed drop in recall.
+        level: The significance level of the test.
+
+    Returns:
+        The number of rows of that class.
+    """
     least = math.ceil(math.log(level) / math.log1p(-epsilon))  # by the binomial test, nearly equal to the paired one
     return next(n for n in range(least, 2 * least + 10) if PairedCounts("excess", 0, 0, n).shows(epsilon, level))
 

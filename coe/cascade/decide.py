@@ -14,21 +14,29 @@ from coe.types.tables import Decision, Outputs
 
 
 def decide(tier: Tier, outputs: Outputs) -> Decision:
-    """Answer or defer each item, from the outputs of the tier's members in their order.
+    """Decide for each item whether a tier answers it or escalates it to the next tier.
 
-    Where the tier carries, the outputs of earlier tiers' members follow, in the order of `Cascade.voters`.
+    A tier accepts an item if its score reaches the quorum or the threshold (``>=``). If a vote is missing, it accepts
+    only if no value of that vote could have changed the answer or the acceptance. A tier with neither quorum nor
+    threshold accepts every item that at least one model answered.
 
-    A tier accepts where its score reaches the quorum or the threshold (``>=``). With a missing vote it accepts only
-    where no value of that vote could have changed answer or acceptance. A tier without quorum and threshold answers
-    whatever at least one member answered.
+    Args:
+        tier: The tier, with its models and its rule.
+        outputs: The outputs of the tier's models, in the tier's order. If the tier carries earlier votes, the outputs
+            of the earlier tiers' models follow, in the order of `Cascade.voters`.
 
-    Raises ValueError if the outputs are not those of the tier's voters.
+    Returns:
+        A `Decision` with one entry per item in each of `answer`, `accepted`, `score`, `degraded` and `settled`.
 
-    >>> predictions = coe.open(".").predictions()
-    >>> tier = coe.Tier(members=("first", "second", "third"), quorum=3)
-    >>> decision = coe.decide(tier, predictions.outputs(tier.members))
-    >>> bool(0.5 < decision.accepted.mean() < 1)        # where all three agree
-    True
+    Raises:
+        ValueError: If the number of models in `outputs` does not match the tier.
+
+    Examples:
+        >>> predictions = coe.open(".").predictions()
+        >>> tier = coe.Tier(members=("first", "second", "third"), quorum=3)
+        >>> decision = coe.decide(tier, predictions.outputs(tier.members))
+        >>> bool(0.5 < decision.accepted.mean() < 1)        # where all three agree
+        True
     """
     columns, own = outputs.answers.shape[1], len(tier.members)
     if columns < own or (columns > own and not tier.carry):

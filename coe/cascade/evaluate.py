@@ -35,11 +35,13 @@ class ModelOutputs(Protocol):
 
 @dataclass(frozen=True)
 class Routing:
-    """The route of every item through a cascade; arrays have shape (items,) unless said otherwise.
+    """The route of every item through a cascade.
 
-    answer: class index, `ABSTAINED` or `MISSING_VOTE` where the last tier has none.
-    tier: index of the tier that answered.    degraded: True where that tier lacked a vote.
-    asked: (items, members of the cascade in order), True where the member was called.
+    Attributes:
+        answer: The class index, of shape (items,). `ABSTAINED` or `MISSING_VOTE` if the last tier has no answer.
+        tier: The index of the tier that answered, of shape (items,).
+        degraded: True where a vote of that tier was missing, of shape (items,).
+        asked: True where a model was called, of shape (items, models), with the models in the cascade's order.
     """
 
     answer: IntArray
@@ -49,13 +51,21 @@ class Routing:
 
 
 def route(cascade: Cascade, table: ModelOutputs) -> Routing:
-    """Send every item of the table through the cascade.
+    """Route every item of a prediction table through a cascade, using the recorded outputs.
 
-    >>> first = coe.Tier(members=("first", "second", "third"), quorum=3)
-    >>> cascade = coe.Cascade(tiers=(first, coe.Tier(members=("large",))))
-    >>> routing = coe.route(cascade, coe.open(".").predictions())
-    >>> bool((routing.tier == 0).mean() > 0.5)          # most are answered by the first tier
-    True
+    Args:
+        cascade: The cascade.
+        table: The outputs of all models of the cascade, such as a `PredictionTable`.
+
+    Returns:
+        A `Routing` with each item's answer, the tier that gave it, and the models that were called.
+
+    Examples:
+        >>> first = coe.Tier(members=("first", "second", "third"), quorum=3)
+        >>> cascade = coe.Cascade(tiers=(first, coe.Tier(members=("large",))))
+        >>> routing = coe.route(cascade, coe.open(".").predictions())
+        >>> bool((routing.tier == 0).mean() > 0.5)          # most are answered by the first tier
+        True
     """
     n = len(table)
     answer = np.full(n, MISSING_VOTE, dtype=np.int64)
@@ -138,9 +148,18 @@ def asked_members(tier: Tier, outputs: Outputs) -> BoolArray:
 
 
 def evaluate(cascade: Cascade, table: PredictionTable) -> CascadeStats:
-    """Accuracy with its exact 95% interval, reach and calls of a cascade on a table.
+    """Measure a cascade on a prediction table.
 
-    Raises `InvalidInput` for members that the table lacks and for gates that can never or always accept.
+    Args:
+        cascade: The cascade.
+        table: The labeled predictions. All rows are used, whatever their split.
+
+    Returns:
+        The accuracy with its exact 95% confidence interval, the fraction of items that reach each tier, and the model
+        calls.
+
+    Raises:
+        InvalidInput: If the table lacks a model of the cascade, or if a gate can never accept or always accepts.
     """
     check_against(cascade, table)
     routing = route(cascade, table)

@@ -44,22 +44,43 @@ def search(
     threads: int = 1,
     progress: Callable[[int, int], None] | None = None,
 ) -> Front:
-    """Cascades and single models by accuracy and cost, and those that may replace `reference` and lose at most `max_loss`.
+    """Search for the Pareto front of cascades and single models by cost and accuracy.
 
-        front = search(predictions, {"small": 0.0001, "large": 0.002}, "large", max_loss=0.01)
-        cascade = certify(front, predictions)
+    The search also selects and orders the candidates that may replace the reference model. Its figures are estimates:
+    pass the result to `coe.certify` for a guarantee.
 
-    `costs`: US dollars per call of each member, or a `Costs`. Costs by item must align with `predictions`, or with the rows of
-    `split`, the only ones that are searched. `max_class_loss`: the most by which the share that is found of a class may be below
-    the reference's, for every class or by name; then cascades are searched that keep this, too. `extra` cascades, such as those
-    with learned gates, compete too, if their gates were trained on other rows. `progress` is called with (first tiers done, first
-    tiers in all). Raises `InvalidInput` for members without a cost, for an unknown reference, and for `extra` cascades that were
-    trained on the rows searched.
+    Args:
+        predictions: Every model's outputs on the same items.
+        costs: A mapping from model names to US dollars per call, or a `Costs`. Per-item costs must align with all rows
+            of `predictions`, or with the rows of `split`.
+        reference: The name of the model to compare with. ``"best"`` selects the most accurate one.
+        max_loss: The largest allowed risk, as defined by `claim`; 0.01 is one percentage point.
+        delta: The allowed probability of a false certificate. The confidence level is ``1 - delta``.
+        space: The cascades to consider, as a `coe.cascade.space.Space`. The default has two tiers.
+        max_class_loss: The largest allowed drop in recall relative to the reference model: one number for every class,
+            or a mapping from class names to numbers.
+        temperatures: A mapping from model names to temperatures, for temperature scaling of their probabilities.
+        claim: The risk to control. ``"excess"`` is the reference model's accuracy minus the cascade's. ``"loss"`` is
+            the fraction of items on which the cascade is wrong and the reference model is correct. ``"disagreement"``
+            is the fraction on which their answers differ, and needs no labels.
+        split: The split to search on. No other rows are searched.
+        extra: Additional cascades to consider, such as those with learned gates. Their gates must have been trained on
+            other rows.
+        threads: The number of threads for the search.
+        progress: A callback that receives the number of first tiers done and their total.
 
-    >>> costs = {"first": 0.00001, "second": 0.00001, "third": 0.00001, "large": 0.001}
-    >>> front = coe.search(coe.open(".").predictions(), costs, reference="large", max_loss=0.01)
-    >>> print(front)
-    first + ..., then large: $0... per 1,000 queries instead of $1.00 for large alone (...% less)...
+    Returns:
+        A `Front` with the Pareto-optimal cascades, the single models, and the candidates for certification.
+
+    Raises:
+        InvalidInput: If a model has no cost, the reference model is unknown, a limit is not strictly between 0 and 1,
+            or an `extra` cascade was trained on the rows being searched.
+
+    Examples:
+        >>> costs = {"first": 0.00001, "second": 0.00001, "third": 0.00001, "large": 0.001}
+        >>> front = coe.search(coe.open(".").predictions(), costs, reference="large", max_loss=0.01)
+        >>> print(front)
+        first + ..., then large: $0... per 1,000 queries instead of $1.00 for large alone (...% less)...
     """
     for name, value in (("max_loss", max_loss), ("delta", delta)):
         if not 0 < value < 1:

@@ -17,13 +17,22 @@ from coe.types.tables import PredictionTable
 
 @dataclass(frozen=True)
 class Space:
-    """The cascades to search. By default two tiers: up to three members, then up to two, by vote and by mean probability.
+    """The set of cascades that `coe.search` considers.
 
-    middle_members: of the second of three tiers; None for one, or up to three where members only answer, since one vote is no
-    gate. rules: of gated tiers; None for `vote` and, where there are probabilities, `score`. carry: whether the last tier may
-    count earlier votes too, or must not, or both. dispatch: how the first tier asks its members. tiers: 2 or 3. most_cost: the
-    highest cost of a first tier per query; later tiers add theirs. most_cells: the most configurations; in a larger space only
-    small tiers are searched with all members, and large ones with those that the best small ones have.
+    The default has two tiers: up to three models, then up to two, with gates by vote and by mean probability.
+
+    Attributes:
+        first_members: The maximum number of models in the first tier.
+        last_members: The maximum number of models in the last tier.
+        middle_members: The maximum number of models in the second of three tiers. None means one, or up to three if the
+            models return only labels, because a single vote cannot act as a gate.
+        rules: The deferral rules to try. None means `vote`, and also `score` if there are probabilities.
+        carry: The settings to try for whether the last tier also counts the votes of earlier tiers.
+        dispatch: The ways to try for calling the first tier's models: ``"parallel"``, ``"staged"`` or both.
+        tiers: The maximum number of tiers, 2 or 3.
+        most_cost: The maximum cost per query of the first tier. Later tiers add their own costs.
+        most_cells: The maximum number of configurations. In a larger space, only small tiers are searched over all
+            models; large tiers are searched over the models of the best small ones.
     """
 
     first_members: int = 3

@@ -13,13 +13,16 @@ from coe.types.tables import Outputs
 
 @dataclass(frozen=True)
 class Scored:
-    """A rule's result for each item; all arrays have shape (items,).
+    """The result of a deferral rule. All arrays have shape (items,).
 
-    answer: class index, `ABSTAINED` where every member abstained, `MISSING_VOTE` where nobody voted and one is missing.
-    score: higher is safer; a lower bound over the missing votes.
-    certain: True where no missing vote could change the answer.
-    highest: an upper bound of the score over the missing votes, equal to `score` where none is missing; infinite by
-    default, which only means that nothing is settled early.
+    Attributes:
+        answer: The class index. It is `ABSTAINED` if every model abstained, and `MISSING_VOTE` if no model voted and at
+            least one vote is missing.
+        score: The confidence in the answer; higher is safer. If votes are missing, it is a lower bound over their
+            possible values.
+        certain: True where no missing vote could change the answer.
+        highest: An upper bound on the score over the possible values of missing votes, equal to `score` if none is
+            missing. The default, None, stands for infinity, which only means that nothing is decided early.
     """
 
     answer: IntArray

@@ -91,17 +91,28 @@ def offers(
     day: str | None = None,
     routers: int = 1,
 ) -> Prices:
-    """The offers that `machines` names, in their order, and a small machine for the `routers`, which need nodes of their own.
+    """Look up the hardware and prices of instance types.
 
-    The module's docstring lists the possible entries.
+    Args:
+        machines: Entries as under the `machines` key of coe.yaml: a name such as ``"aws/g6.xlarge"``, or a mapping from
+            a name to its price in US dollars per hour or to the fields of an offer. The docstring of
+            `coe.cost.machines` lists all forms.
+        here: A function that returns the local hardware. It is called only for the entry ``here``.
+        day: The date (YYYY-MM-DD) to record for prices that you supply. The default is the date of the newest price in
+            the built-in list.
+        routers: The number of routers, which need their own nodes. A small CPU instance type is added for them,
+            unless a suitable one that is as cheap is already listed.
 
-    `here` returns the hardware of this machine; it is called if the entry ``here`` occurs. `day` (YYYY-MM-DD) dates your own
-    prices, by default as the newest price of the list. Raises `InvalidInput` naming every entry that is unknown, with the nearest
-    names.
+    Returns:
+        A `Prices` with the offers in the given order.
 
-    >>> prices = coe.machines(["aws/c7i.xlarge", {"aws/g6.xlarge": 0.55}])      # the second at your own price
-    >>> [offer.usd_per_hour for offer in prices.offers][:2]
-    [0.1785, 0.55]
+    Raises:
+        InvalidInput: If entries are invalid or unknown. The error lists all of them, and suggests similar names.
+
+    Examples:
+        >>> prices = coe.machines(["aws/c7i.xlarge", {"aws/g6.xlarge": 0.55}])      # the second at your own price
+        >>> [offer.usd_per_hour for offer in prices.offers][:2]
+        [0.1785, 0.55]
     """
     entries = [_split(entry, f"machines[{number}]") for number, entry in enumerate(machines)]
     day = day or max(o.date for o in price_list().offers)

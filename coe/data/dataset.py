@@ -3,8 +3,8 @@
     data = read_data("letters.csv", trained_on=["train.csv"])
     print(data.found)
     # letters.csv: 18,000 rows of 16 numbers, 26 classes in column 'label'
-    # 1,021 copies left out: each distinct content counts once
-    # 12,431 rows left out: a model was trained on them
+    # 1,021 duplicates excluded: each distinct row counts once
+    # 12,431 rows excluded: a model was trained on them
     # 4,548 rows remain: 1,361 calibration, 2,291 certification, 896 test
 
 Rows that a model was trained on give a false certificate: the model has memorised their answers, but not those of future
@@ -133,18 +133,24 @@ class DataSummary:
 
 @dataclass(frozen=True)
 class DataSet:
-    """Labelled items.
+    """Labeled items, each assigned to a split.
 
-    x: (n, *input_shape), numbers; (n, 1) texts, files of pictures, or records of these `columns`.
-    y: (n,) class index.    items: (n,) unique ids.
-    splits: (n,) one of `SPLITS`.     classes: names in the order of y, or None where the file does not say.
-    sample: ``distinct``, so that copies count once, or ``traffic`` where rows were drawn as requests come.
-    features: names of the numbers in x, in their order; empty where they have none.
-    groups: (n,) the group of each item, such as its patient; None where items are independent.
+    Attributes:
+        x: The inputs: numbers of shape (n, *input_shape), or texts, image files or table records of shape (n, 1).
+        y: The class index of each item, of shape (n,).
+        items: The unique id of each item, of shape (n,).
+        splits: The split of each item, of shape (n,): ``train``, ``calibration``, ``certification`` or ``test``.
+        classes: The class names that `y` indexes, or None if the file does not name them.
+        sample: ``"distinct"`` if duplicates count once, or ``"traffic"`` if the rows are a sample of real requests.
+        found: A printable summary of what `read_data` read and excluded, or None.
+        features: The names of the numeric features in `x`, in order. Empty if they have no names.
+        columns: The columns of the table records in `x`. Empty for other inputs.
+        groups: The group of each item, such as a patient id, of shape (n,). None if the items are independent.
 
-    >>> data = coe.read_data("points.csv")
-    >>> data.x.shape, data.classes
-    ((3000, 8), ('inside', 'outside'))
+    Examples:
+        >>> data = coe.read_data("points.csv")
+        >>> data.x.shape, data.classes
+        ((3000, 8), ('inside', 'outside'))
     """
 
     x: NDArray[Any]
@@ -163,23 +169,40 @@ class DataSet:
 
     @property
     def is_text(self) -> bool:
-        """True where every item is one text."""
+        """Whether every item is a single text."""
         return self.x.dtype.kind in "UO" and not self.columns and not self.is_picture
 
     @property
     def is_picture(self) -> bool:
-        """True where every item is the file of a picture."""
+        """Whether every item is an image file."""
         return not self.columns and self.x.size > 0 and isinstance(self.x.flat[0], bytes)
 
     def rows(self, which: BoolArray | IntArray) -> DataSet:
-        """The items where `which` holds, or those at these positions."""
+        """Select items.
+
+        Args:
+            which: A boolean mask, or an array of positions.
+
+        Returns:
+            A data set with the selected items.
+        """
         groups = None if self.groups is None else self.groups[which]
         return replace(
             self, x=self.x[which], y=self.y[which], items=self.items[which], splits=self.splits[which], groups=groups
         )
 
     def split(self, name: str) -> DataSet:
-        """The items of one split; `InvalidInput` if it has none."""
+        """Select the items of one split.
+
+        Args:
+            name: The name of the split, such as ``"calibration"``.
+
+        Returns:
+            A data set with the items of that split.
+
+        Raises:
+            InvalidInput: If the split is empty.
+        """
         mask = self.splits == name
         if not mask.any():
             there = ", ".join(sorted(set(self.splits.tolist()))) or "none"
@@ -187,16 +210,29 @@ class DataSet:
         return self.rows(mask)
 
     def distinct(self) -> DataSet:
-        """Each distinct content once, by the rules of `CountedOnce`; a sample of traffic unchanged."""
+        """Remove duplicates, following the rules of `CountedOnce`.
+
+        Returns:
+            A data set with each distinct input once. A ``"traffic"`` sample is returned unchanged.
+        """
         if self.sample == "traffic":
             return self
         once = _counted_once(content_hashes(self.x), self)
         return replace(self.rows(once.rows), y=once.labels, splits=once.splits)
 
     def in_classes(self, classes: tuple[str, ...]) -> DataSet:
-        """The labels as indices of these classes, by name; labels 0, 1, … may also count the classes.
+        """Re-encode the labels as indices into a list of classes.
 
-        Raises `InvalidInput` for a label that is none of them.
+        Labels are matched by name. The labels 0, 1, … may also stand for positions in `classes`.
+
+        Args:
+            classes: The class names, in the desired order.
+
+        Returns:
+            A data set whose `y` indexes `classes`.
+
+        Raises:
+            InvalidInput: If a label matches no class.
         """
         if self.classes == classes:
             return self
@@ -228,27 +264,37 @@ def read_data(
     needs_labels: bool = True,
     inputs: ModelInputs | None = None,
 ) -> DataSet:
-    """Labelled data from CSV, Parquet, JSON, Excel, NPZ (x, y), a folder of a table's parts, or one of pictures by class.
+    """Read labeled data from a file or folder, and assign each row to a split.
 
-    label: the column of the labels, needed only where it is not obvious.
-    sample: by default each distinct content counts once. ``traffic`` is for rows that were drawn as requests come: then copies
-    count, and each is put into a split of its own.
-    trained_on: files of rows that a model was trained on. Rows of the data that occur there are left out, since they would give
-    a false certificate.
-    seed: of the splits, where the file has none (a column `split`, or an array `splits`).
-    read_by: for each model the columns that it was trained on, where all of them know; others, such as numbers of customers, are
-    left out.
-    as_files: pictures stay files, which each model decodes. Otherwise those of one size become (3, height, width) in 0..1.
-    group: the column (or array) that says which rows belong together, such as `patient_id`. A group lies in one split, and
-    certificates hold for new groups. Groups that occur in `trained_on` are left out.
-    needs_labels: if False, labels may be missing, and such rows have -1 in `y`.
-    inputs: what else is known about the models' inputs, such as the column of the texts.
+    Args:
+        path: A CSV, Parquet, JSON, Excel or NPZ (`x`, `y`) file, a folder with the parts of a table, or a folder with
+            one subfolder of images per class.
+        label: The label column. Needed only if it cannot be inferred.
+        sample: With ``"distinct"``, duplicate rows count once. Use ``"traffic"`` for a sample of real requests:
+            duplicates then count, and each is assigned to a split independently.
+        trained_on: Files with rows that a model was trained on. These rows are excluded from the data, because they
+            would invalidate the certificate.
+        seed: The seed for the splits. It is not used if the file has a `split` column or a `splits` array.
+        read_by: For each model, the columns that it was trained on, if these are known for all models. Other columns,
+            such as customer ids, are excluded.
+        as_files: Whether to keep images as files, which each model decodes. Otherwise, images of equal size become
+            arrays of shape (3, height, width) with values in 0..1.
+        group: The column or array that identifies related rows, such as `patient_id`. Each group is assigned to a
+            single split, and certificates then apply to new groups. Groups that occur in `trained_on` are excluded.
+        needs_labels: If False, labels may be missing, and unlabeled rows have -1 in `y`.
+        inputs: Further information about the models' inputs, such as the name of the text column.
 
-    Raises `InvalidInput` that names file, row and column, and `Unavailable` for a format whose package is missing.
+    Returns:
+        A `DataSet`. Print its `found` attribute for a summary.
 
-    >>> print(coe.read_data("points.csv").found)
-    points.csv: 3,000 rows of 8 numbers, 2 classes in column 'label'
-    873 calibration, 1,469 certification, 658 test
+    Raises:
+        InvalidInput: If the data is invalid. The message names the file, row and column.
+        Unavailable: If the format needs a package that is not installed.
+
+    Examples:
+        >>> print(coe.read_data("points.csv").found)
+        points.csv: 3,000 rows of 8 numbers, 2 classes in column 'label'
+        873 calibration, 1,469 certification, 658 test
     """
     path = Path(path)
     rows = read_rows(

@@ -36,13 +36,16 @@ ANY_TEXT = "\0text"
 
 @dataclass(frozen=True)
 class BatchReply:
-    """Answers to a batch, and the tokens that they are billed by.
+    """A model's outputs for a batch, with the token counts for billing.
 
-    probs: (n, classes); a row of NaN is a missing vote, and a row of zeros an output that holds no answer.
-    tokens: (n, k) token counts, in the order of `coe.cost.tokens.TokenUsage`: at least those of prompt and completion. None where
-    tokens are not counted.
-    unpriced: (n,) requests about each item that may have been billed without a token count; None for none.
-    answers: (n,) the model's own answer for each row that holds one; None where these are the most probable classes.
+    Attributes:
+        probs: The probabilities, of shape (n, classes). A row of NaN is a missing vote, and a row of zeros is an
+            abstention.
+        tokens: The token counts, of shape (n, k), in the order of `coe.cost.tokens.TokenUsage`. They include at least
+            prompt and completion tokens. None if tokens are not counted.
+        unpriced: The number of requests per item that may have been billed without a token count, of shape (n,). None
+            if there are none.
+        answers: The model's own class index for each answered row, of shape (n,). None means the most probable class.
     """
 
     probs: Probabilities
@@ -52,96 +55,162 @@ class BatchReply:
 
 
 class Runner(ABC):
-    """A model that can be loaded, queried and closed. `load` comes first; constructing a runner costs nothing.
+    """Base class for runners, which load a model and run it on batches.
 
-    The four abstract methods are required. All else is optional, and has a default.
+    A runner is constructed as ``Class(member, pool, base_dir)``: the model's entry, the pool with its classes and input
+    shape, and the folder with the model's files. The constructor must be cheap; do all setup in `load`, which is called
+    before `predict`. The four abstract methods are required. All other methods and attributes have defaults.
+
+    Attributes:
+        only_answers: Whether the model returns only labels, as an LLM does. Its probabilities are then one-hot, and a
+            row of NaN is a missing vote.
+        features: The names of the loaded model's numeric features, in order. Empty if unknown.
+        in_order: The classes in the model's order, if the model identifies them only by position. Empty if it has their
+            names.
+        is_by_name: Whether `in_order` comes from names stored next to the weights, which may have been listed in the
+            wrong order.
+        variant: The precision of the loaded network, and its engine on a GPU.
+        decodes_in_threads: Whether the runner preprocesses the items of a batch in its device's threads.
     """
 
     only_answers = False
-    """True where its probabilities are certainties and a row of NaN is a missing vote, as of a language model."""
     features: tuple[str, ...] = ()
-    """Names of the numbers that the loaded model takes, in their order; empty where it does not know them."""
     in_order: tuple[str, ...] = ()
-    """The classes in the model's own order, where it knows them by that alone; empty for a model that has their names."""
     is_by_name = False
-    """True where `in_order` comes from names beside the weights, which a person may have listed in a wrong order."""
     variant = Variant()
-    """The precision of the loaded network, and its engine on a GPU."""
     decodes_in_threads = False
-    """True where it prepares the items of a batch in the threads of its device."""
 
     @abstractmethod
     def load(self) -> None:
-        """Read weights and get ready to answer."""
+        """Load the weights and prepare for `predict`."""
 
     @abstractmethod
     def predict(self, batch: Batch) -> Probabilities:
-        """Probabilities (n, classes) float32 of a batch (n, *input_shape)."""
+        """Predict class probabilities for a batch.
+
+        Args:
+            batch: The inputs, of shape (n, *input_shape).
+
+        Returns:
+            A float32 array of shape (n, classes), in the order of the pool's classes. A row of zeros abstains.
+        """
 
     @abstractmethod
     def close(self) -> None:
-        """Free the memory that `load` took."""
+        """Free the memory that `load` allocated."""
 
     @abstractmethod
     def memory_gib(self) -> float:
-        """Accelerator memory that the loaded model needs."""
+        """Return the accelerator memory that the loaded model needs, in GiB."""
 
     def classify(self, batch: Batch) -> BatchReply:
-        """The probabilities, with the model's own answers where they need not be the most probable classes, and its tokens."""
+        """Predict a batch. Override this to report token counts, or answers other than the most probable class.
+
+        Args:
+            batch: The inputs, of shape (n, *input_shape).
+
+        Returns:
+            A `BatchReply`. By default it contains only the result of `predict`.
+        """
         return BatchReply(self.predict(batch))
 
     @classmethod
     def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
-        """The columns that a model's file says it was trained on, without loading it for prediction."""
+        """Read the training columns from the model's file, without loading it for prediction.
+
+        Args:
+            member: The model's entry.
+            base_dir: The folder that its paths are relative to.
+
+        Returns:
+            The column names, or an empty tuple if they are unknown.
+        """
         del member, base_dir
         return ()
 
     @classmethod
     def own_classes(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
-        """The classes that a model's file names, in its own order; for data without labels."""
+        """Read the class names from the model's file, for use with unlabeled data.
+
+        Args:
+            member: The model's entry.
+            base_dir: The folder that its paths are relative to.
+
+        Returns:
+            The class names in the model's order, or an empty tuple if they are unknown.
+        """
         del member, base_dir
         return ()
 
     def further_classes(self) -> tuple[str, ...]:
-        """The model's classes that the pool lacks, where they are known before `load`."""
+        """Return the model's classes that are not in the pool, if they are known before `load`."""
         return ()
 
     def compare_with_pipeline(self, batch: Batch | None, names: Sequence[str]) -> str:
-        """Compare the loaded model with its library's pipeline, on these items or made-up ones, and return the result in words.
+        """Compare the loaded model's outputs with those of its library's pipeline.
 
-        Raises `InvalidInput` where they differ.
+        Args:
+            batch: The inputs to compare on, or None for synthetic inputs.
+            names: The id of each item, for error messages.
+
+        Returns:
+            A description of the result, or an empty string if nothing was compared.
+
+        Raises:
+            InvalidInput: If the outputs differ.
         """
         del batch, names
         return ""
 
     @property
     def has_labels(self) -> bool:
-        """False for a loaded model whose library gives only scores, so that it has no `library_answers`."""
+        """Whether the loaded model's library predicts labels. If it returns only scores, there are no `library_answers`."""
         return True
 
     def library_answers(self, frame: Any) -> IntArray:
-        """The class indices that the library's own `predict` gives for a DataFrame; for `coe.members.library_answers.RUNNERS`."""
+        """Predict with the library's own `predict`. Required only for `coe.members.library_answers.RUNNERS`.
+
+        Args:
+            frame: The inputs, as a DataFrame.
+
+        Returns:
+            The class index of each row.
+        """
         raise NotImplementedError
 
     def notes(self) -> list[str]:
-        """Warnings about the loaded model's files."""
+        """Return warnings about the loaded model's files."""
         return []
 
     def unsaid_options(self) -> Mapping[str, str | int]:
-        """Options that the model's file cannot state, each with another value that it may have been trained with."""
+        """Return the options that the model's file cannot record, each with another value that training may have used."""
         return {}
 
     def time_shares(self) -> tuple[float, float]:
-        """`host_share` and `network_share` of `coe.cost.estimate.CoreTimes`, from the batches so far."""
+        """Return `host_share` and `network_share` of `coe.cost.estimate.CoreTimes`, measured on the batches so far."""
         return 0.0, 1.0
 
     def work(self, batch: Batch) -> Work | None:
-        """The operations of the loaded network, counted on this batch; None where they are unknown."""
+        """Count the operations of the loaded network.
+
+        Args:
+            batch: The inputs to count on.
+
+        Returns:
+            The counts, or None if they are unknown.
+        """
         del batch
         return None
 
     def left_on_cpu(self, batch: Batch) -> str:
-        """A tensor that the network would lack on a GPU, in words; empty where none is known."""
+        """Find a tensor that would stay on the CPU if the network were moved to a GPU.
+
+        Args:
+            batch: The inputs to run the network on.
+
+        Returns:
+            A description of the tensor, or an empty string if none is known.
+        """
         del batch
         return ""
 

@@ -45,20 +45,30 @@ def predict(
     *,
     known: PredictionTable | None = None,
 ) -> PredictionTable:
-    """Ask every member of the pool about every item. `progress` gets (answers so far, answers in all), and `keep` the answers of
-    each member as soon as it has given them all. `known` holds probabilities of some members for some items,
-    which are not asked again. Rows without a label get the class 0 in the table.
+    """Run every model of a pool on every item of a data set.
 
-    Of items with equal content only one is used, unless the data are a sample of traffic.
+    Duplicate items are used once, unless the data is a ``"traffic"`` sample.
 
-    `folder` holds the models' files and code. The table has no probabilities where no member gives any, and tokens where one
-    counts them. Raises `InvalidInput` for data that do not fit the pool, and for a member
-    that cannot be loaded, fails, returns something else than probabilities, or has the classes in another order.
+    Args:
+        pool: The models to run.
+        folder: The folder that contains the models' files and code.
+        data: The items. Unlabeled rows get the label 0 in the result.
+        progress: A callback that receives the number of answers so far and their total.
+        keep: A callback that receives each model's predictions as soon as they are complete.
+        known: Existing probabilities of some models for some items. These are reused instead of computed again.
 
-    >>> project = coe.open(".")
-    >>> predictions = coe.predict(project.pool, project.folder, project.data)
-    >>> predictions.members
-    ('first', 'second', 'third', 'large')
+    Returns:
+        A `PredictionTable`. It has probabilities if any model returns them, and token counts if any model reports them.
+
+    Raises:
+        InvalidInput: If the data does not match the pool, or if a model cannot be loaded, fails, does not return
+            probabilities, or has its classes in a different order.
+
+    Examples:
+        >>> project = coe.open(".")
+        >>> predictions = coe.predict(project.pool, project.folder, project.data)
+        >>> predictions.members
+        ('first', 'second', 'third', 'large')
     """
     folder = Path(folder)
     _check_fit(pool, data)
@@ -123,25 +133,39 @@ def predictions(
     seed: int = 0,
     groups: ArrayLike | None = None,
 ) -> PredictionTable:
-    """A prediction table from answers that you already have: every model's output for the same labelled rows.
+    """Build a prediction table from model outputs that you already have.
 
-    outputs: name -> (rows, classes) probabilities, or (rows,) answers.    labels: (rows,) the right answers.
-    rows: the models' inputs, numbers or texts, or a key of each. Equal ones count once: copies are no evidence.
-    sample: ``traffic`` for rows that were drawn as requests come; then copies count.
-    classes: names in the order of the probabilities; by default the labels that occur, sorted.
-    prevalence: class -> its share of the queries in service, where the rows hold another.
-    seed: draws the rows that cascades are searched on, and those that they are certified on.
-    groups: (rows,) the group of each row, such as its patient. Splits keep groups together, and certificates hold for new groups.
+    All outputs must be for the same labeled rows, and no model may have been trained on these rows.
 
-    No model may have been trained on these rows. Raises `InvalidInput` for answers that are none of the classes.
+    Args:
+        outputs: A mapping from model names to probabilities of shape (rows, classes), or to predicted labels of shape
+            (rows,).
+        labels: The true labels, of shape (rows,).
+        rows: The models' inputs (numbers or texts), or a key for each row. They identify duplicates, which are not
+            independent evidence.
+        sample: With ``"distinct"``, duplicate rows count once. Use ``"traffic"`` for a sample of real requests, in
+            which duplicates count.
+        classes: The class names, in the order of the probability columns. The default is the sorted unique labels.
+        prevalence: A mapping from class names to their fraction of production queries, if the rows have a different
+            class distribution.
+        seed: The seed for assigning rows to the calibration, certification and test splits.
+        groups: The group of each row, such as a patient id, of shape (rows,). Each group is assigned to a single split,
+            and certificates then apply to new groups.
 
-    >>> rng = np.random.default_rng(0)
-    >>> rows = rng.random((4000, 2))
-    >>> labels = (3 * rows[:, 0]).astype(int)
-    >>> small = np.where(rows[:, 1] < 0.9, labels, 0)
-    >>> predictions = coe.predictions({"small": small, "large": labels}, labels, rows)
-    >>> predictions.members, predictions.classes
-    (('small', 'large'), ('0', '1', '2'))
+    Returns:
+        A `PredictionTable` for `coe.search` and `coe.certify`.
+
+    Raises:
+        InvalidInput: If a label or an answer is not one of the classes, or if the shapes do not match.
+
+    Examples:
+        >>> rng = np.random.default_rng(0)
+        >>> rows = rng.random((4000, 2))
+        >>> labels = (3 * rows[:, 0]).astype(int)
+        >>> small = np.where(rows[:, 1] < 0.9, labels, 0)
+        >>> predictions = coe.predictions({"small": small, "large": labels}, labels, rows)
+        >>> predictions.members, predictions.classes
+        (('small', 'large'), ('0', '1', '2'))
     """
     right = np.asarray(labels)
     names = tuple(dict.fromkeys(map(spelled, np.unique(right).tolist() if classes is None else classes)))

@@ -1,4 +1,4 @@
-"""The published methods, a module for each paper.
+"""Methods from the literature, one module per paper.
 
 =======================  ==========================================================================================
 `idk_cascades`           Wang et al., IDK Cascades, UAI 2018 (arXiv 1706.00885)
@@ -9,9 +9,9 @@
 `freeze_inference`       Kumar et al., Accelerating Deep Learning Inference via Freezing, HotCloud 2019 (arXiv 2002.02645)
 =======================  ==========================================================================================
 
-A module holds only what its paper adds. Votes and acceptance are decided in `coe.cascade`, which never imports this package: a
-method is a search space, a trained gate, or a member.
+Each module contains only what its paper adds: a search space, a trained gate, or a model. Voting and acceptance are implemented
+in `coe.cascade`, which never imports this package.
 
-Several papers share learned gates: `gates` (a trained gate as a rule), `gate_features`, `gate_training` (torch), `stages`
-(recorded outputs to train and judge gates on).
+Several papers share the code for learned gates: `gates` (a trained gate as a deferral rule), `gate_features`, `gate_training`
+(needs torch) and `stages` (recorded outputs for training and evaluating gates).
 """

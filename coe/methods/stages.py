@@ -1,9 +1,9 @@
-"""The data for training and judging gates, and the conversion of trained gates to a cascade. Numpy alone.
+"""Training and evaluation data for learned gates, and the conversion of trained gates to a cascade. Needs only NumPy.
 
-Stages are the tiers of a cascade with recorded outputs for every item, and the cost of asking their members. A cost is a number
-per stage, or per item and stage, in any one unit: FLOPs, joules (measured power x time) or dollars. A query pays for every stage
-it visits. Trainers weigh cost relative to the last stage's, so with a trade (lambda or alpha) of 0.1 one visit to the last stage
-is worth a tenth of an answer's loss, in any unit of cost.
+A stage is a tier of a cascade, with its recorded outputs for every item and the cost of calling its models. Costs are given per
+stage, or per item and stage, in any one unit: FLOPs, joules (measured power x time) or dollars. A query pays for every stage that
+it visits. Trainers measure cost relative to the last stage, so the unit does not matter: with a `trade` (lambda or alpha) of 0.1,
+one visit to the last stage is equivalent to a loss of 0.1.
 """
 
 from __future__ import annotations
@@ -34,11 +34,13 @@ _MIN_PROBABILITY = 1e-7
 
 @dataclass(frozen=True, eq=False)
 class Stages:
-    """Outputs of every stage for the same items, cheapest stage first.
+    """The outputs of every stage on the same items, cheapest stage first.
 
-    outputs: one per stage.      labels: (items,) class index.
-    costs: (stages,) or (items, stages), of a visit to the stage, positive.
-    last: the rule by which the last stage finds its answer; by default that of gated stages.
+    Attributes:
+        outputs: The recorded outputs of each stage.
+        labels: The true class indices, of shape (items,).
+        costs: The positive cost of visiting each stage, of shape (stages,) or (items, stages).
+        last: The rule that determines the last stage's answer. The default is the rule of the gated stages.
     """
 
     outputs: tuple[Outputs, ...]
@@ -139,10 +141,20 @@ def _given(outputs: Outputs, labels: IntArray) -> FloatArray:
 
 
 def stages_of(cascade: Cascade, table: PredictionTable, costs: Mapping[str, float]) -> Stages:
-    """Stages from the members of a cascade's tiers, recorded predictions, and the cost of a call of each member.
+    """Build the training data for learned gates from a cascade and recorded predictions.
 
-    The gates of the cascade do not matter; carried votes, temperatures and the last tier's rule do. Every member of a
-    visited tier is paid for. Raises `InvalidInput` for members without predictions or without a cost.
+    Args:
+        cascade: Defines the models of each stage. Its gates are ignored, but carried votes, temperatures and the last
+            tier's rule are used.
+        table: The predictions to train on. Do not reuse these items for search or certification.
+        costs: A mapping from model names to the cost per call, in any one unit. A visit to a stage pays for all of its
+            models.
+
+    Returns:
+        The `Stages`, one per tier.
+
+    Raises:
+        InvalidInput: If a model has no predictions or no cost.
     """
     lacking = sorted(set(cascade.members) - set(costs))
     if lacking:
@@ -161,10 +173,14 @@ def stages_of(cascade: Cascade, table: PredictionTable, costs: Mapping[str, floa
 
 @dataclass(frozen=True, eq=False)
 class StagedGates:
-    """Gates of all stages but the last, trained together.
+    """Jointly trained gates for all stages but the last.
 
-    trade: price of relative cost in units of loss.      objective: mean training objective at the end, gates soft.
-    items: number of complete items they were trained on.
+    Attributes:
+        gates: One gate per stage, except for the last.
+        method: The name of the training method.
+        trade: The weight of relative cost against loss.
+        objective: The final mean training objective, with soft gates.
+        items: The number of training items, which are those without a missing vote.
     """
 
     gates: tuple[Gate, ...]
@@ -262,11 +278,22 @@ def cascade_of(
     name: str = "gate",
     bar: float = HARD,
 ) -> Cascade:
-    """Save the gates as ``FOLDER/NAME-1.safetensors``, … and return the cascade `shape` with its tiers using them.
+    """Save trained gates, and return a cascade that uses them.
 
-    It is a cascade like any other: evaluate it, calibrate its thresholds, certify it; it has no certificate yet. Tiers name the
-    files by the path given here, so give one relative to the folder where the cascade will be used. `table` has the items that
-    the gates were trained on. Raises `InvalidInput` where the folder does not exist.
+    Args:
+        gates: The trained gates.
+        shape: The cascade whose gates to replace. It must have one more tier than there are gates.
+        table: The items that the gates were trained on. They are recorded, so that no certificate can use them.
+        folder: An existing folder for the gate files. The tiers refer to the files by this path, so make it relative to
+            the folder where the cascade will be used.
+        name: The prefix of the file names: ``NAME-1.safetensors``, ``NAME-2.safetensors`` and so on.
+        bar: The acceptance threshold of every gated tier.
+
+    Returns:
+        A cascade without a certificate, which can be evaluated, calibrated and certified like any other.
+
+    Raises:
+        InvalidInput: If the folder does not exist, or if the number of tiers does not match the gates.
     """
     if len(shape.tiers) != len(gates.gates) + 1:
         rule = f"must be {len(gates.gates) + 1}, one more than the number of gates"

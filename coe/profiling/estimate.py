@@ -71,21 +71,32 @@ def estimated_profiles(
     today: str | None = None,
     progress: Callable[[int, int], None] | None = None,
 ) -> Profiles:
-    """Every member on every accelerator and CPU of the price list that it can run on, all marked ``estimated``.
+    """Estimate each model's latency on every CPU and accelerator of a price list, from timings on one local core.
 
-    With ``machines: here`` the CPU's profiles are ``measured``.
+    The profiles are marked ``estimated``, except that CPU profiles are ``measured`` with ``machines: here``. Hosted
+    models are skipped, because only real requests can time them (see `coe.profiling.hosted`).
 
-    `sample` (n, *input_shape) holds items in the form that members get. `max_seconds` is for timing all members together; loading
-    them comes on top. `today` dates the profiles. Hosted models are left out: only real requests can time them
-    (`coe.profiling.hosted`).
+    Args:
+        pool: The models to profile.
+        folder: The folder that contains the models' files and code.
+        prices: The instance types to estimate for.
+        sample: Example inputs of shape (n, *input_shape), in the form that the models receive.
+        max_seconds: The time budget for timing all models together, excluding loading.
+        today: The date (YYYY-MM-DD) to record in the profiles. The default is the current date.
+        progress: A callback that receives the number of models done and their total.
 
-    Raises `InvalidInput` for members that do not run, and where a member can run on none of the machines.
+    Returns:
+        A `Profiles` with one profile for each model and each device that it can run on.
 
-    >>> project = coe.open(".")
-    >>> sample = project.data.x[:64]
-    >>> profiles = coe.estimated_profiles(project.pool, project.folder, project.prices, sample, max_seconds=1)
-    >>> profiles.profiles[0].member
-    'first'
+    Raises:
+        InvalidInput: If a model fails to run, or can run on none of the instance types.
+
+    Examples:
+        >>> project = coe.open(".")
+        >>> sample = project.data.x[:64]
+        >>> profiles = coe.estimated_profiles(project.pool, project.folder, project.prices, sample, max_seconds=1)
+        >>> profiles.profiles[0].member
+        'first'
     """
     members = [m for m in pool.members if hosted_model(m, prices) is None]
     times = []

@@ -45,18 +45,46 @@ def plan(
     remaining: Remaining | None = None,
     pins: Pins = (),
 ) -> Plan:
-    """The cheapest plan over all cascades that keeps its promises, by the solver's bounds and in a simulation.
+    """Find the cheapest placement of any of the given cascades that meets the workload's guarantee and latency SLO.
 
-    `any_dispatch`, `reasons`, `progress`, `pins` and `remaining` (seconds left) are those of `coe.planner.optimize.place`;
-    `simulated=False` leaves the simulation out. Raises `Infeasible` naming the promises that conflict, the amount by which the
-    latency promise is missed, and the nearest change that makes a plan possible.
+    The solver bounds latency analytically, and a simulation then checks the effect of queueing and bursts. If a plan
+    misses the SLO in the simulation, its cascade is placed again at a lower target utilization.
 
-    >>> project = coe.open(".")
-    >>> plan = coe.plan(
-    ...     project.cascades(), project.predictions(), project.pool, project.profiles(), project.prices, project.workload()
-    ... )
-    >>> print(plan)
-    first..., then large: $... per hour rented ...
+    Args:
+        cascades: One certified cascade, or several to choose from.
+        predictions: The prediction table. Accuracy and escalation rates come from its certification split.
+        pool: The models of the cascades.
+        profiles: The latency and memory of each model on each device.
+        prices: The available instance types and hosted models, with their prices.
+        workload: The load, the latency SLO and the accuracy guarantee.
+        uncertified: Whether to skip the check that each cascade's certificate supports the workload's guarantee.
+        any_dispatch: Whether each tier may be parallel or staged, whichever is cheaper.
+        reasons: Whether to add a sensitivity analysis: the cost under looser constraints and at other loads.
+        simulated: Whether to check the latency SLO by simulation.
+        inputs: Hashes of the inputs, by name, to record in the plan.
+        python_path: The folder of the pool file, which must be importable where the models run. It is recorded in the plan.
+        progress: A callback that receives the number of candidates done and their total.
+        remaining: A function that returns the seconds left for solving. If time runs out, the plan reports its
+            optimality gap.
+        pins: Parts of the placement to keep fixed. They do not apply to the baseline.
+
+    Returns:
+        The cheapest `Plan`, with the cheapest single model as its baseline.
+
+    Raises:
+        Infeasible: If no plan exists. The error names the conflicting constraints, the amount by which the latency SLO
+            is missed, and the smallest changes that would make a plan possible.
+        InvalidInput: If the inputs do not match, or if a certificate is stale or does not support the workload's
+            guarantee.
+        Unavailable: If time runs out before any plan is found.
+
+    Examples:
+        >>> project = coe.open(".")
+        >>> plan = coe.plan(
+        ...     project.cascades(), project.predictions(), project.pool, project.profiles(), project.prices, project.workload()
+        ... )
+        >>> print(plan)
+        first..., then large: $... per hour ...
     """
     candidates = [cascades] if isinstance(cascades, Cascade) else list(cascades)
 

@@ -161,13 +161,30 @@ def simulate(
     scenario: Scenario | None = None,
     seed: int = 0,
 ) -> Simulation:
-    """Simulate the plan under Poisson arrivals, by default at its planned load. For traces, audits and records see `Trial`.
+    """Simulate a plan under Poisson arrivals.
 
-    Raises `InvalidInput` for members without predictions or profiles.
+    To replay traces, simulate audits or get ledger records, use `coe.simulator.trial.Trial`.
 
-    >>> project = coe.open(".")
-    >>> print(coe.simulate(project.plan(), project.profiles(), project.predictions(), duration_s=10))
-    1 run: ... queries in 10 s...
+    Args:
+        plan: The plan to simulate.
+        profiles: The profiles that the plan was made from. They determine the service times.
+        predictions: The recorded outputs. Each query replays a random row.
+        rate_per_s: The arrival rate, in queries/s. The default is the planned load.
+        duration_s: The simulated duration of each run, in seconds.
+        replications: The number of independent runs. With several, figures are printed with 95% confidence intervals.
+        scenario: Conditions to simulate, such as failures and autoscaling.
+        seed: The seed of the first run. Later runs use ``seed + 1``, ``seed + 2`` and so on.
+
+    Returns:
+        A printable `Simulation`, with the `figures` of each run and a `verdict` on the latency SLO.
+
+    Raises:
+        InvalidInput: If a model of the plan has no predictions or no profile.
+
+    Examples:
+        >>> project = coe.open(".")
+        >>> print(coe.simulate(project.plan(), project.profiles(), project.predictions(), duration_s=10))
+        1 run: ... queries in 10 s...
     """
     trial = Trial(plan, profiles, predictions, scenario)
     rate = rate_per_s or plan.workload.rate_per_s
@@ -200,8 +217,8 @@ def _figures_in_words(figures: Sequence[Simulated], measure: str) -> str:
         ("unanswered", "", [f.unanswered for f in figures]),
         ("of which rejected", "", [f.refused for f in figures]),
         ("degraded", "", [f.degraded for f in figures]),
-        ("$ per million, used", "", [1000 * f.usd_per_1k_usage for f in figures]),
-        ("$ per million, rented", "", [1000 * f.usd_per_1k_allocation for f in figures]),
+        ("usage $/million", "", [1000 * f.usd_per_1k_usage for f in figures]),
+        ("allocation $/million", "", [1000 * f.usd_per_1k_allocation for f in figures]),
     ]
     runs = "1 run" if len(figures) == 1 else f"{len(figures)} runs, the first"
     lines = [f"{runs}: {first.queries} queries in {first.duration_s:.0f} s"]

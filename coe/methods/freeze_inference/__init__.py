@@ -1,22 +1,22 @@
 """Accelerating Deep Learning Inference via Freezing (Kumar et al., HotCloud 2019, arXiv 2002.02645).
 
-Easy items leave a network early, at an exit that is sure enough of its answer. The rest of the batch goes on.
+An easy item leaves the network at an early exit that is confident enough. The rest of the batch continues.
 
-    frozen = freeze(model, train_x, held_out_x)     # any torch model that is a chain of blocks
-    print(measure(frozen, test_x))                  # agreement with the model, time, share that leaves early
-    save("frozen.safetensors", frozen)              # a member like any other
+    frozen = freeze(model, train_x, held_out_x)     # any torch model that is a sequence of blocks
+    print(measure(frozen, test_x))                  # agreement with the model, time, early-exit rate
+    save("frozen.safetensors", frozen)              # usable like any other model
 
-The paper looks activations up in a table of known ones. A small network behind the block does better in a fraction of the
-memory, as its follow-up GATI found (arXiv 2101.07344).
+The paper looks up activations in a cache. This implementation uses a small network after each block, which the follow-up work
+GATI (arXiv 2101.07344) found to perform better in a fraction of the memory.
 
 ============  =======================================================
-`blocks`      a model as a chain of blocks
-`exits`       the small networks
-`choice`      selects exits and sets how sure they must be; no torch
+`blocks`      splits a model into a sequence of blocks
+`exits`       the small exit networks
+`choice`      selects exits and their thresholds; needs no torch
 `freezing`    `freeze` and `measure`
 ============  =======================================================
 
-A frozen model makes other errors than the original: calibrate a cascade after wrapping, never before.
+A frozen model makes different errors than the original, so calibrate a cascade after freezing, never before.
 """
 
 from __future__ import annotations

@@ -25,13 +25,20 @@ def device_of(module: nn.Module) -> torch.device:
 
 
 def split(model: nn.Module, blocks: Blocks = None) -> list[nn.Module]:
-    """The model's blocks in order; each takes what the one before it returns, and the last returns logits.
+    """Split a model into a sequence of blocks.
 
-    `blocks` may be the modules themselves, or names of submodules, several joined by ``+`` where they make up one block:
-    ``["conv1+bn1+relu", "layer1.0", "layer1.1", "avgpool+flatten+fc"]`` (``flatten`` stands for `nn.Flatten()` where the
-    model has no such submodule, as most call the function instead). By default an `nn.Sequential` is cut after each
-    child that has parameters, and a residual network as torchvision builds it after its stem and each residual block.
-    Raises `InvalidInput` for a model that cannot be split automatically, for unknown names and for fewer than two blocks.
+    Args:
+        model: The torch model.
+        blocks: The modules themselves, or names of submodules. Join names with ``+`` to form one block, as in
+            ``["conv1+bn1+relu", "layer1.0", "layer1.1", "avgpool+flatten+fc"]``. ``flatten`` stands for `nn.Flatten()`
+            if the model has no submodule of that name. By default, an `nn.Sequential` is split after each child that
+            has parameters, and a torchvision-style ResNet after its stem and after each residual block.
+
+    Returns:
+        The blocks in order. Each takes the output of the previous one, and the last returns logits.
+
+    Raises:
+        InvalidInput: If the model cannot be split automatically, a name is unknown, or there are fewer than two blocks.
     """
     if blocks is None:
         found = _by_itself(model)

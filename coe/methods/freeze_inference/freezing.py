@@ -39,13 +39,28 @@ def freeze(
     batch_size: int = 64,
     seed: int = 0,
 ) -> Frozen:
-    """A copy of the network with the exits that save most time in batches of `batch_size`.
+    """Add the early exits that save the most time to a copy of a network.
 
-    On at most `max_disagreement` of new items it gives another class than the network, at 95% confidence. `items` (n,
-    *input_shape) train the exits: best those that the network was trained on, shifted and mirrored in the same way. `held_out`
-    must be new to the network, since it is surer of items that it was trained on. Labels are not needed. For `blocks` see
-    `split`. Where no exit saves time, or there are too few items for a promise, there is none. Raises `InvalidInput` for blocks
-    that are not the model, too few items, and held-out items that are among the others.
+    With 95% confidence, the result disagrees with the original network on at most `max_disagreement` of new items. No
+    labels are needed.
+
+    Args:
+        model: A torch classifier that returns logits of shape (items, classes).
+        items: At least 100 inputs for training the exits, of shape (n, *input_shape). The network's own training
+            inputs, with the same augmentation, work best.
+        held_out: At least 100 inputs for calibrating the exits' thresholds. The network must not have been trained on
+            them, because it is more confident on its training items.
+        blocks: The blocks after which exits may be added; see `split`.
+        max_disagreement: The largest allowed fraction of items whose predicted class changes.
+        batch_size: The batch size for which the time saving is optimized.
+        seed: The seed for training the exits.
+
+    Returns:
+        The network with exits. It has none if no exit saves time, or if there are too few items for the guarantee.
+
+    Raises:
+        InvalidInput: If the blocks do not reproduce the model, there are too few items, or `held_out` overlaps with
+            `items`.
     """
     known, new = as_tensor(items), as_tensor(held_out)
     _check(known, new, max_disagreement)
@@ -148,17 +163,17 @@ class Measured(FrozenModel):
 
     items: PositiveCount
     agreement: Fraction
-    """Share of items on which both give the same answer."""
+    """Fraction of items on which both give the same answer."""
     disagreement_upper_bound: Fraction
-    """Exact one-sided 95% bound."""
+    """One-sided 95% Clopper-Pearson bound."""
     left: tuple[Fraction, ...]
-    """Share of items that leave after each block; the last are those that run to the end."""
+    """Fraction of items that exit after each block; the last are those that run to the end."""
     skip_half: Fraction
-    """Share of items that skip at least half of the network's operations."""
+    """Fraction of items that skip at least half of the network's operations."""
     operations: NotNegative
-    """Multiplications and additions, exits included, as a share of the network's."""
+    """Multiplications and additions, exits included, relative to the network's."""
     seconds: dict[int, NotNegative]
-    """Time, exits included, as a share of the network's: for every batch size."""
+    """Time, exits included, relative to the network's: for every batch size."""
     exits_mib: NotNegative
     network_mib: NotNegative
     accuracy: Fraction | None = None
@@ -168,7 +183,17 @@ class Measured(FrozenModel):
 def measure(
     frozen: Frozen, items: Any, labels: IntArray | None = None, batch_sizes: Sequence[int] = (1, 64)
 ) -> Measured:
-    """Measure the exits on items that neither the network nor the exits have seen; with `labels` also the accuracy of both."""
+    """Compare a frozen network with the same network without exits.
+
+    Args:
+        frozen: The result of `freeze`.
+        items: Inputs that were used neither for the network nor for the exits.
+        labels: The true class indices. If given, the accuracy of both networks is measured, too.
+        batch_sizes: The batch sizes to time.
+
+    Returns:
+        A `Measured` with the agreement, the early-exit rates, and the relative operations and time.
+    """
     new = as_tensor(items)
     parts = [part.to(device_of(frozen.blocks)) for part in new.split(AT_ONCE)]
     gone = [frozen.passage(part) for part in parts]

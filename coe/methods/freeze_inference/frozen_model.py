@@ -102,10 +102,18 @@ class Frozen(nn.Module):  # type: ignore[misc]  # torch comes without types here
 def load_frozen(
     base: str, base_options: Mapping[str, Any] | None = None, blocks: Sequence[str] | None = None
 ) -> Frozen:
-    """A frozen network without exits, which gets them when weights written by `save` are loaded.
+    """Build a frozen network without exits. Loading the weights that `save` wrote adds them.
 
-    `base` is the import path of the network's factory and `base_options` its keyword arguments; `blocks` are the names that
-    were given to `freeze`, None where it found them by itself.
+    Args:
+        base: The import path of the function that builds the network.
+        base_options: Keyword arguments for that function.
+        blocks: The block names that were passed to `freeze`, or None if it split the model automatically.
+
+    Returns:
+        The network, ready for `load_state_dict`.
+
+    Raises:
+        InvalidInput: If `base` cannot be imported or does not return a torch module.
     """
     factory: Callable[..., object] = import_path(base, "base of a frozen model")
     model = factory(**(base_options or {}))
@@ -115,16 +123,33 @@ def load_frozen(
 
 
 def save(path: str | Path, frozen: Frozen) -> None:
-    """Write a frozen network; `InvalidInput` where the folder does not exist."""
+    """Save a frozen network as a safetensors file.
+
+    Args:
+        path: The file to write.
+        frozen: The result of `freeze`.
+
+    Raises:
+        InvalidInput: If the folder does not exist.
+    """
     state = {name: tensor.detach().cpu().contiguous().clone() for name, tensor in frozen.state_dict().items()}
     content = tensors.save(state)
     write_atomically(path, lambda file: file.write(content))
 
 
 def load(path: str | Path, model: nn.Module, blocks: Blocks = None) -> Frozen:
-    """The frozen network in a file, around a model of the same architecture, whose weights are replaced by the file's.
+    """Load a frozen network from a file that `save` wrote.
 
-    Raises `InvalidInput` for a file that cannot be read or that was made from another model or other blocks.
+    Args:
+        path: The safetensors file.
+        model: A model with the same architecture. Its weights are replaced by those in the file.
+        blocks: The blocks that were passed to `freeze`.
+
+    Returns:
+        The network with its exits.
+
+    Raises:
+        InvalidInput: If the file cannot be read, or was made from a different model or different blocks.
     """
     frozen = Frozen(split(model, blocks))
     try:

@@ -58,11 +58,27 @@ def train(
     settings: TrainingSettings = DEFAULTS,
     progress: Progress = no_progress,
 ) -> StagedGates:
-    """Gates for all stages but the last, trained on the items that have every vote.
+    """Train an IDK gate for every stage but the last.
 
-    `trade` is lambda: the loss that a visit to the last stage is worth; cross_entropy only records it.
-    The same arguments give the same gates. Raises `InvalidInput` for an unknown objective, a negative trade, and where no
-    item has every vote.
+    Training uses only the items without a missing vote, and is deterministic for the same arguments.
+
+    Args:
+        stages: The training data, from `coe.methods.stages.stages_of`.
+        trade: The paper's lambda: the loss that is equivalent to one visit to the last stage. ``"cross_entropy"`` only
+            records it.
+        objective: ``"cost_aware"`` minimizes expected loss plus weighted cost. ``"cross_entropy"`` trains each gate to
+            predict whether its stage is wrong.
+        loss: ``"zero_one"`` for 0-1 loss, or ``"log"`` for log loss.
+        features: The names of the gate's input features. The default is a set of summaries of the outputs;
+            `coe.methods.gate_features.PAPER` selects the class probabilities.
+        settings: The network size, optimizer settings and seed.
+        progress: A callback that receives the number of steps done and their total.
+
+    Returns:
+        The trained gates, for `coe.methods.stages.cascade_of`.
+
+    Raises:
+        InvalidInput: If `objective` or `loss` is unknown, `trade` is negative, or every item has a missing vote.
     """
     if objective not in OBJECTIVES:
         raise InvalidInput(Problem("objective", f"must be one of {', '.join(OBJECTIVES)}", objective))

@@ -86,10 +86,26 @@ def train(
     settings: TrainingSettings = DEFAULTS,
     progress: Progress = no_progress,
 ) -> StagedGates:
-    """Stop policies for all stages but the last, trained on the items that have every vote.
+    """Train a stopping policy for every stage but the last.
 
-    `trade` is alpha: the loss that a visit to the last stage is worth. The same arguments give the same policies. Raises
-    `InvalidInput` for an unknown trainer, a negative trade, and where no item has every vote.
+    Training uses only the items without a missing vote, and is deterministic for the same arguments.
+
+    Args:
+        stages: The training data, from `coe.methods.stages.stages_of`.
+        trade: The paper's alpha: the loss that is equivalent to one visit to the last stage.
+        trainer: ``"exact"`` backpropagates through the expected reward. ``"reinforce"`` uses the REINFORCE policy
+            gradient, as the paper does.
+        loss: ``"log"`` for log loss, or ``"zero_one"`` for 0-1 loss.
+        features: The names of the policy's input features. The default is a set of summaries of the outputs;
+            `coe.methods.gate_features.PAPER` selects the class probabilities.
+        settings: The network size, optimizer settings and seed.
+        progress: A callback that receives the number of steps done and their total.
+
+    Returns:
+        The trained policies, for `coe.methods.stages.cascade_of`.
+
+    Raises:
+        InvalidInput: If `trainer` or `loss` is unknown, `trade` is negative, or every item has a missing vote.
     """
     if trainer not in TRAINERS:
         raise InvalidInput(Problem("trainer", f"must be one of {', '.join(TRAINERS)}", trainer))
