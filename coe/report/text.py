@@ -19,7 +19,7 @@ WIDTH = 80
 GAP = 2
 ON_ONE_SCREEN = ("savings", "promises", "bill", "cloud", "tiers", "classes", "audits", "notes")
 """Keys of the sections that a terminal gets."""
-MORE = "For details on models, latency, {measure} and prices: coe report --html report.html"
+MORE = "Details on models, latency, {measure} and prices: coe report --html report.html"
 
 
 def render_text(report: Report) -> str:

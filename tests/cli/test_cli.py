@@ -77,7 +77,7 @@ def test_the_installed_program_speaks_on_the_right_streams(tmp_path: Path) -> No
     program = Path(sys.executable).parent / "coe"
     done = subprocess.run([program, "check"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr == "error: coe.yaml: does not exist; write one in this folder: coe init\n"
+    assert done.stderr == "error: coe.yaml: does not exist; create one in this folder: coe init\n"
 
 
 def test_routes_are_described_on_a_terminal_too() -> None:
@@ -85,7 +85,7 @@ def test_routes_are_described_on_a_terminal_too() -> None:
     command = [Path(sys.executable).parent / "coe", "check", ROUTES]
     at_once = {**os.environ, "PYTHONUNBUFFERED": "1"}
     done = subprocess.run(command, capture_output=True, text=True, check=True, env=at_once)
-    assert done.stdout.startswith("gpt-5.5: asks mini and flash first, else large")
+    assert done.stdout.startswith("gpt-5.5: mini and flash first, then large")
 
 
 @pytest.mark.slow
@@ -108,7 +108,7 @@ def test_an_impossible_output_is_refused_before_the_work(tmp_path: Path, capsys:
     assert run(["check", "--svg", str(tmp_path / "no" / "x.svg")]) == 2
     assert "does not exist; create it first" in capsys.readouterr().err
     assert run(["plan", "--svg", str(tmp_path)]) == 2
-    assert "is a folder; name a file in it" in capsys.readouterr().err
+    assert "is a folder; specify a file in it" in capsys.readouterr().err
 
 
 def test_a_cluster_that_is_not_there_is_noticed_at_once(capsys: pytest.CaptureFixture[str]) -> None:
@@ -140,7 +140,7 @@ def test_the_front_and_the_plan_are_drawn(starter: Path, tmp_path: Path, capsys:
         (["check", "--requests-per-month", "9"], "--requests-per-month: applies to a request log, not to a project"),
         (["report", ROUTES, "--bench"], "--bench: applies to classifiers, not to an LLM gateway"),
         (["report", ROUTES, "--all"], "--all: applies to classifiers"),
-        (["check", "request.jsonl"], "request.jsonl: does not exist; name"),
+        (["check", "request.jsonl"], "request.jsonl: does not exist; pass"),
     ],
 )
 def test_options_that_would_be_left_out_are_refused(

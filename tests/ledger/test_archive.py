@@ -74,7 +74,7 @@ def test_a_folder_that_deployed_nothing_bills_all_clusters_of_a_store(
     ("given", "said"),
     [
         ({"parquet": "ledgers"}, "an absolute path"),
-        ({"parquet": "s3://a:b@c/d"}, "no key"),
+        ({"parquet": "s3://a:b@c/d"}, "must not contain credentials"),
         ({"sample": 0.3}, "such as 0.333"),
     ],
 )

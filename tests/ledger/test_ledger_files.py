@@ -129,7 +129,7 @@ def test_old_files_are_deleted_only_where_asked_for_and_never_silently(
     second.close()
     assert sorted(p.name for p in tmp_path.glob("*.jsonl")) == ["mine.jsonl", "next.jsonl", "then.jsonl"]
     assert second.state.deleted == 3
-    assert caplog.text.count("as keep_days says") == 3
+    assert caplog.text.count("under keep_days") == 3
     other.unlink()
     read = read_ledger(tmp_path)
     assert read.unaccounted == 0

@@ -208,7 +208,9 @@ def test_a_gateway_runs_on_the_head_with_the_functions_of_its_routes(
     monkeypatch.setattr(service, "head", lambda: heads.pop(0))
     monkeypatch.setattr(routes_deployment, "connected", lambda _: nullcontext())
     monkeypatch.setattr(routes_deployment, "change_to", changed_at_once)
-    with pytest.raises(Unavailable, match=r"head is 10.0.0.1; copy this folder to 10.0.0.1 and run `coe up` there"):
+    with pytest.raises(
+        Unavailable, match=r"head node is 10.0.0.1; copy this folder to 10.0.0.1 and run `coe up` there"
+    ):
         kind_of(found).up(address="10.0.0.1:6379")
     kind_of(found).up(address="127.0.0.1:6379")
     assert (tmp_path / ".coe/.gitignore").read_text() == "*\n", "the folder may hold the token of a cluster"

@@ -94,7 +94,7 @@ def test_the_remedy_serves_it_and_says_what_it_finds(folder: Path) -> None:
     finally:
         (folder / "coe.yaml").write_text(text)
     assert check.plan.cascade.members == ("never",)
-    assert "rows: never finds 0% (0)." in str(check)
+    assert "rows): 0% (0) for never." in str(check)
 
 
 def test_a_promise_that_only_the_blind_model_keeps_is_refused_with_the_reason(folder: Path) -> None:

@@ -70,7 +70,7 @@ def test_mistakes_in_data_and_models_are_told_together(tmp_path: Path) -> None:
     with pytest.raises(InvalidInput) as caught:
         coe.open(written(tmp_path, text)).pool  # noqa: B018
     told = [str(problem) for problem in caught.value.problems]
-    assert "has no column 'kind' of labels; it has: x, y, letter" in told[0]
+    assert "has no column 'kind' of labels; its columns are: x, y, letter" in told[0]
     assert [line.partition(": must")[0] for line in told[1:3]] == ["coe.yaml: models.ridge", "coe.yaml: models.trees"]
 
 
@@ -85,7 +85,7 @@ def test_a_project_is_called_after_its_folder(tmp_path: Path) -> None:
 
 
 def test_a_folder_without_a_file_says_how_to_get_one(tmp_path: Path) -> None:
-    with pytest.raises(InvalidInput, match="does not exist; write one in .*: coe init"):
+    with pytest.raises(InvalidInput, match="does not exist; create one in .*: coe init"):
         read_project(tmp_path)
 
 

@@ -99,7 +99,7 @@ def test_the_services_limits_and_tokens_are_the_gateways(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("entry", "told"),
     [
-        ("{model: gpt-4o-mini, key: KEY}", "mini: must be a language model.*, got an entry with model, key"),
+        ("{model: gpt-4o-mini, key: KEY}", "mini: must be an LLM.*, got an entry with model, key"),
         ("[{openai: gpt-4o-mini, key: KEY}]", "mini: must be a file name, or a mapping"),
         ("{openai: gpt-4o-mini, key: KEY}", "mini.key: must be the name of an environment variable"),
         ("{openai: gpt-4o-mini, key: [KEY]}", "mini.key: must be the name of an environment variable"),
@@ -268,7 +268,9 @@ def test_who_gets_the_prompts_is_said_before_the_first_request(
         text.replace("routes:", "  strong: {openai: gpt-4.1, at: http://judge:1/v1}\nroutes:")
     )
     assert run(["check", str(found.folder)]) == 0
-    told = "every comparable request is also sent to: mini at 127.0.0.1:9, nano at 127.0.0.1:9. If the responses differ, it is also sent to "
+    told = (
+        "every comparable request is also sent to: mini at 127.0.0.1:9, nano at 127.0.0.1:9. If the responses differ, "
+    )
     assert f"{told}their judge: strong at judge:1." in capsys.readouterr().out
 
 
@@ -294,7 +296,10 @@ def test_settings_of_classifiers_are_refused(tmp_path: Path) -> None:
 def test_a_client_that_no_gateway_knows_cannot_be_forgotten(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     found = project(tmp_path, "http://127.0.0.1:9")
     assert run(["forget", "shop", str(found.folder)]) == 2
-    assert "has no data for that client, got shop; run this command .* on the gateway's node" in capsys.readouterr().err
+    assert (
+        "has no data for that client, got shop; run this command in the project folder on the gateway's node"
+        in capsys.readouterr().err
+    )
 
 
 @pytest.mark.slow

@@ -102,7 +102,7 @@ def test_the_overview_ends_with_a_coe_yaml_that_works(
     assert list(yaml.safe_load(text)["routes"]) == ["gpt-5.5"]
     (tmp_path / "coe.yaml").write_text(text)
     assert run(["check"]) == 0
-    assert "gpt-5.5: asks mini and flash" in capsys.readouterr().out
+    assert "gpt-5.5: mini and flash first" in capsys.readouterr().out
 
 
 def test_half_of_a_batch_says_what_is_missing(

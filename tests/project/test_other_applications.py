@@ -197,7 +197,7 @@ def test_serve_starts_anew_for_another_address_unless_others_use_it(
     monkeypatch.setattr(routes_deployment, "change_to", lambda *_: steps.append("deploy"))
     serving(monkeypatch, host="0.0.0.0", by_hand=stranger())
     with pytest.raises(
-        Unavailable, match=r"listens on 0.0.0.0:8123, not on 127.0.0.1:8123.* with the application by_hand"
+        Unavailable, match=r"listens on 0.0.0.0:8123, not on 127.0.0.1:8123.* stop the application by_hand"
     ):
         kind_of(found).up(address="a:1")
     serving(monkeypatch, host="0.0.0.0")

@@ -31,5 +31,5 @@ def test_a_deployment_says_what_changes() -> None:
     harder = plan.model_copy(update={"stats": stats})
     last, share = plan.cascade.tiers[-1].members[0], f"{plan.stats.reach[-1]:.0%}"
     assert in_a_line(plan, None).startswith(f"plan: {plan.cascade.in_words}; {last} handles {share} of queries; $")
-    assert in_a_line(plan, plan).startswith("the same plan: ")
+    assert in_a_line(plan, plan).startswith("plan unchanged: ")
     assert f"50% of queries (before: {last} handles {share} of queries); $" in in_a_line(harder, plan)

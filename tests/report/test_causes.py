@@ -16,7 +16,7 @@ def calls(*, lost: float = 0, item_s: float = 0.03) -> list[CallsSeen]:
     ("arriving", "seen", "cause", "command"),
     [
         (180.2, calls(lost=50), "the load is 180 queries/s (planned for 125)", "coe plan --what-if load=181/s"),
-        (125, calls(lost=12), "12% of the calls of large on l4-node failed or were late", "coe doctor"),
+        (125, calls(lost=12), "12% of the calls to large on l4-node failed or were late", "coe doctor"),
         (125, calls(item_s=0.06), "large on l4-node takes 60.0 ms per item (planned: 30.0 ms)", "coe report"),
         (125, calls(), "bursty traffic or an overloaded node", "coe simulate"),
         (0, [], "bursty traffic or an overloaded node", "coe simulate"),

@@ -277,7 +277,7 @@ def test_answers_that_the_certificate_does_not_cover_are_an_alarm() -> None:
     sure: list[Record] = [Answer(str(n), t0, t0 + 0.1, 0, 0, 1.0, False) for n in range(90)]
     disputed: list[Record] = [Answer(f"d{n}", t0, t0 + 0.4, 0, 0, 1.0, True, "fallback") for n in range(10)]
     (alarm,) = (a for a in live_view(counted(sure + disputed, t0), t0 + 2).alarms if "certificate" in a)
-    assert alarm.startswith("10 of 100 answers of the last hour came from models that disagreed")
+    assert alarm.startswith("10 of 100 answers in the last hour came from models that disagreed")
 
 
 def test_where_a_tenth_got_no_answer_no_other_share_is_told() -> None:
@@ -300,6 +300,6 @@ def test_alarms_say_what_is_wrong() -> None:
     assert f"1 of 201 queries in the last hour failed (0.5%){since}" in alarms
     assert f"The p99 latency in the last hour was 1.51 s, 1.01 s above the SLO{since}" in alarms
     assert "Throughput in the last minute: 100 queries/s (planned for 1)" in alarms
-    assert "1 of 1 calls of large on a100-node failed or were late" in alarms
+    assert "1 of 1 calls to large on a100-node failed or were late" in alarms
     quiet: list[Record] = [Answer(str(n), t0 + n, t0 + n + 0.1, 0, 0, 1.0, False) for n in range(100)]
     assert not live_view(counted(quiet, t0), t0 + 100).alarms

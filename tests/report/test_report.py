@@ -63,7 +63,7 @@ def test_every_node_type_is_shown_with_source_and_date_of_its_price(report: Repo
 def test_printed_it_says_what_was_saved_and_which_promises_were_kept(report: Report) -> None:
     text = str(report)
     assert text.startswith(report.verdict[0])
-    assert "kept: every query is answered; 10 of 10" in text
+    assert "met: every query is answered; 10 of 10" in text
 
 
 def test_the_report_survives_json(report: Report) -> None:

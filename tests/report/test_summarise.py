@@ -364,7 +364,7 @@ def test_answers_to_other_clients_share_the_bill() -> None:
     ],
 )
 def test_records_of_another_plan_are_refused(record: Record) -> None:
-    with pytest.raises(InvalidInput, match="give the plan that the service ran"):
+    with pytest.raises(InvalidInput, match="pass the plan that the service ran"):
         report(records=(*case.records(), record))
 
 

@@ -65,7 +65,7 @@ CASES: list[tuple[str, dict[str, Any], str]] = [
     (
         "gate on the last",
         edited(CASCADE, "tiers.1", {"members": ["a", "b"], "quorum": 2}),
-        "tiers[1] is the last and must",
+        "tiers[1] is the last tier and must",
     ),
     (
         "threshold never",
@@ -139,8 +139,8 @@ def test_every_mistake_of_a_file_is_reported_at_once_with_its_line(tmp_path: Pat
         ("kind: cascade\nversion: 1\nname: a\nname: b\n", "input.yaml:4: name: appears twice"),
         ("kind: cascade\n\tversion: 1\n", "is not valid YAML"),
         ("\x7fELF", "is not valid YAML"),
-        ("kind: cascade\nversion: 1\ntiers: &a [*a]\n", "is no file of ours, got maximum recursion depth"),
-        ("kind: cascade\nversion: " + "9" * 5000, "is no file of ours, got Exceeds the limit"),
+        ("kind: cascade\nversion: 1\ntiers: &a [*a]\n", "is not a valid coe file, got maximum recursion depth"),
+        ("kind: cascade\nversion: " + "9" * 5000, "is not a valid coe file, got Exceeds the limit"),
         ("kind: cascade\nname: !!set {a}\n", "contains an unsupported value"),
         ("kind: [cascade]\n", "must be a file of kind cascade"),
     ],
@@ -211,7 +211,7 @@ def test_a_failed_write_leaves_the_old_file_and_nothing_else(tmp_path: Path) -> 
 
 
 def test_a_folder_is_no_file_to_write(tmp_path: Path) -> None:
-    with pytest.raises(InvalidInput, match="is a folder; name a file in it"):
+    with pytest.raises(InvalidInput, match="is a folder; specify a file in it"):
         files.write(tmp_path, factories.cascade())
 
 
@@ -259,11 +259,11 @@ def repeat_the_first(items: np.ndarray) -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"probs": put(3, 1, 0, value=np.nan)}, "item 'item-00003', member 'middle': probabilities must not be NaN"),
-        ({"probs": put(4, 0, 2, value=-0.1)}, "item 'item-00004', member 'small': probabilities must not be negative"),
-        ({"probs": put(5, 3, 1, value=0.9)}, "item 'item-00005', member 'large': probabilities must sum to 1"),
+        ({"probs": put(3, 1, 0, value=np.nan)}, "item 'item-00003', model 'middle': probabilities must not be NaN"),
+        ({"probs": put(4, 0, 2, value=-0.1)}, "item 'item-00004', model 'small': probabilities must not be negative"),
+        ({"probs": put(5, 3, 1, value=0.9)}, "item 'item-00005', model 'large': probabilities must sum to 1"),
         ({"labels": put(7, value=9)}, r"item 'item-00007': the label must be in 0\.\.4, got 9"),
-        ({"answers": put(2, 1, value=5)}, r"item 'item-00002', member 'middle': the answer must be in 0\.\.4, got 5"),
+        ({"answers": put(2, 1, value=5)}, r"item 'item-00002', model 'middle': the answer must be in 0\.\.4, got 5"),
         ({"items": repeat_the_first}, "every item id must be unique, got 'item-00000' more than once"),
         (
             {"splits": lambda s: s.__setitem__(0, "dev")},
@@ -487,7 +487,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         "search",
         in_file("workload.yaml", "reference", "huge"),
         2,
-        "'huge' is not in the predictions; known: small, middle, other, large",
+        "'huge' is not in the predictions; available: small, middle, other, large",
     ),
     ("not in the pool", "plan", in_file("pool.yaml", "members.3.name", "huge"), 2, "no model is named 'large'"),
     (
@@ -502,7 +502,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         "search",
         in_arrays(probs=with_at(3, 1, 0, value=np.nan)),
         2,
-        "predictions.npz: predictions: item 'item-00003', member 'middle': probabilities must not be NaN",
+        "predictions.npz: predictions: item 'item-00003', model 'middle': probabilities must not be NaN",
     ),
     ("negative", "search", in_arrays(probs=with_at(3, 1, 0, value=-0.5)), 2, "probabilities must not be negative"),
     ("sum", "search", in_arrays(probs=lambda p: p * np.float32(0.9)), 2, "probabilities must sum to 1"),

@@ -60,7 +60,7 @@ def test_a_cascade_ends_with_its_only_tier_that_always_answers() -> None:
     assert Cascade(tiers=(gate, last)).members == ("a", "b", "c")
     with pytest.raises(ValidationError, match=r"tiers\[0\] always accepts, so tiers\[1\] is never reached"):
         Cascade(tiers=(last, Tier(members=("d",))))
-    with pytest.raises(ValidationError, match=r"tiers\[0\] is the last and must always answer"):
+    with pytest.raises(ValidationError, match=r"tiers\[0\] is the last tier and must always answer"):
         Cascade(tiers=(gate,))
     with pytest.raises(ValidationError, match="'c' appears twice"):
         Cascade(tiers=(Tier(members=("c",), rule="score", threshold=0.5), last))
@@ -133,7 +133,7 @@ def test_splits_part_the_table() -> None:
     table = factories.table(n=100)
     parts = [item for name in SPLITS for item in table.split(name).items.tolist()]
     assert parts == table.items.tolist()
-    with pytest.raises(InvalidInput, match="the split 'test' has no items; splits there: train"):
+    with pytest.raises(InvalidInput, match="the split 'test' has no items; available splits: train"):
         table.rows(table.splits == "train").split("test")
 
 
