@@ -56,7 +56,7 @@ def test_no_price_is_taken_from_another_seller(model: str, addresses: list[str])
 
 
 def test_the_message_names_who_sells_the_model() -> None:
-    assert no_price("openai/gpt-oss-20b").endswith("has that of groq and together_ai")
+    assert no_price("openai/gpt-oss-20b").endswith("has prices only for groq and together_ai")
     assert no_price("my-own") == "has no price, and is not in the built-in price list"
 
 
