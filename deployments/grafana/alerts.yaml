@@ -1,4 +1,4 @@
-# Alerts for a service and a gateway of coe. Check them with: promtool check rules alerts.yaml
+# Prometheus alerting rules for coe services and gateways. Validate them with: promtool check rules alerts.yaml
 groups:
   - name: coe
     rules:
@@ -7,15 +7,15 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No router answers
-          description: "No figures come from any address. Next: coe doctor"
+          summary: No router is responding
+          description: "No scrape target returns metrics. Next: coe doctor"
       - alert: CoeRouterLost
         expr: count by (job) (count by (job, router) (coe_plan_info)) < max by (job) (coe_planned_routers)
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} routers answer, fewer than planned"
-          description: "The loss of another machine may end the service. Next: coe doctor"
+          summary: "{{ $value }} routers are responding, fewer than planned"
+          description: "Losing another node may take the service down. Next: coe doctor"
       - alert: CoeQueriesFail
         expr: |
           sum by (job) (max without (instance) (rate(coe_requests_total{status="failed"}[5m])))
@@ -23,8 +23,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value | printf "%.3g" }} queries per second get no answer, over 1% of all'
-          description: "/live.json names the likely cause, and the next command."
+          summary: '{{ $value | printf "%.3g" }} queries/s are failing, more than 1% of the total'
+          description: "/live.json shows the likely cause and the command to run next."
       - alert: CoeAnswersLate
         expr: |
           histogram_quantile(0.99, sum by (job, le) (max without (instance) (rate(coe_request_latency_seconds_bucket[10m]))))
@@ -33,14 +33,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "99% of the answers take up to {{ $value | humanizeDuration }}, more than promised"
-          description: "/live.json names the likely cause, and the next command."
+          summary: "p99 latency is {{ $value | humanizeDuration }}, above the SLO"
+          description: "/live.json shows the likely cause and the command to run next."
       - alert: CoeDrift
         expr: max by (job) (coe_certificate_drift) == 1
         labels: {severity: warning}
         annotations:
-          summary: Queries are no longer like the data, and the accuracy may be lower than certified
-          description: "Next: add new labelled rows to the data, then coe check"
+          summary: Queries have drifted from the calibration data, and accuracy may be lower than certified
+          description: "Next: add new labeled rows to the data, then run coe check"
       - alert: CoeDearerThanPlanned
         expr: |
           sum by (job, cost_basis) (max without (instance) (coe_hourly_cost_usd))
@@ -48,7 +48,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value | printf "%.3g" }} dollars per hour ({{ $labels.cost_basis }}), a fifth more than planned'
+          summary: '{{ $value | printf "%.3g" }} USD per hour ({{ $labels.cost_basis }}), more than 20% above plan'
           description: "Next: coe report"
       - alert: CoeLedgerNotWritten
         expr: |
@@ -58,7 +58,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The ledger cannot be written
-          description: "Make room on the routers' disks: records wait in memory until it is full, then they are lost."
+          description: "Free disk space on the router nodes. Records are buffered in memory, and are lost once the buffer is full."
   - name: coe gateway
     rules:
       - alert: CoeGatewayNeedsYou
@@ -66,8 +66,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A model keeps failing, or coe.yaml was refused
-          description: "The gateway's page at / says which, and what to do."
+          summary: A model keeps failing, or coe.yaml was rejected
+          description: "The gateway dashboard at / shows the cause and the remedy."
       - alert: CoeGatewayRequestsFail
         expr: |
           sum by (job) (max without (instance) (rate(coe_gateway_failed_requests_total[5m])))
@@ -75,11 +75,11 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value | printf "%.3g" }} requests a second get an error, over 1% of all'
-          description: "The expensive model's provider fails or refuses. The gateway's page at / names it."
+          summary: '{{ $value | printf "%.3g" }} requests/s are failing, more than 1% of the total'
+          description: "The expensive model's provider is failing or rejecting requests. See the gateway dashboard at /."
       - alert: CoeGatewayPromiseBroken
         expr: max by (job, route) (coe_gateway_tasks{status="alarm"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Cheap replies of {{ $labels.route }} were worse than promised"
-          description: "The expensive model answers these requests again, and a new proof has begun. Nothing needs to be done."
+          summary: "Cheap replies on {{ $labels.route }} violated the guarantee"
+          description: "The expensive model answers these requests again, and the task is back in shadow mode. No action is needed."
