@@ -52,7 +52,9 @@ def label_value(name: str) -> str:
     """`name`, if Ray accepts it as the value of a label; `InvalidInput` otherwise."""
     if not _LABEL_VALUE.fullmatch(name):
         rule = "must have at most 63 letters, digits, '-', '_' and '.', and begin and end with a letter or digit"
-        raise InvalidInput(Problem(f"node type '{name}'", rule, remedy="Ray labels nodes with it: rename it"))
+        raise InvalidInput(
+            Problem(f"node type '{name}'", rule, remedy="rename it, because Ray uses it as a node label")
+        )
     return name
 
 
@@ -128,7 +130,7 @@ def simulated_device(environment: Mapping[str, str] | None = None) -> SimulatedD
     if not 0 < cpu_share <= 1:
         raise InvalidInput(Problem(CPU_SHARE_ENV, "must be a number in (0, 1]", repr(given[CPU_SHARE_ENV])))
     if not 0 <= call_s < float("inf"):
-        raise InvalidInput(Problem(CALL_S_ENV, "must be seconds, at least 0", repr(given[CALL_S_ENV])))
+        raise InvalidInput(Problem(CALL_S_ENV, "must be a non-negative number of seconds", repr(given[CALL_S_ENV])))
     return SimulatedDevice(cpu_share, call_s)
 
 

@@ -211,8 +211,8 @@ class Matching:
                 parts.append(f"{hardware} as {node_type} (${offer.usd_per_hour:.4g} per hour)")
         if parts:
             yield (
-                f"Ray does not state instance types, so nodes are billed by their hardware: {'; '.join(parts)}. If yours are "
-                "others, name them in coe.yaml: `machines: {cluster: [TYPE, ...]}`."
+                f"Ray does not report instance types, so nodes are priced by their hardware: {'; '.join(parts)}. If your "
+                "instance types differ, list them in coe.yaml: `machines: {cluster: [TYPE, ...]}`."
             )
 
     def shortage(self) -> str:
@@ -223,17 +223,17 @@ class Matching:
         used = {node.id for own in self.nodes.values() for node in own}
         unused = dict.fromkeys(self._why_unused(node) for node in self._nodes if node.id not in used)
         others = f" Its other nodes: {'; '.join([*unused][:8])}." if unused else ""
-        return f"the Ray cluster lacks machines of the plan: {wanted}.{others}"
+        return f"the Ray cluster is missing nodes that the plan needs: {wanted}.{others}"
 
     def _why_unused(self, node: Node) -> str:
         names = [name_of(offer) if offer.provider else offer.node_type for offer in self._possible[node.id]]
         if node.node_type:
             return node.node_type
         if len(names) > 1:
-            return f"{node.hardware}, which could be {' or '.join(names)}: keep only the right one under `machines`"
+            return f"{node.hardware}, which could be {' or '.join(names)}: keep only the correct one under `machines`"
         if node.gpus and not node.accelerator:
             return f"{node.hardware}: start it with --labels {ACCELERATOR_LABEL}=TYPE"
-        return f"{node.hardware}, {f'taken for {names[0]}' if names else 'like nothing under `machines`'}"
+        return f"{node.hardware}, {f'identified as {names[0]}' if names else 'which matches nothing under `machines`'}"
 
 
 def _hardware(offer: Offer) -> str:

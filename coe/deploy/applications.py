@@ -34,7 +34,7 @@ COMPANION = "~"
 """Follows the name of a gateway in those of the applications that run its models; no project's name has it."""
 RELEASE_ENV = "COE_RELEASE"
 """Tells a service which release of `coe` has deployed it."""
-ON_HEAD_ALONE = "listens on its head alone"
+ON_HEAD_ALONE = "listens only on the head node"
 FOLDER_ENV = "COE_FOLDER"
 """Tells a gateway the folder of its project."""
 
@@ -169,7 +169,7 @@ def start_serve(config: Mapping[str, Any]) -> None:
             return
         except (TimeoutError, RayActorError) as error:  # Serve itself may have replaced a proxy that was late
             if is_last:
-                raise Unavailable(f"Ray Serve does not start: {error}") from None
+                raise Unavailable(f"Ray Serve failed to start: {error}") from None
 
 
 def built(config: Mapping[str, Any]) -> BuiltApplication:

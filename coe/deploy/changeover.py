@@ -64,10 +64,8 @@ def _wait_for_room(application: BuiltApplication) -> None:
     while lacking := without_room(application, room_on_cluster()):
         if time.monotonic() > deadline_s:
             where = ", ".join(f"{name} on {node_type}" for name, node_type in lacking.items())
-            remedy = "`ray status` and `serve status` say who; add machines of these types, or ask them"
-            raise Unavailable(
-                f"the cluster has the machines of the plan, and others use them: no room for {where}. {remedy}"
-            )
+            remedy = "check `ray status` and `serve status`, then free these nodes or add more of the same types"
+            raise Unavailable(f"the plan's nodes are in use by other applications: no capacity for {where}; {remedy}")
         time.sleep(0.5)
 
 
@@ -121,18 +119,18 @@ class Changeover:
         if self.before is None:
             return
         if beside := sorted(name.partition("@")[0] for name in self.beside - {KEEPER}):
-            yield f"starting beside what runs, so that nothing is away: {', '.join(beside)}"
+            yield f"starting next to the running replicas, without downtime: {', '.join(beside)}"
         new = {d.name: d for d in self.after.deployments}
         single = [name.partition("@")[0] for name in self.in_place if _replicas(new[name]) == 1]
         if models := [name for name in single if name != self._first]:
             away = [f"{name} (for about {loading_s[name]:.0f} s)" if name in loading_s else name for name in models]
             yield (
-                f"restarting one after the other, since their machines have no room for a second replica: {', '.join(away)}. "
-                "The others answer meanwhile. With two replicas of each, nothing would be away"
+                f"restarting one at a time, because their nodes have no capacity for a second replica: {', '.join(away)}. "
+                "The other models keep answering. Two replicas per model would avoid this downtime"
             )
         if self._first in single:
             yield (
-                f"restarting the {self._first}, whose settings or release have changed: for some seconds all queries are refused "
+                f"restarting the {self._first}, whose settings or release changed: for a few seconds, all queries are rejected "
                 "with 503 and Retry-After"
             )
 
@@ -197,7 +195,7 @@ def without_room(application: BuiltApplication, room: Sequence[FreeResources]) -
         if rest is None:
             name, _, node_type = deployment.name.partition("@")
             selector = (deployment.ray_actor_options or {}).get("label_selector", {})
-            lacking[name] = selector.get(NODE_TYPE_LABEL, node_type or "any machine")
+            lacking[name] = selector.get(NODE_TYPE_LABEL, node_type or "any node")
         left = left if rest is None else rest
     return lacking
 

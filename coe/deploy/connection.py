@@ -33,7 +33,7 @@ PREFIX = "RAY_AUTH_"
 
 def connect(address: str, within_s: float = CONNECT_S, *, runtime_env: dict[str, Any] | None = None) -> None:
     """Connect this process to the cluster at `address`. Raises `Unavailable` with the reason where that fails or takes longer."""
-    why = f"Ray lets no program of this machine in within {within_s:g} s; coe doctor says more"
+    why = f"Ray did not accept a connection from this machine within {within_s:g} s; run coe doctor for details"
 
     def join() -> None:
         ray.init(address=address, logging_level="ERROR", log_to_driver=False, runtime_env=runtime_env)
@@ -67,7 +67,7 @@ def token_settings(address: str, within_s: float = ANSWER_S) -> dict[str, str]:
     users = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
     host, _, port = address.rpartition(":")
     if "://" in address:
-        rule = "is no address of a Ray cluster, which is that of its head, such as 10.0.0.1:6379"
+        rule = "must be the host and port of a Ray head node, such as 10.0.0.1:6379"
         raise Unavailable(f"{address} {rule}")
     if not host or not port.isdigit():
         return users
@@ -90,8 +90,8 @@ def token_settings(address: str, within_s: float = ANSWER_S) -> dict[str, str]:
 
 
 def _refused(address: str, error: AuthenticationError) -> Unavailable:
-    remedy = f"copy ~/.ray/auth_token from its head, or name the file in {TOKEN_ENV}"
-    return Unavailable(f"the Ray cluster at {address} does not let us in: {str(error).rstrip('.')}; {remedy}")
+    remedy = f"copy ~/.ray/auth_token from the head node, or set {TOKEN_ENV} to the token file"
+    return Unavailable(f"authentication with the Ray cluster at {address} failed: {str(error).rstrip('.')}; {remedy}")
 
 
 def _check_part_of(nodes: Mapping[Any, Any], address: str) -> None:
@@ -100,8 +100,8 @@ def _check_part_of(nodes: Mapping[Any, Any], address: str) -> None:
     if alive and alive.keys().isdisjoint(find_node_ids()):
         others = ", ".join(sorted({found.node_manager_address for found in alive.values()})[:3])
         raise Unavailable(
-            f"this machine is no part of the Ray cluster at {address}, which lets in only programs on its machines: run coe on "
-            f"one of them ({others}), or join: ray start --address {address}"
+            f"this machine is not part of the Ray cluster at {address}, which accepts drivers only on its own nodes: run coe on "
+            f"one of them ({others}), or join the cluster: ray start --address {address}"
         )
 
 
@@ -110,16 +110,16 @@ def _check_reachable(address: str, host: str, port: int) -> None:
     try:
         socket.create_connection((host, port), LISTEN_S).close()
     except ConnectionRefusedError:
-        reason = f"connection refused: {host} is there, and nothing listens at port {port}"
+        reason = f"connection refused: {host} is reachable, but nothing is listening on port {port}"
     except TimeoutError:
-        reason = f"timed out: {host} is off, or a firewall is between"
+        reason = f"timed out: {host} is down or behind a firewall"
     except socket.gaierror:
-        reason = f"no machine is known as {host}"
+        reason = f"cannot resolve the host name {host}"
     except (OSError, OverflowError) as error:
         reason = str(error)
     else:
         return
-    raise Unavailable(f"no Ray cluster answers at {address} ({reason})")
+    raise Unavailable(f"cannot connect to a Ray cluster at {address} ({reason})")
 
 
 def _in_time(step: Callable[[], Any], address: str, within_s: float, why: str = "") -> Any:
@@ -143,11 +143,9 @@ def _in_time(step: Callable[[], Any], address: str, within_s: float, why: str = 
     if failed and isinstance(failed[0], AuthenticationError):
         raise failed[0]
     if failed or thread.is_alive():
-        silent = (
-            f"something listens there, and does not answer as Ray does within {within_s:g} s; Ray's port is mostly 6379"
-        )
+        silent = f"the port is open, but did not respond as Ray within {within_s:g} s; Ray's port is usually 6379"
         reason = str(failed[0]) if failed else why or silent
-        raise Unavailable(f"no Ray cluster answers at {address} ({reason})") from None
+        raise Unavailable(f"cannot connect to a Ray cluster at {address} ({reason})") from None
     return found[0]
 
 
@@ -187,7 +185,7 @@ def connected(address: str) -> Iterator[None]:
 def other_connection(address: str) -> str:
     """The message for a process that is connected to another cluster than the one at `address`."""
     there = ray.get_runtime_context().gcs_address
-    return f"this process is connected to Ray at {there}, and {address} is needed; call ray.shutdown() first"
+    return f"this process is connected to Ray at {there} instead of {address}; call ray.shutdown() first"
 
 
 def _is_same(connected_to: str, address: str) -> bool:

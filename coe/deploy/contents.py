@@ -72,9 +72,9 @@ class Contents:
     def notes(self) -> Iterator[str]:
         """Warnings about the files to be uploaded, each with a remedy."""
         if self.others:
-            yield f"models also get {_listed(self.others)}; what they need not have, name in {IGNORE}"
+            yield f"the upload also includes {_listed(self.others)}; list files that the models do not need in {IGNORE}"
         if self.left_out:
-            yield f"models do not get {_listed(self.left_out)}; what they need, name in {IGNORE} after a !"
+            yield f"the upload excludes {_listed(self.left_out)}; list files that the models need in {IGNORE}, prefixed with !"
 
 
 def _listed(paths: Collection[Path]) -> str:

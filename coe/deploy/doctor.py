@@ -39,7 +39,7 @@ REQUIRED = ("ray", "numpy", "scipy", "pydantic")
 EXTRAS = ("torch", "safetensors", "scikit-learn", "matplotlib")
 """Optional packages: some kinds of models, and pictures in reports, need them."""
 
-WITHOUT = "Serve answers many times slower, fails on large batches, or loses queries with their router"
+WITHOUT = "Ray Serve is much slower, fails on large batches, or loses queries when a router fails"
 """The consequences of running a service without `SERVE_ENV`."""
 TASK_TIMEOUT_S = 30.0
 NEAR = 0.8
@@ -101,7 +101,7 @@ class DoctorReport(FrozenModel):
     def text(self) -> str:
         """The report for people."""
         lines = [f"machine   {self.machine}", f"versions  {_listed(self.versions)}"]
-        lines += [f"cluster   {self.address}, {len(self.nodes)} nodes" if self.address else "cluster   none looked at"]
+        lines += [f"cluster   {self.address}, {len(self.nodes)} nodes" if self.address else "cluster   not checked"]
         kinds = Counter(_node_line(node) for node in self.nodes)
         lines += [f"          {count} × {line}" for line, count in kinds.items()]
         gpus = Counter(
@@ -111,7 +111,7 @@ class DoctorReport(FrozenModel):
         lines += [f"service   {self.service}"] if self.service else []
         lines += [f"limit     {self.next_limit}"] if self.next_limit else []
         lines += [f"{finding.level:8}  {finding.text}; {finding.remedy}" for finding in self.findings]
-        return "\n".join(lines if self.findings else [*lines, "nothing wrong found"]) + "\n"
+        return "\n".join(lines if self.findings else [*lines, "no problems found"]) + "\n"
 
 
 def _listed(versions: dict[str, str]) -> str:
@@ -119,7 +119,7 @@ def _listed(versions: dict[str, str]) -> str:
 
 
 def _node_line(node: NodeReport) -> str:
-    name = node.node_type or f"unlabelled ({node.address})"
+    name = node.node_type or f"unlabeled ({node.address})"
     accelerators = f", {node.gpus:g} × {', '.join(node.accelerators) or 'GPU'}" if node.gpus else ""
     simulated = f", simulated by {node.cpu_share} of a core each" if node.cpu_share and node.gpus else ""
     return f"{name}: {node.cpus:g} CPUs{accelerators}{simulated}{' (head)' if node.is_head else ''}"
@@ -148,8 +148,10 @@ def examine(
             nodes = _nodes()
             if url is not None and not (name := served_as()):
                 state = f"{url}, gone"
-                text = f"the cluster does not serve this project any more, which `coe up` began at {url}"
-                found = [Finding(level="problem", text=text, remedy="ask who else uses the cluster; then: coe up")]
+                text = f"the cluster no longer serves this project, which `coe up` started at {url}"
+                found = [
+                    Finding(level="problem", text=text, remedy="check who else uses the cluster, then run: coe up")
+                ]
             elif url is not None:
                 now, served = rollout(name), applications()[name]
                 release, limit = served.release, _limit_in_service(served.plan, nodes)
@@ -183,7 +185,7 @@ def _limit_in_service(data: Mapping[str, Any] | None, nodes: tuple[NodeReport, .
 def _planned_limit(path: Path | None) -> str:
     with suppress(InvalidInput, OSError):
         if path is not None:
-            return f"on the machines of the last plan, {load_limits(files.read(path, Plan))[0]}"
+            return f"on the nodes of the latest plan, {load_limits(files.read(path, Plan))[0]}"
     return ""
 
 
@@ -220,8 +222,10 @@ def _left_token(ray_version: str) -> Iterator[Finding]:
     path = Path(os.path.expanduser("~/.ray/auth_token"))
     is_always_wanted = [int(part) for part in ray_version.split(".")[:2]] >= [2, 61]
     if path.exists() and not is_always_wanted and AUTH_ENV not in os.environ:
-        text = f"{path} is there, perhaps left by coe 0.2.0: clusters that `ray start` begins here refuse programs without it"
-        remedy = f"if no cluster of yours wants it (InvalidAuthToken): rm {path}; else set {AUTH_ENV}=token"
+        text = (
+            f"{path} exists, possibly left by coe 0.2.0: local `ray start` clusters reject clients without this token"
+        )
+        remedy = f"if none of your clusters needs it (InvalidAuthToken): rm {path}; otherwise set {AUTH_ENV}=token"
         yield Finding(level="hint", text=text, remedy=remedy)
 
 
@@ -231,15 +235,15 @@ def _left_token(ray_version: str) -> Iterator[Finding]:
 def _other_release(release: str) -> Iterator[Finding]:
     """A finding where another release of `coe` runs than is installed here."""
     if release != release_id():
-        text = f"the service still runs coe {release or '0.2.0 or earlier'}, and {release_id()} is installed here"
-        yield Finding(level="hint", text=text, remedy="to bring it into service: coe up")
+        text = f"the service still runs coe {release or '0.2.0 or earlier'}, but {release_id()} is installed here"
+        yield Finding(level="hint", text=text, remedy="to deploy it, run: coe up")
 
 
 def _findings_of_service(url: str, now: Rollout, logs: str, limit: LoadLimit | None = None) -> Iterator[Finding]:
     """Problems that Serve, the service's readiness and the alarms of its live page report."""
-    remedy = f"see {logs}, mend the cause, then: coe up"
+    remedy = f"check {logs}, fix the cause, then run: coe up"
     for member in now.waiting:
-        yield Finding(level="problem", text=f"{member} lacks replicas", remedy=remedy)
+        yield Finding(level="problem", text=f"{member} is missing replicas", remedy=remedy)
     from_head = head() != ""
     status, body = ask(f"{url}/readyz", from_head=from_head)
     if status != 200:
@@ -252,7 +256,7 @@ def _findings_of_service(url: str, now: Rollout, logs: str, limit: LoadLimit | N
         limit is not None
         and (load_per_s := minute.get("rate_per_s", 0.0) * view.get("routers", 1)) >= NEAR * limit.rate_per_s
     ):
-        text = f"the load is {significant(load_per_s)}/s, {load_per_s / limit.rate_per_s:.0%} of that at which {limit.what}"
+        text = f"the load is {significant(load_per_s)}/s, {load_per_s / limit.rate_per_s:.0%} of the load at which {limit.what}"
         yield Finding(level="hint", text=text, remedy=limit.remedy)
     for alarm in (*view.get("alarms", ()), *filter(None, [view.get("problem")])):
         text, _, command = alarm.partition(". Next: ")
@@ -282,7 +286,7 @@ def _nodes() -> tuple[NodeReport, ...]:
     trials = {key: _task_on(key, tried_gpus, count) for key, count in real.items()}
     if trials:
         ray.wait([*trials.values()], num_returns=len(trials), timeout=max(real.values()) * gpu_check.TIMEOUT_S)
-    silent = (GpuReport(problems={"Python": "the trial did not run; see Ray's logs"}),)
+    silent = (GpuReport(problems={"Python": "the GPU test did not run; see Ray's logs"}),)
     tried = {key: _result(task) or silent for key, task in trials.items()}
     return tuple(node.model_copy(update={"tried": tried.get(key, ())}) for key, node in found.items())
 
@@ -330,13 +334,15 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
     """Problems of the cluster, each once, with the nodes that have it. is_serving: a service runs there, so it has its nodes."""
     found = []
     if unknown := [n for n in nodes if n.gpus and not n.accelerators and not n.node_type]:
-        text = f"{_which(unknown)} with GPUs of unknown type: no model is placed there"
+        text = f"{_which(unknown)} with GPUs of an unknown type, so no model is placed there"
         found.append(Finding(level="problem", text=text, remedy=f"ray start --labels {ACCELERATOR_LABEL}=T4"))
     found += dict.fromkeys(each for n in nodes for each in _gpu_findings(n.node_type or n.address, n.tried))
     silent = [n for n in nodes if not n.versions]
     if silent:
         text = f"{_which(silent)} did not run a task within {TASK_TIMEOUT_S:.0f} s"
-        found.append(Finding(level="problem", text=text, remedy="is coe installed there? see Ray's logs"))
+        found.append(
+            Finding(level="problem", text=text, remedy="check that coe is installed there, and see Ray's logs")
+        )
     for setting, value in SERVE_ENV.items():
         lacking = [n for n in nodes if setting in n.missing_settings]
         if lacking:
@@ -347,10 +353,10 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
         other = [n for n in nodes if n.versions and n.versions.get(package) != here[package]]
         if other:
             there = ", ".join(sorted({n.versions[package] for n in other}))
-            text = f"{_which(other)} run {package} {there}, this machine {here[package]}"
+            text = f"{_which(other)} with {package} {there}, while this machine has {here[package]}"
             found.append(Finding(level="problem", text=text, remedy="install the same version everywhere"))
     if nodes and not is_serving and all(n.is_head for n in nodes):
-        text = "no node beside the head can host members"
+        text = "the cluster has no worker nodes to run models on"
         found.append(
             Finding(level="problem", text=text, remedy="add a node, or try it on this machine: coe up --local")
         )
@@ -362,7 +368,7 @@ def _gpu_findings(where: str, gpus: tuple[GpuReport, ...]) -> list[Finding]:
     found = (
         Finding(
             level="hint" if gpu.is_usable else "problem",
-            text=f"{library} cannot use a GPU of {where}, so no such model starts on it",
+            text=f"{library} cannot use a GPU on {where}, so models that need it cannot start there",
             remedy=reason,
         )
         for gpu in gpus

@@ -57,7 +57,9 @@ def _difference(member: str, probs: NDArray[Any], certified: PredictionTable) ->
     if probs[most] - before[most] <= MAX_APART:
         return {}
     change = f"from the certified {before[most]:.2f} to {probs[most]:.2f}"
-    return {member: f"the probability of '{certified.classes[most]}' {change} (are its packages the same there?)"}
+    return {
+        member: f"the probability of '{certified.classes[most]}' {change} (check that the node has the same package versions)"
+    }
 
 
 def _handle(deployment: str, application: str) -> DeploymentHandle:

@@ -59,9 +59,11 @@ def _tried_apart(index: int, visible: str) -> GpuReport:
     try:
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
     except subprocess.CalledProcessError as error:
-        return GpuReport(problems={"Python": f"the trial ended with {error.returncode}: {error.stderr.strip()[-200:]}"})
+        return GpuReport(
+            problems={"Python": f"the GPU test exited with code {error.returncode}: {error.stderr.strip()[-200:]}"}
+        )
     except subprocess.TimeoutExpired:
-        return GpuReport(problems={"Python": f"the trial did not end within {TIMEOUT_S:.0f} s"})
+        return GpuReport(problems={"Python": f"the GPU test did not finish within {TIMEOUT_S:.0f} s"})
     return GpuReport.model_validate_json(done.stdout.splitlines()[-1])
 
 
@@ -94,7 +96,7 @@ def _in_onnxruntime() -> str:
     with tempfile.TemporaryDirectory() as folder, placed_on(Device("GPU")):
         (graph := Path(folder, "negation.onnx")).write_bytes(NEGATION)
         if session_of(graph).run(None, {"x": np.ones(1, np.float32)})[0] != -1:
-            raise Unavailable("one operation gave a wrong result")
+            raise Unavailable("a test operation returned a wrong result")
     return f"onnxruntime {installed_version('onnxruntime')} with CUDA"
 
 

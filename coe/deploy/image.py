@@ -65,7 +65,7 @@ def requirements(extras: Collection[str]) -> tuple[str, ...]:
 
 def _version(package: str) -> str:
     if (version := installed_version(package)) is None:
-        rule = "is needed on the machines, in the version that is installed here, and none is"
+        rule = "must be installed here, because the nodes are pinned to the local version"
         raise InvalidInput(Problem(package, rule, remedy=f"pip install {package}"))
     return version.partition("+")[0]
 
@@ -139,7 +139,11 @@ def requirements_text(extras: Collection[str], project: Path | None, needs: Need
     missing = [str(need) for need in _parsed(wanted) if not _has(locked, need)]
     if missing:
         raise InvalidInput(
-            Problem(LOCK, f"lacks packages of the plan: {', '.join(missing)}", remedy=f"renew it: {MAKE_LOCK}")
+            Problem(
+                LOCK,
+                f"is missing packages that the plan needs: {', '.join(missing)}",
+                remedy=f"regenerate it: {MAKE_LOCK}",
+            )
         )
     return text
 

@@ -123,8 +123,8 @@ def up(
     running = current(state_dir)
     if running is not None:
         raise Unavailable(
-            f"the fleet '{running.name}' is already up at {running.address or 'an address not yet known'} ({path}); "
-            "end it first: coe down"
+            f"the local cluster '{running.name}' is already running at {running.address or 'an unknown address'} ({path}); "
+            "stop it first: coe down"
         )
     state_dir.mkdir(parents=True, exist_ok=True)
     for attempts_left in reversed(range(ATTEMPTS)):
@@ -166,11 +166,11 @@ def _check(fleet: Fleet) -> None:
     """Refuse a fleet that Ray would refuse later, or misunderstand."""
     head = fleet.nodes[0].offer
     if head.accelerators_per_node:
-        rule = "the first node is the head of the cluster and must be CPU-only (accelerators_per_node: 0)"
+        rule = "the first node is the head node and must be CPU-only (accelerators_per_node: 0)"
         raise InvalidInput(Problem("fleet: nodes[0]", rule, f"{head.accelerators_per_node} {head.accelerator}"))
     if fleet.nodes[0].count != 1:
-        rule = "the first node is the head of the cluster, of which there is one"
-        remedy = "list further nodes of this kind under a node_type of their own"
+        rule = "the first node is the head node, and a cluster has exactly one"
+        remedy = "list additional nodes of this kind under a separate node_type"
         raise InvalidInput(Problem("fleet: nodes[0].count", rule, str(fleet.nodes[0].count), remedy))
     for node in fleet.nodes:
         node_labels(node.offer)
@@ -382,7 +382,7 @@ def port_problem(host: str, port: int) -> str:
         socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
     except OSError as error:
         is_taken = error.errno == errno.EADDRINUSE
-        return "is taken (by this or another program)" if is_taken else f"cannot be had ({error.strerror})"
+        return "is already in use" if is_taken else f"is not available ({error.strerror})"
     return ""
 
 
@@ -406,8 +406,8 @@ def _state(state_dir: Path) -> ClusterState | None:
         state = read(path, ClusterState)
     except InvalidInput:
         rule, remedy = (
-            "cannot be read, and says which processes are ours",
-            "end Ray on this machine, then remove the file",
+            "cannot be read, so the cluster's processes cannot be identified",
+            "stop Ray on this machine, then remove the file",
         )
         raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
     begun_by = Path(state.folder or state_dir)
@@ -429,7 +429,7 @@ def down(state_dir: Path = STATE_DIR) -> int:
     while remaining := processes(state, sessions):
         if time.monotonic() > due:
             left = ", ".join(map(str, remaining))
-            raise Unavailable(f"these processes of the fleet '{state.name}' do not end: {left}")
+            raise Unavailable(f"cannot stop these processes of the local cluster '{state.name}': {left}")
         for pid in remaining:
             _kill(pid)
         time.sleep(0.05)
@@ -445,7 +445,7 @@ def down_keeping_logs(state_dir: Path = STATE_DIR) -> str:
     """As `down`, after a failure: Ray's logs are copied into the state folder first. Returns a sentence that says where."""
     state, kept = _state(state_dir), state_dir / LOGS
     if state is None:
-        return "Ray has left no logs."
+        return "Ray left no logs."
     try:
         shutil.rmtree(kept, ignore_errors=True)
         kept.mkdir(mode=0o700)
@@ -456,7 +456,7 @@ def down_keeping_logs(state_dir: Path = STATE_DIR) -> str:
             target.mkdir(exist_ok=True)
             shutil.copy(source / "start.log", target)
     except OSError as error:
-        return f"Ray's logs could not be kept in {kept}: {error}"
+        return f"Ray's logs could not be saved to {kept}: {error}"
     else:
         return f"Ray's logs are in {kept}"
     finally:

@@ -118,7 +118,7 @@ def hosted(plan: Plan) -> Iterator[Problem]:
     """Problems for hosted models: the router's node needs their keys in its environment, and cluster files carry none."""
     for number, placement in enumerate(plan.placements):
         if placement.api is not None:
-            rule = "names a hosted model, whose key no file of ours carries"
+            rule = "names a hosted model, but generated files never contain API keys"
             remedy = "build a single serve.yaml, and set the key on the router's node before Ray starts"
             yield Problem(f"plan: placements[{number}].api", rule, placement.api, remedy)
 
@@ -128,19 +128,23 @@ def _unfit(plan: Plan) -> Iterator[Problem]:
     ingress = "" if plan.workload.sites is None else plan.workload.sites.ingress
     sites = sorted({o.site or ingress for o in offers.values()})
     if len(sites) > 1:
-        remedy = "plan each site alone, or join the nodes into one Ray cluster by hand and build a single serve.yaml"
+        remedy = (
+            "plan each site separately, or join the nodes into one Ray cluster manually and build a single serve.yaml"
+        )
         found = ", ".join(site or "where queries arrive" for site in sites)
-        yield Problem("plan: nodes", "must stand at one site, since a cluster file describes one", found, remedy)
+        yield Problem(
+            "plan: nodes", "must all be at one site, because a cluster file describes one site", found, remedy
+        )
     for name, offer in offers.items():
         if offer.market == "serverless":
-            rule = "is billed by the second of use and is no node that can join a cluster"
-            yield Problem(f"plan: nodes: {name}", rule, "market serverless", "plan with offers of nodes")
+            rule = "is serverless and cannot join a cluster as a node"
+            yield Problem(f"plan: nodes: {name}", rule, "market serverless", "plan with node offers only")
     if plan.python_path and not _PLAIN_FOLDER.fullmatch(plan.python_path):
-        rule = "must be an absolute path of letters, digits, '.', '_', '+', '-' and '/', to be copied to other machines"
+        rule = "must be an absolute path of letters, digits, '.', '_', '+', '-' and '/', so that it can be copied to other nodes"
         yield Problem("plan: python_path", rule, plan.python_path, "move the folder of the pool file and plan again")
     if plan.router.node_type not in offers:
         rule = "must be among the plan's nodes"
-        yield Problem("plan: router.node_type", rule, plan.router.node_type, "make the plan anew: coe plan")
+        yield Problem("plan: router.node_type", rule, plan.router.node_type, "plan again: coe plan")
 
 
 def slug(text: str, fallback: str = "coe") -> str:
@@ -175,17 +179,17 @@ def listens_on(asked: str | None, access: Access, *, is_apart: bool) -> str:
     if not is_apart:
         return asked or LOOPBACK
     if asked not in (None, ALL_ADDRESSES):
-        rule = "must reach routers on other machines than the head, and this address does not"
-        raise InvalidInput(Problem("service.host", rule, asked, f"leave it out, or give {ALL_ADDRESSES}"))
-    check_guarded(access, "service.host", "a router on another machine than the head has to listen on all addresses")
+        rule = "must be an address that routers on worker nodes can listen on"
+        raise InvalidInput(Problem("service.host", rule, asked, f"remove it, or use {ALL_ADDRESSES}"))
+    check_guarded(access, "service.host", "a router on a worker node must listen on all interfaces")
     return ALL_ADDRESSES
 
 
 def check_reached(host: str) -> None:
     """Raise `InvalidInput` for an address of which Ray Serve's proxy cannot reach the router behind it."""
     if host == "::1":
-        rule = "cannot be had with Ray Serve, whose proxy asks routers at 127.0.0.1"
-        raise InvalidInput(Problem("service.host", rule, host, "leave it out"))
+        rule = "is not supported by Ray Serve, whose proxy connects to routers at 127.0.0.1"
+        raise InvalidInput(Problem("service.host", rule, host, "remove it"))
 
 
 def check_guarded(access: Access, where: str, reach: str) -> None:
@@ -194,8 +198,10 @@ def check_guarded(access: Access, where: str, reach: str) -> None:
     where, reach: the option or file that opens the service, and the same in words.
     """
     if access.is_local:
-        remedy = "write `service: {access: {tokens: FILE}}` (`coe token new` makes one), or `anyone: true` there if that is meant"
-        raise InvalidInput(Problem(where, f"{reach}, where anyone could ask at your expense", remedy=remedy))
+        remedy = (
+            "set `service: {access: {tokens: FILE}}` (`coe token new` creates one), or `anyone: true` for open access"
+        )
+        raise InvalidInput(Problem(where, f"{reach}, so anyone could send queries at your expense", remedy=remedy))
 
 
 def cluster_name(plan: AnyPlan) -> str:

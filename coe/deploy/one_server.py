@@ -46,8 +46,8 @@ def one_server(
             with suppress(ray.exceptions.RayError):
                 ray.get(actor.stop.remote())
         except ray.exceptions.GetTimeoutError:
-            remedy = "add such a machine, or end what runs there: coe down"
-            raise Unavailable(f"no {placement.node_type} has room for {placement.model}; {remedy}") from None
+            remedy = "add a node of that type, or stop what is running on it: coe down"
+            raise Unavailable(f"no {placement.node_type} node has capacity for {placement.model}; {remedy}") from None
         finally:
             ray.kill(actor)
 

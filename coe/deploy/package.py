@@ -32,9 +32,9 @@ def stage(project: Path, target: Path, found: Contents, *, most_bytes: int | Non
     if most_bytes is not None and sum(sizes.values()) > most_bytes:
         largest = sorted(sizes, key=sizes.__getitem__, reverse=True)[:_SHOWN]
         named = ", ".join(f"{path} ({sizes[path] / 2**20:.0f} MiB)" for path in largest)
-        rule = f"must be at most {most_bytes / 2**20:.0f} MiB to travel through Ray"
+        rule = f"must be at most {most_bytes / 2**20:.0f} MiB to be uploaded through Ray"
         remedy = (
-            f"name files that no model reads in {IGNORE}, or in coe.yaml a bucket or a shared folder that every machine reads: "
+            f"list files that the models do not need in {IGNORE}, or set a bucket or shared folder that every node can read: "
             "`service: {code: s3://bucket/coe}`"
         )
         raise InvalidInput(Problem(str(project), rule, named, remedy))

@@ -118,17 +118,19 @@ def profile_members(
     refuse_unlisted(pool, prices, "the price list")
     on_nodes = tuple(m for m in pool.members if hosted_model(m, prices) is None)
     if not on_nodes:
-        raise InvalidInput(Problem("pool", "has no member that runs on a node: all are hosted models"))
+        raise InvalidInput(Problem("pool", "has no model that runs on a node: all are hosted models"))
     pool = pool.model_copy(update={"members": on_nodes})
     if sample is not None and sample.shape[1:] != pool.input_shape:
         rule = f"items must have the pool's input_shape {list(pool.input_shape)}"
         raise InvalidInput(Problem("sample", rule, str(list(sample.shape[1:]))))
     if pool.is_text and (sample is None or sample.dtype.kind not in "UO"):
-        raise InvalidInput(Problem("sample", "members that read text are timed on texts", remedy="give some"))
+        raise InvalidInput(
+            Problem("sample", "must contain text, because the models take text input", remedy="provide sample texts")
+        )
     with connected(address):
         offers = [each for each in _offers_to_profile(prices) if _members_on(each[0], pool, base_dir)]
         if not offers:
-            rule = "has only GPU nodes beside its head, and the models run on CPUs only"
+            rule = "has only GPU worker nodes, but the models run only on CPUs"
             raise InvalidInput(Problem("cluster", rule, address, "add a worker node without a GPU"))
         counter = _Counter(
             progress, sum(len(_members_on(offer, pool, base_dir)) for offer, _ in offers), keep, repeated
@@ -208,8 +210,8 @@ def _offers_to_profile(prices: Prices) -> list[tuple[Offer, Selector]]:
     if not offers:
         there = ", ".join(sorted({node.node_type or node.hardware for node in workers})) or "none"
         wanted = ", ".join(offer.node_type for offer in prices.offers)
-        rule = f"no worker node is exactly one instance type of the price list ({wanted})"
-        remedy = f"name their types under `machines`, or label the nodes with {NODE_TYPE_LABEL}"
+        rule = f"no worker node matches exactly one instance type in the price list ({wanted})"
+        remedy = f"list their instance types under `machines`, or label the nodes with {NODE_TYPE_LABEL}"
         raise InvalidInput(Problem("cluster", rule, there, remedy))
     return list(offers.values())
 
@@ -271,7 +273,7 @@ def _answer_of(task: Any, offer: Offer, timeout_s: float | None) -> Any:
     except ray.exceptions.GetTimeoutError:
         raise Unavailable(
             f"no free device on a node of type {offer.node_type} within {timeout_s:.0f} s; "
-            "is a service running there? end it with `serve shutdown`"
+            "if a service is running there, stop it with `serve shutdown`"
         ) from None
     except ray.exceptions.RayTaskError as error:
         if isinstance(error.cause, CoeError):

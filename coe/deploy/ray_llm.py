@@ -74,7 +74,7 @@ def check_llm_config(where: str, config: Mapping[str, Any]) -> None:
     try:
         from ray.serve.llm import LLMConfig
     except ImportError as error:
-        remedy = 'pip install "ray[llm]" here and on the machines, or write serve: "vllm serve MODEL --port {port}"'
+        remedy = 'pip install "ray[llm]" here and on the nodes, or write serve: "vllm serve MODEL --port {port}"'
         raise Unavailable(f"{where} needs Ray Serve LLM ({str(error).splitlines()[0]}); {remedy}") from None
     try:
         LLMConfig.model_validate(config)

@@ -18,7 +18,7 @@ def servers_in_words(address: str, application: str) -> str:
     lines = []
     for status in statuses:
         place = f" at {status.endpoint.url} (pid {status.pid})" if status.endpoint else ""
-        replaced = f"; replaced {status.restarts} x, the last one {status.last_failure}" if status.restarts else ""
+        replaced = f"; restarts: {status.restarts}, last failure: it {status.last_failure}" if status.restarts else ""
         lines.append(f"server    {status}{place}{replaced}")
     return "\n".join(lines)
 

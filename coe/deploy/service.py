@@ -71,17 +71,17 @@ def _unknown_type(node: Node, possible: Sequence[Offer], nodes: Sequence[Node]) 
         gpus = f", accelerator: {node.accelerator}, accelerators_per_node: {node.gpus}" if node.gpus else ""
         own = f"{{{node.node_type}: {{vcpus: {max(1, node.cpus)}, memory_gib: 32{gpus}, usd_per_hour: 0.40}}}}"
         remedy = f"describe it, as in `machines: {{cluster: [{own}]}}`"
-        return Problem("machines: cluster", f"node type '{node.node_type}' is no machine of the price list", "", remedy)
+        return Problem("machines: cluster", f"node type '{node.node_type}' is not in the price list", "", remedy)
     if possible:
         rule = f"a node with {node.hardware} could be {' or '.join(map(name_of, possible))}"
         return Problem(
-            "machines: cluster", rule, remedy=f"name only one of them, or label each node with {NODE_TYPE_LABEL}"
+            "machines: cluster", rule, remedy=f"list only one of them, or label each node with {NODE_TYPE_LABEL}"
         )
     rentable = [o for o in price_list().offers if o.market == "on_demand" and o.provider == "aws"]
     alike = (possible_offers(each, rentable) for each in nodes if not each.node_type)
     names = dict.fromkeys(name_of(min(offers, key=lambda o: o.usd_per_hour)) for offers in alike if offers)
-    rule = "Ray does not state the instance types of its nodes, so their prices are not known"
-    return Problem("machines: cluster", rule, remedy=f"name yours, as in `machines: {{cluster: [{', '.join(names)}]}}`")
+    rule = "Ray does not report the instance types of its nodes, so their prices are unknown"
+    return Problem("machines: cluster", rule, remedy=f"list them, as in `machines: {{cluster: [{', '.join(names)}]}}`")
 
 
 def matching(plan: Plan, others: Sequence[Offer] = ()) -> Matching:
@@ -141,10 +141,10 @@ def wait_until_ready(
         return ask(f"{url}/readyz", from_head=from_head)
 
     def given_up(why: str) -> Unavailable:
-        old = "The version before still answers" if asked()[0] == 200 else "Nothing answers there now"
-        return Unavailable(f"{url} is not ready: {why}\n{old}. When the cause is mended: coe up")
+        old = "The previous version is still serving" if asked()[0] == 200 else "Nothing is being served there"
+        return Unavailable(f"{url} is not ready: {why}\n{old}. After fixing the cause, run: coe up")
 
-    before, told, why = None, "", "nothing answers there"
+    before, told, why = None, "", "no response"
     began_s = changed_s = told_s = time.monotonic()
     late, took_s = set[str](), dict[str, float]()
     while True:
@@ -163,7 +163,7 @@ def wait_until_ready(
         if is_working() or now != before:
             before, changed_s = now, now_s
         elif now_s - changed_s > (LOADING_S if now.is_starting else READY_S):
-            raise given_up(f"{now} for {now_s - changed_s:.0f} s; {why}")
+            raise given_up(f"{now} (no progress for {now_s - changed_s:.0f} s); {why}")
         if str(now) != told or now_s - told_s > TELL_S:
             told, told_s = str(now), now_s
             tell(told)
@@ -195,7 +195,7 @@ class Rollout:
         count = len(self.ready) + len(self.waiting)
         if not count:
             return "the service is starting"
-        waiting = f", {', '.join(self.waiting)} not yet" if self.waiting else ""
+        waiting = f", waiting for {', '.join(self.waiting)}" if self.waiting else ""
         return f"{len(self.ready)} of {count} models are ready{waiting}"
 
 

@@ -67,7 +67,7 @@ def _application(config: dict[str, Any], *servers: Application) -> Application:
 def refuse_several(replicas: int) -> None:
     """Raise `InvalidInput` for more than one replica: Ray may put them on machines without the gateway's folder."""
     if replicas != 1:
-        remedy = "set it to 1; for more throughput run several times `coe gateway`, which share what they learn"
+        remedy = "set it to 1; for more throughput, run several instances of `coe gateway`, which share their state"
         raise InvalidInput(Problem("gateway: num_replicas", "must be 1 on Ray", str(replicas), remedy))
 
 

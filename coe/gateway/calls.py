@@ -37,7 +37,7 @@ class Unreachable(CoeError):
     """
 
     def __init__(self, model: str, why: str, *, timed_out: bool, is_final: bool = False) -> None:
-        super().__init__(f"{model} did not answer: {why}")
+        super().__init__(f"{model} did not respond: {why}")
         self.why = why
         self.timed_out = timed_out
         self.is_final = is_final

@@ -28,7 +28,7 @@ SPARE, MIN_SPARE = 0.05, 100
 """The share of open files, and their least number, that requests leave to the ledger, to health checks and to refusals."""
 RECENT_S = 600.0
 """Seconds for which the operator is told of a refusal."""
-FULL, CODE = "the gateway is full; try again", "overloaded"
+FULL, CODE = "the gateway is overloaded; try again", "overloaded"
 LINGER_S = 1.0
 """Seconds that a refused connection stays open. Closed with a request unread, it would be reset, and the refusal lost."""
 
@@ -58,7 +58,7 @@ class Capacity:
         self.most = most_requests(config, self._open_files)
         self._remedy = "Run more processes: coe gateway --processes N."
         if self.most < MAX_REQUESTS:
-            self._remedy += f" Or allow each more than {self._open_files:,} open files: ulimit -n."
+            self._remedy += f" Or raise the limit of {self._open_files:,} open files per process: ulimit -n."
         if self._proxy_connections is not None and (passed := int((1 - SPARE) * self._proxy_connections)) < self.most:
             self.most, self._remedy = passed, f"Start Ray with a larger {PROXY_ENV}, or run coe gateway --processes N."
 
@@ -90,7 +90,7 @@ class Capacity:
         """A sentence for the operator where clients have lately been refused; else empty."""
         if now_s() - self._refused_s > RECENT_S:
             return ""
-        return f"Clients got a 503, since a process takes at most {self.most:,} requests at once. {self._remedy}"
+        return f"Requests were rejected with 503: each process handles at most {self.most:,} concurrent requests. {self._remedy}"
 
 
 class LimitedProtocol(BufferedProtocol):

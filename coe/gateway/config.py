@@ -53,7 +53,7 @@ def _address(value: object) -> str:
     """The address without a slash at its end. The message never repeats it, since it may hold a password."""
     if isinstance(value, str) and _ADDRESS.fullmatch(value):
         return value.rstrip("/")
-    raise ValueError("must be an address such as http://vllm:8000/v1, without a user or password in it")
+    raise ValueError("must be a base URL such as http://vllm:8000/v1, without a user name or password")
 
 
 def _place_of_key(value: object) -> str:
@@ -67,43 +67,43 @@ def _place_of_key(value: object) -> str:
 def _fields(fields: Any) -> Any:
     """The fields, if a model's entry may change them."""
     if kept := NOT_CHANGED.intersection(fields):
-        raise ValueError(f"must leave {', '.join(sorted(kept))} as it is")
+        raise ValueError(f"must not change {', '.join(sorted(kept))}")
     return fields
 
 
 class LanguageModel(ExtendedModel):
-    """A model whose server speaks OpenAI's protocol."""
+    """An LLM behind an OpenAI-compatible API."""
 
     added: ClassVar = ("set", "drop", "server")
 
     openai: Annotated[str, Field(min_length=1)]
-    """The model's name on that server."""
+    """The model name on the provider's server."""
     at: Annotated[
         tuple[Annotated[str, BeforeValidator(_address)], ...],
         BeforeValidator(_several),
         Field(min_length=1),
     ] = (OPENAI,)
-    """Its addresses, tried in this order."""
+    """One or more base URLs, in failover order."""
     key: Annotated[str, BeforeValidator(_place_of_key)] | None = None
-    """The environment variable, or the file, that holds the key; never the key itself."""
+    """The environment variable or file that contains the API key, never the key itself."""
     timeout_s: Positive = 600.0
-    """The longest time without data from its server, before and within a reply; the same as in OpenAI's own client."""
+    """Read timeout in seconds, before and during a reply. The default matches the OpenAI client."""
     price: TokenPrice | None = None
-    """Its price, such as {usd_per_million_prompt_tokens: 0.15, usd_per_million_completion_tokens: 0.6}; by default that of the
-    dated list in the package."""
+    """Token prices, such as {usd_per_million_prompt_tokens: 0.15, usd_per_million_completion_tokens: 0.6}. Defaults to the
+    bundled price list."""
     usd_per_hour: NotNegative | None = None
-    """The hourly cost of one's own server, instead of a price by the token."""
+    """The hourly cost of a self-hosted model, instead of `price`."""
     set: Annotated[dict[str, Any], AfterValidator(_fields)] = Field(default={})
-    """Fields that each of its chat completions gets, whatever the client says, such as {reasoning_effort: low}."""
+    """Fields to override in every chat completion request, such as {reasoning_effort: low}."""
     drop: Annotated[tuple[str, ...], BeforeValidator(_several), AfterValidator(_fields)] = ()
-    """Fields that are left out of each, such as [store]."""
+    """Fields to remove from every chat completion request, such as [store]."""
     server: str | None = None
     """Written by `coe` for a model with `serve`: the fingerprint of its command and files."""
 
     @model_validator(mode="after")
     def _has_one_price(self) -> Self:
         if (self.price is None) == (self.usd_per_hour is None):
-            raise ValueError("needs a price: give price (by the token), or usd_per_hour for a server of one's own")
+            raise ValueError("needs a price: set either price (per token) or usd_per_hour (for a self-hosted model)")
         return self
 
 
@@ -139,7 +139,9 @@ class GatewayConfig(ExtendedModel):
     def read_routes(self) -> dict[str, Route]:
         """The routes by their names. `InvalidInput` names every mistake."""
         problems = (
-            [] if self.routes else [Problem("routes", "must name at least one", remedy="write gpt-5.5: {ask: ...}")]
+            []
+            if self.routes
+            else [Problem("routes", "must contain at least one route", remedy="write gpt-5.5: {ask: ...}")]
         )
         found = {}
         for name, form in self.routes.items():
@@ -180,14 +182,14 @@ def key_of(model: LanguageModel, where: str) -> str | None:
         return None
     if "/" in model.key:
         if not Path(model.key).exists():
-            remedy = "mount the file of secrets where the gateway runs"
+            remedy = "mount the secrets file where the gateway runs"
             raise InvalidInput(Problem(f"{where}.key", f"{model.key}: No such file or directory", remedy=remedy))
         key = _key_in(files.read_text(Path(model.key)), f"{where}.key", model.key)
     else:
         key = os.environ.get(model.key, "").strip()
     if not key or not key.isprintable() or not key.isascii():
         remedy = "set it in the environment of the gateway (for Ray Serve: on the cluster's nodes, before Ray starts)"
-        raise InvalidInput(Problem(f"{where}.key", f"{model.key} holds no key", remedy=remedy))
+        raise InvalidInput(Problem(f"{where}.key", f"{model.key} does not contain a key", remedy=remedy))
     return key
 
 
@@ -196,6 +198,6 @@ def _key_in(text: str, where: str, path: str) -> str:
     lines = [line.strip() for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]
     found = _KEY_LINE.fullmatch(lines[0]) if len(lines) == 1 else None
     if lines and found is None:
-        remedy = 'write one line into it: the key alone, or NAME="key"'
-        raise InvalidInput(Problem(where, f"{path} must hold one key and nothing else", remedy=remedy))
+        remedy = 'write a single line: either the key alone or NAME="key"'
+        raise InvalidInput(Problem(where, f"{path} must contain one key and nothing else", remedy=remedy))
     return "" if found is None else found["key"]

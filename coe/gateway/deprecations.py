@@ -20,8 +20,8 @@ def last_days(models: Mapping[str, LanguageModel]) -> dict[str, date]:
 def warnings(last: Mapping[str, date], today: date) -> list[str]:
     """A sentence for each model that has to be replaced soon, or does not answer any more."""
     return [
-        f"models.{name} {'is switched off' if today < day else 'was to be switched off'} by its provider on {day}: "
-        "name another model there"
+        f"models.{name} {'will be retired' if today < day else 'was due to be retired'} by its provider on {day}: "
+        "replace it with another model"
         for name, day in last.items()
         if today >= day - IN_TIME
     ]

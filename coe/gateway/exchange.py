@@ -123,7 +123,7 @@ class Exchange:
         """True where the client keeps this request from cheap models and judges. Raises `Refused` for what is no such wish."""
         only = self.headers.get("x-coe-only", "").strip().lower()
         if only not in ("", "expensive"):
-            raise Refused(f"x-coe-only must be: expensive, got {only[:100]}", 400, param="x-coe-only")
+            raise Refused(f"x-coe-only must be 'expensive', got {only[:100]}", 400, param="x-coe-only")
         return bool(only)
 
     async def chunks(self) -> AsyncIterator[bytes]:
@@ -138,7 +138,7 @@ class Exchange:
                     async with asyncio.timeout(BODY_S + size / SLOWEST_BYTES_PER_S - waited_s):
                         message = await self._receive()
                 except TimeoutError:
-                    raise Refused(f"the body must come within {BODY_S:g} s, got {size} bytes", 408) from None
+                    raise Refused(f"the request body must arrive within {BODY_S:g} s, got {size} bytes", 408) from None
                 waited_s += loop.time() - began_s  # but not the time that a provider takes to accept it
             if message["type"] == "http.disconnect":
                 self.client_is_gone = True
@@ -157,7 +157,7 @@ class Exchange:
         async for chunk in self.chunks():
             chunks.append(chunk)
             if (size := size + len(chunk)) > most_bytes:
-                raise Refused(f"the body is larger than {most_bytes} bytes, which `max_body_bytes` allows", 413)
+                raise Refused(f"the request body exceeds the limit of {most_bytes} bytes (`max_body_bytes`)", 413)
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
         self._timer = loop.call_later(LOOKS_AFTER_S, self._watch, task)

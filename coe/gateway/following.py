@@ -41,7 +41,7 @@ class Following:
             try:
                 await self._look()
             except Exception as error:  # the known servers go on answering
-                log.warning("cannot follow the servers: %r", error)
+                log.warning("cannot refresh the list of self-hosted servers: %r", error)
             await asyncio.sleep(EVERY_S)
 
     async def _look(self) -> None:

@@ -53,7 +53,7 @@ class Chat:
         """The request in a body."""
         try:
             if isinstance(original, Unreadable):
-                raise Refused("the body is no valid JSON object", 400)
+                raise Refused("the request body is not a valid JSON object", 400)
             return cls(exchange, client, protocol, body, original, protocol.as_chat(original), None, at_s)
         except Refused as refusal:
             return cls(exchange, client, protocol, body, original, {}, refusal, at_s)
@@ -78,7 +78,10 @@ def check_destination(request: Json, models: Mapping[str, LanguageModel]) -> Non
     if isinstance(request, Unreadable) and not request:
         servers = {(OpenAIAddress(model.at[0]).origin, model.server) for model in models.values()}
         if len(servers) > 1:
-            raise Refused("the body must be an uncompressed JSON object, so that its model can be read", 400)
+            raise Refused(
+                "the request body must be an uncompressed JSON object, so that the gateway can read its model field",
+                400,
+            )
 
 
 def billed_as(request: Mapping[str, Any], models: Mapping[str, LanguageModel]) -> str:
@@ -106,7 +109,7 @@ def provider_request(
     """
     deployment = None if model is None else exchange.deployment or (named if isinstance(named, str) else None)
     if deployment in (".", ".."):
-        raise Refused("model must be the name of a model", 400, param="model")
+        raise Refused("model must be a model name", 400, param="model")
     return ProviderRequest(
         body,
         method=exchange.method.encode(),

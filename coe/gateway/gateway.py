@@ -80,7 +80,7 @@ class Gateway:
             await self._live(receive, send)
             return
         if scope["type"] != "http":
-            await send({"type": "websocket.close", "code": 1008, "reason": "only HTTP is spoken here"})
+            await send({"type": "websocket.close", "code": 1008, "reason": "WebSockets are not supported"})
             return
         self.service.start()
         exchange, began_s = Exchange(scope, receive, send), now_s()
@@ -111,11 +111,11 @@ class Gateway:
 
     async def _answer(self, exchange: Exchange) -> None:
         if ".." in exchange.path.split("/"):
-            raise Refused("the path leads out of the provider's address", 400)
+            raise Refused("the path must not contain '..'", 400)
         if not exchange.path.startswith("/v1/chat") and await self._page.answer(exchange):
             return
         if exchange.path in FOR_BROWSERS:
-            raise Refused("there is no such file here", 404)
+            raise Refused("file not found", 404)
         client = token = self.service.clients.client(exchange.method, exchange.headers)
         if team := exchange.headers.get("x-coe-team"):
             client = replace(client, name=f"{client.name}{PART}{_as_utf8(team)[:MAX_LETTERS]}")

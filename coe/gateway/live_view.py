@@ -97,7 +97,7 @@ def _total_of_team(teams: Sequence[Cost], month: str, team: str) -> dict[str, An
     """A team's own sum. How much was saved is estimated from everybody's requests, and so for operators."""
     total = added_up(teams).model_copy(update={"alone": None})
     paid = headline([total], month).answer
-    rest = f" for {total.requests:,} requests of {team} in {month_name(month)}."
+    rest = f" for {total.requests:,} requests from {team} in {month_name(month)}."
     share = f"Cheap models answered {total.early / total.requests:.0%} of them." if total.requests else ""
     return {
         "headline": [paid, rest] if total.requests else None,

@@ -21,33 +21,29 @@ OF_CLIENT = ("route", "client", "team")
 
 METRICS = {
     "coe_gateway_requests_total": counter(
-        "Requests that name a route, by the kind of model whose reply the client got.", *OF_CLIENT, "answered_by"
+        "Requests to a route, by the kind of model that answered.", *OF_CLIENT, "answered_by"
     ),
     "coe_gateway_cost_usd_total": counter(
-        "Dollars charged by providers. Those without a client were spent to compare models.", *OF_CLIENT
+        "Provider charges in USD. Charges without a client label are the cost of comparing models.", *OF_CLIENT
     ),
     "coe_gateway_unpriced_calls_total": counter(
-        "Calls whose price is unknown; no dollars here include them.", *OF_CLIENT
+        "Calls with an unknown price. They are excluded from all cost metrics.", *OF_CLIENT
     ),
-    "coe_gateway_failed_requests_total": counter(
-        "Requests that got an error of the provider, or no response.", *OF_CLIENT
-    ),
+    "coe_gateway_failed_requests_total": counter("Requests that got a provider error or no response.", *OF_CLIENT),
     "coe_gateway_saved_usd": gauge(
-        "Dollars saved so far against the expensive model alone, comparisons paid. Falls while more is spent than saved.",
+        "Cumulative savings in USD against the expensive model alone, net of comparisons. Can decrease.",
         "route",
     ),
     "coe_gateway_tasks": gauge(
-        "Tasks by status; alarm: cheap replies have broken the promise, and a new proof has begun.", "route", "status"
+        "Tasks by status. alarm: cheap replies violated the guarantee, and the task is back in shadow mode.",
+        "route",
+        "status",
     ),
-    "coe_gateway_pairs_to_judge": gauge(
-        "Pairs of replies that wait for a person on the live page of this gateway.", "route"
-    ),
-    "coe_gateway_alarms": gauge(
-        "Things that an operator should look into, such as models that keep failing; the live page says what."
-    ),
+    "coe_gateway_pairs_to_judge": gauge("Reply pairs awaiting review on this gateway's dashboard.", "route"),
+    "coe_gateway_alarms": gauge("Active alerts, such as models that keep failing. The dashboard shows the details."),
     "coe_gateway_requests_in_flight": gauge("Requests in flight in this process."),
-    "coe_gateway_requests_limit": gauge("The most requests in flight in this process."),
-    "coe_gateway_refused_total": counter("Clients that got a 503 since this process was full."),
+    "coe_gateway_requests_limit": gauge("Maximum number of requests in flight in this process."),
+    "coe_gateway_refused_total": counter("Requests rejected with 503 because this process was overloaded."),
 }
 
 

@@ -35,9 +35,9 @@ from coe.web.prometheus import CONTENT_TYPE
 from coe.web.static_page import page
 
 MAX_BYTES = 10_000
-NOT_WITH_A_KEY = "This is for those who run the gateway. Send one of its tokens (made by: coe token)."
+NOT_WITH_A_KEY = "This endpoint requires a gateway token (create one with: coe token new)."
 NOT_WITH_THIS_TOKEN = (
-    "This is for those who run the gateway: their token has the role operator (coe token new --role operator)."
+    "This endpoint requires a token with the operator role (create one with: coe token new --role operator)."
 )
 
 
@@ -88,9 +88,9 @@ class Page:
         months, month, pairs = months_of(self._service), wanted.get("month"), wanted.get("pairs", str(PAIRS_SHOWN))
         if month is not None and month not in months:
             known = ", ".join(months) or "none yet"
-            raise Refused(f"month must be one with requests: {known}; got {month[:20]}", 400, param="month")
+            raise Refused(f"month must be a month with requests: {known}; got {month[:20]}", 400, param="month")
         if not re.fullmatch("[0-9]{1,3}", pairs):
-            raise Refused(f"pairs must be a whole number up to 999, got {pairs[:20]}", 400, param="pairs")
+            raise Refused(f"pairs must be an integer from 0 to 999, got {pairs[:20]}", 400, param="pairs")
         spent = self._spent_today()
         await exchange.answer_json(live_view(self._service, team, month=month, pairs=int(pairs), spent_today=spent))
 
@@ -117,7 +117,7 @@ class Page:
         try:
             take(orjson.loads(body), team)
         except (ValueError, KeyError, TypeError) as error:
-            message = f"{exchange.path} takes {take.__doc__}, got {body[:200].decode(errors='replace')}"
+            message = f"{exchange.path} expects {take.__doc__}, got {body[:200].decode(errors='replace')}"
             await exchange.answer_json(
                 openai_error(message, 400, param=str(error.args[0]) if error.args else None), 400
             )

@@ -110,14 +110,14 @@ def _supervise(works: Sequence[Callable[[], None]]) -> None:
         work, began_s = running.pop(process)
         if is_ending:
             continue
-        log.error("a process of the gateway has ended (%s)", os.waitstatus_to_exitcode(status))
+        log.error("a gateway process exited (%s)", os.waitstatus_to_exitcode(status))
         if time.monotonic() - began_s < BROKEN_S:
             is_broken = True
             forward(signal.SIGTERM)
         else:
             begin(work)
     if is_broken:
-        raise Unavailable("the gateway ends as soon as it has begun; see its log")
+        raise Unavailable("the gateway exits immediately after starting; check its log")
 
 
 def _in_child(work: Callable[[], None]) -> NoReturn:
@@ -128,7 +128,7 @@ def _in_child(work: Callable[[], None]) -> NoReturn:
         work()
         code = 0
     except Exception:
-        log.exception("the gateway cannot go on")
+        log.exception("the gateway failed")
     finally:
         os._exit(code)
 
@@ -139,8 +139,8 @@ def listening(host: str, port: int) -> socket.socket:
         return _opened(host, port)
     except OSError as error:
         why = error.strerror or str(error)
-    remedy = f"listen elsewhere: `service: {{port: {_free_port(host, port)}}}`"
-    raise InvalidInput(Problem("service", f"{address(host, port)} cannot be had", why, remedy))
+    remedy = f"use another port: `service: {{port: {_free_port(host, port)}}}`"
+    raise InvalidInput(Problem("service", f"cannot listen on {address(host, port)}", why, remedy))
 
 
 def _opened(host: str, port: int) -> socket.socket:

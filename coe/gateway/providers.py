@@ -53,7 +53,7 @@ AVOIDED_S, HELD_EVERY_S = 1.0, 0.1
 DEAD_ENGINE = b"EngineCore encountered an issue"
 """vLLM's error in the moments between the death of its engine and its own end."""
 DYING_S = 15.0
-NO_COMPLETION = "its reply is no chat completion"
+NO_COMPLETION = "its reply is not a chat completion"
 PROBED_EVERY_S = 300.0
 """Seconds after which a server is tried again for a feature that it has lacked."""
 MISSES_OF_A_PATH = 3
@@ -160,7 +160,7 @@ class Provider:
         if self.is_unavailable:  # one of several requests at once
             return
         self._late += 1
-        self._on_result(self.name, self._silence("nothing in time"))
+        self._on_result(self.name, self._silence("timed out"))
         if self._late >= LATE_IN_A_ROW:
             self._slowness.failed(self._clock())
 
@@ -192,8 +192,8 @@ class Provider:
         return reply
 
     def _silence(self, why: str) -> Failure:
-        remedy = f"See whether a server runs at {self._place}, and why it is slow or broken."
-        return Failure(f"has not answered ({why})", remedy)
+        remedy = f"Check that the server at {self._place} is running and healthy."
+        return Failure(f"has not responded ({why})", remedy)
 
     def _failure(self, reply: ProviderReply, *, is_ours: bool, has_our_key: bool) -> Failure | None:
         """The failure behind a reply; None where the client is to blame, for its key or its request.
@@ -205,23 +205,23 @@ class Provider:
             return self._silence(NO_COMPLETION)
         if status in (401, 403):
             if self.key is None:
-                what = "has refused requests without a key of its own"
-                return Failure(what, f"Name one: {where}.key.") if is_ours else None
-            remedy = f"Put a valid key into {self._model.key} ({where}.key), then `coe down` and `coe up`."
-            return Failure("has refused its key", remedy) if has_our_key else None
+                what = "has rejected requests without an API key"
+                return Failure(what, f"Set {where}.key.") if is_ours else None
+            remedy = f"Put a valid key in {self._model.key} ({where}.key), then run `coe down` and `coe up`."
+            return Failure("has rejected its API key", remedy) if has_our_key else None
         if status == 429:
-            remedy = "See its provider's page for limits and credit."
-            return Failure("has refused more requests (HTTP 429)", remedy) if has_our_key or is_ours else None
+            remedy = "Check your rate limits and credit at the provider."
+            return Failure("has been rate limited (HTTP 429)", remedy) if has_our_key or is_ours else None
         if status in (408, *range(500, 600)):
-            return Failure(f"has failed (HTTP {status})", f"See what is wrong at {self._place}.")
+            return Failure(f"has failed (HTTP {status})", f"Check the server at {self._place}.")
         if is_ours and status in REFUSALS and (refused := field_to_drop(reply.body)) is not None:
-            remedy = f"If its replies are right without that, write {where}.drop: [{refused}]."
-            return Failure(f"has refused requests with {refused}", remedy)
+            remedy = f"If its replies are correct without that field, set {where}.drop: [{refused}]."
+            return Failure(f"has rejected requests with {refused}", remedy)
         if is_ours and b"--tool-call-parser" in reply.body:
             remedy = f"Start the server at {self._place} with --enable-auto-tool-choice and --tool-call-parser."
-            return Failure("has refused requests with tools", remedy)
-        remedy = f"See whether {where} has the right address and name: {self._place}, {self.served_as}."
-        return Failure(f"has refused the requests (HTTP {status})", remedy) if is_ours else None
+            return Failure("has rejected requests with tools", remedy)
+        remedy = f"Check the base URL and model name of {where}: {self._place}, {self.served_as}."
+        return Failure(f"has rejected requests (HTTP {status})", remedy) if is_ours else None
 
     def written(self, body: bytes, request: Mapping[str, Any], *, is_chat: bool = True) -> bytes:
         """A client's request for this model: as it came, but for the model's name and what coe.yaml says about its fields.
@@ -328,7 +328,7 @@ class Provider:
         reply = await self._send(address, request, replica.endpoint.key, whole=whole)
         if reply.status >= 500 and DEAD_ENGINE in reply.body:
             replica.avoided_until_s = self._clock() + DYING_S
-            raise ConnectionLost("its engine has died")
+            raise ConnectionLost("its inference engine crashed")
         return reply
 
     async def _send(
@@ -441,7 +441,7 @@ def _read(reply: ProviderReply, *, is_chat: bool) -> None:
     objects = objects_in(reply.body)
     if is_chat and not objects and not is_object(reply.body):
         coding = next((value.decode("latin-1") for name, value in reply.headers if name == b"content-encoding"), "")
-        raise ConnectionLost(f"its reply is compressed ({coding}), which nobody asked for" if coding else NO_COMPLETION)
+        raise ConnectionLost(f"its reply is unexpectedly compressed ({coding})" if coding else NO_COMPLETION)
     is_whole = is_object(reply.body)
     found = read_whole(objects[0]) if is_whole and objects else read_stream(objects)
     reply.call.read(found.billed)

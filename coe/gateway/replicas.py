@@ -94,7 +94,7 @@ class OwnServers:
             own = [status for status in self._statuses if (status.model, status.node_type) == key]
             if (ready := sum(status.state == "ready" for status in own)) < placement.replicas:
                 others = sorted({status.state for status in own} - {"ready"})
-                why = ", ".join(others) or "no sign of the rest"
+                why = ", ".join(others) or "no heartbeat from the others"
                 yield f"{key[0]} has {ready} of {placement.replicas} servers on {key[1]} ({why}). Next: coe doctor"
 
     def close(self) -> None:

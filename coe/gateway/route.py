@@ -114,7 +114,7 @@ class ServedRoute:
                 chat.request, chat.arrival_s, self.chance(), only_expensive=client.only_expensive, client=client.name
             )
         except Exception:  # a fault in this optional part must not keep a request from its answer
-            log.exception("route %s passes a request on", self.state.route.name)
+            log.exception("route %s: routing failed, so the request goes to the expensive model", self.state.route.name)
             return Routing("forward")
         if routing.action != "ask_first":
             return routing
@@ -334,7 +334,7 @@ class ServedRoute:
         """A sentence for the operator where another gateway has a newer form of the route; else empty."""
         if self.state.route is self._route:
             return ""
-        answers = f"{self.expensive.name} answers all requests here until this one has read the same"
+        answers = f"{self.expensive.name} answers all requests here until this gateway loads the same file"
         return f"{self._route.name}: another gateway has a newer coe.yaml, so {answers}."
 
     # --- For the service and its page -------------------------------------------------------------------------------------

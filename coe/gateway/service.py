@@ -106,7 +106,7 @@ class GatewayService:
     @property
     def problems(self) -> tuple[str, ...]:
         """Sentences for the operator: a config that was refused, and models that keep failing."""
-        refused = f"A change of the config was refused, and the routes are as before: {self.problem}"
+        refused = f"A configuration change was rejected, and the routes are unchanged: {self.problem}"
         found = [] if self.problem is None else [refused]
         if self._sharing is not None and self._sharing.problem:
             found.append(self._sharing.problem)
@@ -130,7 +130,7 @@ class GatewayService:
         """
         if client.only_expensive and all(model.name != route.expensive.name for route in self.routes.values()):
             raise Refused(
-                f"{model.name} may not get this request, which is for expensive models only: {', '.join(self.routes)}",
+                f"{model.name} is not allowed: this request is restricted to expensive models: {', '.join(self.routes)}",
                 403,
             )
         expensive = [route.expensive.origins for route in self.routes.values()]
@@ -138,8 +138,8 @@ class GatewayService:
             return client.key
         if client.needs_no_key or any(self.clients.is_accepted(client, origins) for origins in expensive):
             return None
-        remedy = f"Send a token of this gateway, or first ask {next(iter(self.routes))} with your key."
-        raise Refused(f"{model.name} is not at the provider of your key. {remedy}")
+        remedy = f"Send a gateway token, or first send a request to {next(iter(self.routes))} with your key."
+        raise Refused(f"{model.name} is hosted by a different provider than your API key is for. {remedy}")
 
     def configure(self, config: GatewayConfig) -> None:
         """Change to other models and routes. Requests in progress are finished with the old ones.
@@ -199,7 +199,7 @@ class GatewayService:
             if not self.routes:
                 raise
             self.problem = str(error)
-            log.error("the routes stay as they were: %s", error)
+            log.error("configuration rejected, the routes are unchanged: %s", error)
 
     def start(self) -> None:
         """Start writing ledgers and states. It is called with every request, since only then is there surely an event loop."""
@@ -256,7 +256,7 @@ class GatewayService:
                 try:
                     await self.share()
                 except Exception:  # the next second is another try, and requests go on
-                    log.exception("what the routes have learnt cannot be stored")
+                    log.exception("cannot store the state of the routes")
 
     def shared(self, name: str, read: Callable[[str], S], new: S) -> S:
         """A state that all gateways share, from its text in the store; `new` without one. name: its file below the folder."""
@@ -267,7 +267,7 @@ class GatewayService:
         try:
             state = new if text is None else read(text)
         except ValueError as error:
-            log.error("%s begins anew: it cannot be read: %s", name, error)
+            log.error("%s cannot be read and is reset: %s", name, error)
         self._sharing.share(name, state, read, text)
         return state
 
@@ -280,7 +280,7 @@ class GatewayService:
             try:
                 return as_configured(text, route, now_s()), text
             except ValueError as error:
-                log.error("route %s begins anew: its state cannot be read: %s", name, error)
+                log.error("route %s is reset because its state cannot be read: %s", name, error)
         return RouteState(route, configured_s=now_s()), text
 
     def _retire(self, route: ServedRoute, bill: Billing) -> None:
@@ -306,7 +306,7 @@ def _record_result(state: RouteState, model: str, failure: Failure | None) -> No
     if (outage := state.record_result(model, failure, now_s())) is None:
         return
     if failure is None:
-        log.warning("route %s: %s answers again", state.route.name, model)
+        log.warning("route %s: %s has recovered", state.route.name, model)
     else:
         log.error("route %s: %s", state.route.name, outage.sentence(model))
 

@@ -55,7 +55,7 @@ class Learning:
             else:
                 self._state.replied(routing, None if reply is None else reply.data, self._clock(), usd)
         except Exception:  # the client has its reply
-            log.exception("route %s learns nothing from a reply", self._state.route.name)
+            log.exception("route %s: cannot record a reply", self._state.route.name)
 
     async def _read_and_listen(self, routing: Routing, reply: ProviderReply, usd: float | None) -> None:
         await _read(routing, reply)

@@ -259,7 +259,7 @@ def _renamed(limit: str) -> tuple[str, Change]:
     def change(request: Json) -> Json:
         return {other if key == limit else key: value for key, value in request.items()}
 
-    return f"takes no `{limit}`: it is sent as `{other}`", change
+    return f"does not accept `{limit}`: it is sent as `{other}`", change
 
 
 def _below(limit: str, refused: str) -> tuple[str, Change]:
@@ -269,7 +269,7 @@ def _below(limit: str, refused: str) -> tuple[str, Change]:
         value = request.get(limit)
         return _without(limit)(request) if isinstance(value, int) and value >= int(refused) else request
 
-    return f"takes no `{limit}` of {refused}: beyond its own limit it is left out", change
+    return f"does not accept a `{limit}` of {refused}: values above the model's own limit are omitted", change
 
 
 def _efforts(text: str) -> list[str]:
@@ -281,7 +281,7 @@ def _efforts(text: str) -> list[str]:
 def _nearest_effort(*known: str) -> tuple[str, Change]:
     """The nearest effort that the model knows, the higher of two; no field where none is known."""
     if not known:
-        return "takes no `reasoning_effort`: it is left out", _without("reasoning_effort")
+        return "does not accept `reasoning_effort`: it is omitted", _without("reasoning_effort")
 
     def change(request: Json) -> Json:
         wanted = request.get("reasoning_effort")
@@ -291,7 +291,7 @@ def _nearest_effort(*known: str) -> tuple[str, Change]:
         nearest = min(reversed(known), key=lambda effort: abs(EFFORTS.index(effort) - at))
         return {**request, "reasoning_effort": nearest}
 
-    return f"takes a `reasoning_effort` of {', '.join(known)}: others are sent as the nearest", change
+    return f"accepts a `reasoning_effort` of {', '.join(known)}: other values are mapped to the nearest one", change
 
 
 def _in_messages(change: Change) -> Change:
@@ -391,31 +391,31 @@ def text_in(parts: Sequence[object]) -> str:
 
 
 def _no_field_in_messages(*path: str) -> tuple[str, Change]:
-    return f"takes no `{path[-1]}` in messages: it is left out", _without_in_messages([*path])
+    return f"does not accept `{path[-1]}` in messages: it is omitted", _without_in_messages([*path])
 
 
 _RULES: Mapping[str, Callable[..., tuple[str, Change]]] = {
-    "no field": lambda name: (f"takes no `{name}`: it is left out", _without(name)),
+    "no field": lambda name: (f"does not accept `{name}`: it is omitted", _without(name)),
     "no field in messages": _no_field_in_messages,
-    "no field in tools": lambda name: (f"takes no `{name}` in tools: it is left out", _without_in_tools(name)),
+    "no field in tools": lambda name: (f"does not accept `{name}` in tools: it is omitted", _without_in_tools(name)),
     "other limit": _renamed,
     "limit below": _below,
     "efforts": _nearest_effort,
     "no developer": lambda: (
-        "takes no messages of a `developer`: they are sent as `system`",
+        "does not accept `developer` messages: they are sent as `system`",
         _in_messages(_as_system),
     ),
-    "no lists": lambda: ("takes no lists as content: their texts are joined", _in_messages(_as_text)),
+    "no lists": lambda: ("does not accept lists as content: their text parts are joined", _in_messages(_as_text)),
     "reasoning": lambda: (
-        "takes no messages of an assistant without `reasoning_content`: it is sent empty",
+        "requires `reasoning_content` in assistant messages: an empty one is sent",
         _in_messages(_with_reasoning),
     ),
     "signature": lambda: (
-        "takes no tool calls without a signature: they are marked as another model's",
+        "requires a signature on tool calls: they are marked as coming from another model",
         _in_messages(_with_signature),
     ),
     "short ids": lambda: (
-        "takes only short ids of tool calls: they are shortened",
+        "accepts only short tool call IDs: they are shortened",
         _in_messages(_with_short_ids),
     ),
 }

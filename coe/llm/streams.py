@@ -272,7 +272,7 @@ def _data_of(event: bytes) -> Any:
     try:
         found = loads(data)
     except ValueError:
-        found = {"error": "an event of the stream is damaged"} if is_object(data) else None
+        found = {"error": "the stream contains a malformed event"} if is_object(data) else None
     if is_error and not (isinstance(found, dict) and found.get("error")):
         return {"error": found or data.decode(errors="replace").strip() or "error"}
     return found

@@ -70,13 +70,15 @@ class AuditSampler:
     def __init__(self, audits: Audits, plan: Plan, rng: np.random.Generator, now_s: float) -> None:
         """Raises `InvalidInput` where no answer is early, the alarm is not set, or the budget is too small for any audit."""
         if len(plan.cascade.tiers) == 1:
-            raise InvalidInput(Problem("audits", "need a tier before the last, and the cascade has one tier"))
+            raise InvalidInput(Problem("audits", "require at least two tiers, but the cascade has one"))
         self.audits, self.alarm_above = audits, alarm_of(audits, plan.cascade)
         self.usd_each = usd_per_audit(plan)
         usd_per_hour = audits.usd_per_hour / plan.router.replicas
         if self.usd_each > usd_per_hour:
             found = f"{usd_per_hour:g} per router, and an audit is planned to cost {self.usd_each:.4g}"
-            raise InvalidInput(Problem("audits: usd_per_hour", "must pay for one audit an hour", found, "raise it"))
+            raise InvalidInput(
+                Problem("audits: usd_per_hour", "must cover at least one audit per hour", found, "increase it")
+            )
         self._rng = rng
         self._last = [p for p in plan.placements if p.member in plan.cascade.tiers[-1].members]
         self._budget = AuditBudget(usd_per_hour, self.usd_each, now_s)
@@ -193,6 +195,6 @@ def alarm_of(audits: Audits, cascade: Cascade) -> float:
     why = "no certificate" if certificate is None else f"a certificate that claims {certificate.claim}"
     if certificate is not None and certificate.claim == "disagreement":
         why = f"a last tier that is not {certificate.reference} alone"
-    rule = "must be given: audits see how often answers differ, and the cascade has " + why
-    remedy = "give a share"
+    rule = "is required: audits measure how often answers differ, but the cascade has " + why
+    remedy = "set it to a share of the queries"
     raise InvalidInput(Problem("audits: alarm_above", rule, remedy=remedy))

@@ -164,7 +164,7 @@ class TierCaller:
         """Continue without a late call, and tell the circuit breaker."""
         call.is_late = True
         self._pickers[call.request.member].breakers[call.choice].on_timeout(self._context.clock(), call.start_s)
-        late = LateReply("no reply within the promised latency")
+        late = LateReply("no reply within the latency SLO")
         self._context.note_failure(call.placement.deployment, late)
         self._go_on(call.request, None)
 

@@ -84,7 +84,7 @@ class InvalidReply(Exception):
         """An error that describes the reply."""
         if not isinstance(reply, np.ndarray):
             return cls(f"replied with {type(reply).__name__} instead of an array")
-        return cls(f"replied with {reply.dtype} of shape {reply.shape}, without a finite row or of the wrong shape")
+        return cls(f"replied with {reply.dtype} of shape {reply.shape}, which is the wrong shape or has no finite row")
 
 
 class LateReply(Exception):

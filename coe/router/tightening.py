@@ -33,7 +33,7 @@ def tightened(cascade: Cascade, strictness: int) -> Gates:
         stricter, why = _stricter(tier, len(cascade.voters(number)), strictness)
         if stricter is None:
             closed.add(number)
-            says.append(f"tier {number + 1} passes on everything ({why})")
+            says.append(f"tier {number + 1} escalates all queries ({why})")
         elif stricter != tier:
             tiers[number] = stricter
             says.append(f"tier {number + 1} {why}")
@@ -90,11 +90,11 @@ def _stricter(tier: Tier, voters: int, steps: int) -> tuple[Tier | None, str]:
     if tier.rule == "vote" and tier.quorum is not None:
         quorum = tier.quorum + steps
         if quorum > voters:
-            return None, f"its {voters} voters cannot be asked for more than {voters} votes"
+            return None, f"its {voters} models cannot give more than {voters} votes"
         return tier.model_copy(update={"quorum": quorum}), f"answers at {quorum} votes instead of {tier.quorum}"
     if tier.rule_in_words in FRACTION_RULES and tier.threshold is not None and tier.threshold < 1:
         if steps > 1:
-            return None, "half of the way to certainty was not enough"
+            return None, "raising the threshold halfway to 1 was not enough"
         threshold = (1 + tier.threshold) / 2
         return (
             tier.model_copy(update={"threshold": threshold}),
@@ -102,7 +102,7 @@ def _stricter(tier: Tier, voters: int, steps: int) -> tuple[Tier | None, str]:
         )
     return (
         None,
-        f"nothing is known of how far {tier.rule} reaches"
+        f"the range of {tier.rule} is unknown"
         if tier.threshold is None or tier.threshold != 1
-        else (f"{tier.rule_in_words} reaches no further than 1"),
+        else (f"{tier.rule_in_words} cannot exceed 1"),
     )

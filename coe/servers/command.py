@@ -75,24 +75,24 @@ def command_problems(where: str, text: str, env: Mapping[str, str]) -> Iterator[
     try:
         command = Command.read(text, env)
     except ValueError as error:
-        yield Problem(where, f"cannot be read: {str(error).lower()}", remedy="write it as in a shell")
+        yield Problem(where, f"cannot be parsed: {str(error).lower()}", remedy="use shell quoting")
         return
     if not command.words:
-        yield Problem(where, "names no program", remedy='write "vllm serve MODEL --port {port}"')
+        yield Problem(where, "must name a program", remedy='write "vllm serve MODEL --port {port}"')
         return
     if "port" not in command.placeholders:
-        yield Problem(where, "must take the port that coe gives each server", remedy="write --port {port}")
+        yield Problem(where, "must use the port that coe assigns to each server", remedy="write --port {port}")
     for name in sorted(command.placeholders.difference(PLACEHOLDERS)):
         known = ", ".join(f"{{{each}}}" for each in PLACEHOLDERS)
         yield Problem(where, "has an unknown placeholder", f"{{{name}}}", f"known: {known}")
     if operator := next(filter(_OF_A_SHELL.fullmatch, command.words), None):
-        yield Problem(
-            where, "is run without a shell", operator, "leave it out, or write sh -c '...' around the command"
-        )
+        yield Problem(where, "is run without a shell", operator, "remove it, or wrap the command in sh -c '...'")
     if "docker" in (PurePath(word).name for word in command.words[:2]):
-        rule = "starts a container, whose processes are Docker's, so that coe can neither watch nor end them"
-        yield Problem(where, rule, remedy="run Ray in that image; or start it yourself and write `at:` for `serve:`")
+        rule = "starts a Docker container, whose processes coe can neither monitor nor stop"
+        yield Problem(
+            where, rule, remedy="run Ray in that image, or start the server yourself and use `at:` instead of `serve:`"
+        )
     if dict(pairwise(command.arguments)).get("--api-key", "{key}") != "{key}":
-        yield Problem(where, "must take the key that coe gives each server", remedy="write --api-key {key}")
+        yield Problem(where, "must use the API key that coe assigns to each server", remedy="write --api-key {key}")
     if "CUDA_VISIBLE_DEVICES" in command.env:
-        yield Problem(where, "must leave the choice of cards to Ray", "CUDA_VISIBLE_DEVICES", "write gpus: 1 instead")
+        yield Problem(where, "must let Ray assign the GPUs", "CUDA_VISIBLE_DEVICES", "write gpus: 1 instead")

@@ -13,20 +13,20 @@ _CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0a-\x1f\x7f]")
 _OUR_REQUEST = re.compile(r"(GET|POST) /v1/")
 _REMEDIES = {
     r"gated repo|GatedRepoError|model is private or does not exist": (
-        "The model's licence must be accepted first: do so on its page at the hub, and set HF_TOKEN before Ray starts"
+        "The model is gated: accept its license on the Hugging Face Hub, and set HF_TOKEN before Ray starts"
     ),
     r"RepositoryNotFoundError|not a valid model identifier": (
-        "The hub has no such model: check its name, and for a private one set HF_TOKEN before Ray starts"
+        "The model was not found on the Hugging Face Hub: check its name and, if it is private, set HF_TOKEN before Ray starts"
     ),
     r"couldn't connect to|LocalEntryNotFoundError|name resolution|Could not (resolve|establish)|Network is unreachable"
     r"|httpx2?\.Connect(Error|Timeout)": (
-        "The hub cannot be reached from that machine: set HTTPS_PROXY or HF_ENDPOINT in the model's `env`, "
-        "or name a folder with the weights"
+        "The Hugging Face Hub is unreachable from that node: set HTTPS_PROXY or HF_ENDPOINT in the model's `env`, "
+        "or use a local folder with the weights"
     ),
     r"out of memory|No available memory|less than desired GPU memory|available KV cache memory": (
-        "It does not fit: give it more `gpus`, or a shorter context (--max-model-len)"
+        "The model does not fit in memory: give it more `gpus` or a shorter context (--max-model-len)"
     ),
-    r"chat.template": "The model must have a chat template: take its instruction-tuned version, or add --chat-template",
+    r"chat.template": "The model needs a chat template: use its instruction-tuned version, or add --chat-template",
 }
 
 
@@ -63,4 +63,4 @@ class Output:
         errors = "\n".join([failure, *(line for line in lines if re.search("(?i)error|fail|cannot", line))])
         remedy = next((f" {remedy}." for sign, remedy in _REMEDIES.items() if re.search(sign, errors)), "")
         last = "".join(f"\n  | {line[:300]}" for line in lines[-SHOWN:])
-        return f"{failure}.{remedy} {f'Its last lines:{last}' if last else 'It has printed nothing.'}"
+        return f"{failure}.{remedy} {f'Last output:{last}' if last else 'It produced no output.'}"

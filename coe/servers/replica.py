@@ -123,7 +123,7 @@ class ServerReplica:
                 url = status.endpoint and status.endpoint.url
                 replies = [used[url] for used in self._gateways.read() if url in used]
             except Exception as error:  # the server goes on while Ray's head is away
-                log.warning("no heartbeat: %s", error)
+                log.warning("cannot send a heartbeat: %s", error)
                 continue
             if sum(replies) > sum(before):
                 self._supervisor.record_token()

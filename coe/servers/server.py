@@ -97,7 +97,7 @@ class Server:
                     self.endpoint = probe.endpoint
                     return
                 if probe.is_refused:
-                    raise ServerFailed(f"refuses a chat completion for '{probe.endpoint.served_as}' ({probe.reply})")
+                    raise ServerFailed(f"rejects a chat completion for '{probe.endpoint.served_as}' ({probe.reply})")
                 if probe.status == 500 and probe.reply == reply:
                     activity.discount()
                 reply, probe = probe.reply, None
@@ -106,8 +106,10 @@ class Server:
             self._check_running()
             if activity.idle_s(self._stall_s / 4) > self._stall_s:
                 ports = ", ".join(sorted({str(port) for _, port in self._tree.listening()})) or "none"
-                why = (reply or "no response") if probe else f"it was given port {self._port}, and listens on {ports}"
-                raise ServerFailed(f"has given no token ({why}) and done nothing for {self._stall_s:g} s (stall_s)")
+                why = (
+                    (reply or "no response") if probe else f"it was assigned port {self._port}, but listens on {ports}"
+                )
+                raise ServerFailed(f"generated no token ({why}) and was idle for {self._stall_s:g} s (stall_s)")
             yield self.output.last_line
 
     def _has_port(self) -> bool:
@@ -115,7 +117,7 @@ class Server:
         hosts = {host for host, port in self._tree.listening() if port == self._port}
         hosts.discard("::1")  # a server at localhost may open that one first
         if hosts and hosts.isdisjoint({self._host, "0.0.0.0", "::"}):
-            raise ServerFailed(f"listens on {min(hosts)}, where the gateway does not reach it; add --host {{host}}")
+            raise ServerFailed(f"listens on {min(hosts)}, where the gateway cannot reach it; add --host {{host}}")
         return bool(hosts)
 
     def running(self) -> Iterator[State]:
@@ -127,7 +129,7 @@ class Server:
             now_s = time.monotonic()
             if self._tree.is_frozen():
                 if now_s - moving_s > FROZEN_S:
-                    raise ServerFailed("was frozen by a signal")
+                    raise ServerFailed("was suspended by a signal")
                 yield "frozen"
                 continue
             moving_s = now_s
@@ -137,14 +139,14 @@ class Server:
                 probe = None
             if now_s - max(self._token_s, asked_s) > PROBED_AFTER * self._stall_s:
                 if self._port not in (port for _, port in self._tree.listening()):
-                    raise ServerFailed("has closed its port")
+                    raise ServerFailed("closed its port")
                 asked_s, before, counters = now_s, counters, token_counters(self.endpoint) or counters
                 if before and counters != before:
                     self.record_token()
                 else:
                     probe = probe or Probe(self.endpoint)
             if now_s - self._token_s > self._stall_s:
-                raise ServerFailed(f"has generated no token for {self._stall_s:g} s (stall_s)")
+                raise ServerFailed(f"generated no token for {self._stall_s:g} s (stall_s)")
             yield "silent" if now_s - self._token_s > SILENT_AFTER * self._stall_s else "ready"
 
     def record_token(self) -> None:
@@ -153,7 +155,7 @@ class Server:
 
     def _check_running(self) -> None:
         if (code := self._process.poll()) is not None:
-            raise ServerFailed(f"has ended ({f'exit code {code}' if code >= 0 else signal.strsignal(-code)})")
+            raise ServerFailed(f"exited ({f'exit code {code}' if code >= 0 else signal.strsignal(-code)})")
 
     @property
     def has_lost_port(self) -> bool:
@@ -166,7 +168,7 @@ class Server:
         self._process.poll()
         self._guard.close()
         if left:
-            raise Unavailable(f"the processes {left} on {socket.gethostname()} cannot be killed; restart that machine")
+            raise Unavailable(f"the processes {left} on {socket.gethostname()} cannot be killed; restart that node")
 
 
 class _Activity:
@@ -221,7 +223,7 @@ def _free_port(host: str) -> int:
     for port in random.sample(PORTS, len(PORTS)):
         if _is_free(host, port):
             return port
-    raise Unavailable(f"no port from {PORTS[0]} to {PORTS[-1]} is free at {host}")
+    raise Unavailable(f"no port from {PORTS[0]} to {PORTS[-1]} is free on {host}")
 
 
 def _is_free(host: str, port: int) -> bool:

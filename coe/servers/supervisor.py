@@ -97,7 +97,7 @@ class Supervisor:
         """A new run that has generated a token. Raises `Unavailable`."""
 
         def wait() -> None:
-            self._set(detail="another server is starting on its card")
+            self._set(detail="another server is starting on its GPU")
             self._wait()
 
         with turn_on(self._cards, wait) if 0 < self._spec.placement.gpus < 1 else nullcontext():
@@ -115,7 +115,7 @@ class Supervisor:
             if tries > 1 and server.has_lost_port:
                 return self._start(tries - 1)
             name = f"{self.status.model} on {self.status.node_type}"
-            raise Unavailable(server.output.explained(f"{name} does not start: it {failure}")) from None
+            raise Unavailable(server.output.explained(f"{name} failed to start: it {failure}")) from None
         return server
 
     def _wait_for_memory(self) -> None:
@@ -123,11 +123,13 @@ class Supervisor:
         needed = min(self._spec.placement.memory_share, self._free_at_first or 1.0) - MEMORY_SLACK
         due_s = time.monotonic() + MEMORY_S
         while (free := free_share(self._cards)) is not None and free < needed:
-            lack = f"only {free:.0%} of the memory of card {self._cards} is free"
+            lack = f"only {free:.0%} of the memory of GPU {self._cards} is free"
             if time.monotonic() > due_s:
                 if self._free_at_first is None:
                     break
-                raise Unavailable(f"{self.status.model} cannot start again: {lack}; nvidia-smi shows who has the rest")
+                raise Unavailable(
+                    f"{self.status.model} cannot restart: {lack}; nvidia-smi shows which processes use the rest"
+                )
             self._set(detail=lack)
             self._wait()
         self._free_at_first = self._free_at_first or free
@@ -140,7 +142,7 @@ class Supervisor:
                 self._wait()
         except ServerFailed as failure:
             self._set(state="starting", endpoint=None, restarts=self.status.restarts + 1, last_failure=str(failure))
-            self._log(f"coe: {self.status.model} {failure}, and is replaced")
+            self._log(f"coe: {self.status.model} {failure}; restarting it")
             server.end(0.0)
 
     def _set(self, **changes: Any) -> None:

@@ -233,7 +233,7 @@ class ActivePlan:
             self._raised[member] = self._clock(), last_line[:MAX_SHOWN]
         count = self._failures[deployment] = self._failures.get(deployment, 0) + 1
         if count == 1 or count % 100 == 0:
-            log.warning("call %d of %s failed: %s", count, deployment, error)
+            log.warning("failed call number %d to %s: %s", count, deployment, error)
 
     def _raised_lately(self) -> dict[str, str]:
         """Member -> the last exception of its model, where that was within the hour that is shown."""
@@ -371,4 +371,4 @@ async def drop_dead_nodes(
             try:
                 recorder.drop_nodes(await asyncio.to_thread(alive))
             except Exception as error:  # a head node that restarts does not answer for a while
-                log.warning("cannot ask Ray for its nodes: %s", error)
+                log.warning("cannot get the list of nodes from Ray: %s", error)

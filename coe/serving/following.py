@@ -110,7 +110,7 @@ class Replicas:
                 actor = await loop.run_in_executor(self._looking_up, self._actor, deployment, replica)
                 return await actor.handle_request.remote(request, *args)
         except Exception as error:  # it may have ended with its machine
-            log.warning("%s: replica %s does not answer (%s)", deployment, replica, type(error).__name__)
+            log.warning("%s: replica %s is not responding (%s)", deployment, replica, type(error).__name__)
             return None
 
     def _looked_up(self, deployment: str, replica: str) -> Any:
@@ -139,7 +139,7 @@ async def follow(
         try:
             counts = {name: max(1, len(replicas)) for name, replicas in (await asyncio.to_thread(running)).items()}
         except Exception as error:  # a controller that restarts does not answer for a while
-            log.warning("cannot ask Serve for the replicas: %s", error)
+            log.warning("cannot get the list of replicas from Ray Serve: %s", error)
             counts = {}
         for deployment in deployments:
             if deployment in counts and known.get(deployment) != counts[deployment]:

@@ -132,10 +132,12 @@ class LiveTotals:
         notes = []
         if silent := len(self._others) - len(heard):
             notes += [
-                f"{silent} of {len(self._others) + 1} routers give no figures, so their queries are missing here."
+                f"{silent} of {len(self._others) + 1} routers are not reporting, so their queries are missing here."
             ]
         if self.shared.has_gaps:
-            notes += ["A router was cut off for minutes, whose queries of that time are missing here. Next: coe report"]
+            notes += [
+                "A router was unreachable for several minutes, so its queries from that time are missing here. Next: coe report"
+            ]
         return self.shared.totals, [self._state(*notes), *filter(None, heard)]
 
     def _seen(self, running: RunningTotals, states: Sequence[RouterState], audits: Audited | None) -> LiveView:

@@ -132,10 +132,10 @@ def _answered(ask: Ask, batch: np.ndarray) -> BatchReply:
         if len(batch) == 1 or isinstance(error, DeviceLost):
             raise
         if not is_out_of_memory(error):
-            log.warning("a batch failed, so its items are asked alone", exc_info=error)
+            log.warning("a batch failed; retrying its items one by one", exc_info=error)
             return _one_by_one(ask, batch)
     # here the error is gone, and with it the tensors of the failed call
-    log.warning("a batch of %d ran out of memory, so it is halved", len(batch))
+    log.warning("a batch of %d ran out of memory; retrying in halves", len(batch))
     if len(batch) == 2:
         return _one_by_one(ask, batch)
     return _joined([_answered(ask, half) for half in np.array_split(batch, 2)])
@@ -241,5 +241,5 @@ def _warm_up(runner: Checked, pool: Pool, placement: Placement, device: Device) 
                 raise unusable(placement.member, device, reason) from error
             if device.gpu and _OF_A_GPU.search(str(error)):
                 raise unusable(placement.member, device, " ".join(str(error).split())[:300]) from error
-            log.warning("%s is not warmed up, since it fails on a made-up item: %s", placement.member, error)
+            log.warning("skipped the warm-up of %s, which fails on a synthetic input: %s", placement.member, error)
             return

@@ -52,7 +52,7 @@ class Readiness:
             down = [m for m in voters if not self._is_up(m, starting)]
             needed = max(1, tier.quorum or 1)
             if len(voters) - len(down) < needed:
-                lines.append(f"tier {number + 1} needs {needed} of {len(voters)} members; down: {', '.join(down)}")
+                lines.append(f"tier {number + 1} needs {needed} of {len(voters)} models; down: {', '.join(down)}")
         return lines
 
     def _is_up(self, member: str, starting: Collection[str]) -> bool:
@@ -82,7 +82,7 @@ class Starting:
             try:
                 running = asking.submit(self._running).result(ANSWER_S)
             except Exception as error:  # a controller that restarts does not answer for a while
-                log.warning("cannot ask Serve for the replicas: %s", error or "no answer in time")
+                log.warning("cannot get the list of replicas from Ray Serve: %s", error or "timed out")
                 return self._left
             finally:
                 asking.shutdown(wait=False)

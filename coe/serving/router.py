@@ -176,7 +176,7 @@ class Router(V2Methods):
             asked = self._routers.broadcast("own_metrics")
             found = await asked.results_async(timeout_s=METRICS_S, return_exceptions=True)
         except Exception as error:  # one of them may have ended with its machine
-            log.warning("not all routers give their metrics: %s", error or type(error).__name__)
+            log.warning("cannot collect metrics from all routers: %s", error or type(error).__name__)
             found = []
         return [text for text in found if isinstance(text, bytes)] or [await self.own_metrics()]
 
@@ -198,7 +198,11 @@ class Router(V2Methods):
         added = {p.deployment for p in plan.placements} - self._handles.keys()
         if reasons := [*_reasons_to_refuse(plan, self._deployed, added, await asyncio.to_thread(self._running))]:
             raise InvalidInput(
-                Problem("user_config: plan", f"cannot be served live: {'; '.join(reasons)}", remedy="deploy it: coe up")
+                Problem(
+                    "user_config: plan",
+                    f"cannot be applied without a restart: {'; '.join(reasons)}",
+                    remedy="deploy it: coe up",
+                )
             )
         for name in added:
             handle = serve.get_deployment_handle(name, self._application, _check_exists=False)

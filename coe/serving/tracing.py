@@ -112,7 +112,7 @@ class QueryTracing:
         if not isinstance(way, _Way):
             return
         if answer.status == "failed":
-            way.span.set_status(Status(StatusCode.ERROR, "nobody answered"))
+            way.span.set_status(Status(StatusCode.ERROR, "no model answered"))
         facts = {
             "coe.outcome": "answered" if answer.status == "ok" else answer.status,
             "coe.answer": answer.answer,

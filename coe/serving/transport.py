@@ -123,7 +123,7 @@ class ConnectionPool:
             try:
                 running = await asyncio.to_thread(self._running)
             except Exception as error:  # a controller that restarts does not answer for a while; connections stay
-                log.warning("cannot ask Serve for the replicas: %s", error)
+                log.warning("cannot get the list of replicas from Ray Serve: %s", error)
             else:
                 self._without_replicas = {deployment for deployment, replicas in running.items() if not replicas}
                 known = self._connections.keys() & running.keys()
@@ -156,7 +156,7 @@ class ConnectionPool:
         try:
             addresses = await self._addresses(deployment)
         except Exception as error:
-            log.warning("%s: %d replicas do not say where they are (%s)", deployment, len(missing), error)
+            log.warning("%s: %d replicas did not report their address (%s)", deployment, len(missing), error)
             addresses = ()
         self._blocked[deployment].clear()
         await asyncio.gather(
@@ -169,9 +169,9 @@ class ConnectionPool:
         try:
             await connection.open()
         except OSError as error:
-            why = f"{address.host}:{address.port} cannot be reached ({str(error) or 'no answer'})"
+            why = f"{address.host}:{address.port} cannot be reached ({str(error) or 'no response'})"
             log.warning(
-                "%s: %s; calls that find no room elsewhere go through Serve, which takes longer", deployment, why
+                "%s: %s; calls that other replicas cannot take go through Ray Serve, which is slower", deployment, why
             )
             self._blocked[deployment].add(address.replica)
         else:

@@ -138,10 +138,10 @@ def _decoded(text: bytearray, body: bytearray | memoryview) -> Message:
             return head, None
         dtype = np.dtype(head["dtype"])
         if dtype.kind not in PLAIN:
-            raise ValueError(f"arrays of {dtype} are not taken")
+            raise ValueError(f"arrays of {dtype} are not supported")
         return head, np.frombuffer(body, dtype).reshape(head["shape"])
     except (KeyError, TypeError, ValueError) as error:
-        raise Malformed(f"not a message of ours: {error}") from None
+        raise Malformed(f"invalid message: {error}") from None
 
 
 # --- The two ends of a connection -------------------------------------------------------------------------------------
@@ -234,9 +234,9 @@ class RouterEnd(End):
         """asyncio: the connection has ended."""
         super().connection_lost(error)
         if not self.proved.done():
-            self.proved.set_exception(HandshakeFailed("the peer did not prove that it is the replica"))
+            self.proved.set_exception(HandshakeFailed("the peer failed to authenticate as the replica"))
         else:
-            self._finish(ConnectionResetError("the replica has ended"))
+            self._finish(ConnectionResetError("the replica has stopped"))
 
     def _shake_hands(self) -> bool:
         if len(self._arrived) < NONCE_BYTES + PROOF_BYTES:
@@ -263,7 +263,7 @@ class RouterEnd(End):
 def check_proof(found: bytes, expected: bytes) -> None:
     """Raise `HandshakeFailed` unless the two are equal."""
     if not hmac.compare_digest(found, expected):
-        raise HandshakeFailed("the peer does not know the key")
+        raise HandshakeFailed("the peer does not have the key")
 
 
 def proof(key: bytes, side: Literal["router", "replica"], nonces: bytes) -> bytes:

@@ -170,12 +170,12 @@ class AccessPolicy:
             owner = self._tokens.owner(authorization)
             if owner is None:
                 challenge = 'Bearer realm="coe"' + ("" if authorization is None else ', error="invalid_token"')
-                message = "a known bearer token is needed: Authorization: Bearer TOKEN"
+                message = "a valid bearer token is required: Authorization: Bearer TOKEN"
                 return Rejection(401, message, {"WWW-Authenticate": challenge})
             context.client = owner
         wait_s = 0.0 if self._limiter is None else self._limiter.wait_s(context.client)
         if wait_s > 0:
-            message = f"{context.client} asks too often; try again in {wait_s:.1f} s"
+            message = f"rate limit exceeded for {context.client}; try again in {wait_s:.1f} s"
             return Rejection(429, message, {"Retry-After": str(math.ceil(wait_s))})
         if self._limits.are_set:
             try:
@@ -256,7 +256,7 @@ class TokenList:
         try:
             self._tokens = files.read(self._path, BearerTokens).tokens
         except InvalidInput as error:
-            log.error("the tokens read before stay valid: %s", error)
+            log.error("cannot reload the tokens, so the previous ones remain valid: %s", error)
         self._revoked = (self._revoked | before) - {entry.sha256 for entry in self._tokens}
 
     def _stamp(self) -> tuple[int, ...]:
@@ -319,11 +319,11 @@ def web_page_rejection(method: str, headers: Mapping[str, str]) -> Rejection | N
     """
     host = headers.get("host", "localhost")
     if not LOCAL_HOST.fullmatch(host):
-        message = "without tokens this service is for its own machine, to be asked as localhost"
-        return Rejection(403, f"{message} and not as {host[:100]}", {})
+        message = "without tokens, this service accepts only requests to localhost"
+        return Rejection(403, f"{message}, got the host {host[:100]}", {})
     origin, site = headers.get("origin"), headers.get("sec-fetch-site", "none")
     if site not in ("none", "same-origin") or (origin is not None and origin.partition("://")[2] != host):
-        return Rejection(403, "web pages of other origins may not ask this service", {})
+        return Rejection(403, "cross-origin requests are not allowed", {})
     is_form = headers.get("content-type", "").partition(";")[0].strip().lower() in FORMS
     if is_form and method not in ("GET", "HEAD") and "authorization" not in headers:  # which no form can send
         return Rejection(415, "send JSON as Content-Type: application/json", {})

@@ -30,8 +30,8 @@ IDLE_S = 50.0
 """Seconds after which an idle connection is not used again; most servers and load balancers close theirs after 60 s or later."""
 BUFFERED_BYTES = 2**18
 """The most bytes of a response that wait to be read; beyond that its server has to wait."""
-NO_FILE = "no connection: this process may open no more files (ulimit -n)"
-NO_PORT = "no connection: this machine has no more ports for that address (net.ipv4.ip_local_port_range)"
+NO_FILE = "no connection: this process has reached its limit of open files (ulimit -n)"
+NO_PORT = "no connection: this machine has run out of ephemeral ports for that address (net.ipv4.ip_local_port_range)"
 """The texts of `ConnectionLost` where the server is not to blame."""
 
 
@@ -99,7 +99,7 @@ class Response:
     def close(self) -> None:
         """Drop the rest; the server sees that its client has disconnected."""
         if not self.is_complete and self._lost is None:
-            self._connection.end(ConnectionLost("given up"))
+            self._connection.end(ConnectionLost("canceled"))
 
     async def changed(self) -> None:
         """Wait until more has arrived. Raises `ConnectionLost` where the connection is closed."""
@@ -130,7 +130,7 @@ class HttpConnectionPool:
         """origin: such as `https://api.openai.com`; a path in it is ignored. idle_s: for servers that close theirs early."""
         url = urlsplit(origin)
         if url.scheme not in ("http", "https") or not url.hostname:
-            raise ValueError(f"{origin!r} is no http or https URL")
+            raise ValueError(f"{origin!r} is not an http or https URL")
         self._tls = ssl.create_default_context() if url.scheme == "https" else None
         self._host, self._port = url.hostname, url.port or (443 if self._tls else 80)
         self._host_header = url.netloc.rpartition("@")[2].encode()
@@ -320,7 +320,7 @@ class _Connection(asyncio.Protocol):
         if left_s > 0:
             self._timer = self._loop.call_later(left_s, self._look_at_clock)
         else:
-            self.end(TimedOut(f"silent for {self._timeout_s:g} s"))
+            self.end(TimedOut(f"no data received for {self._timeout_s:g} s"))
 
     # --- Called by the event loop ---------------------------------------------------------------------------------------
 
@@ -338,7 +338,7 @@ class _Connection(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            self.end(ConnectionLost(f"no HTTP response: {error}"))
+            self.end(ConnectionLost(f"invalid HTTP response: {error}"))
 
     def connection_lost(self, error: Exception | None) -> None:
         """asyncio: the connection is closed."""

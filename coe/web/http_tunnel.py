@@ -23,7 +23,7 @@ async def tunnel(proxy: SplitResult, host: str, port: int) -> socket.socket:
     """A connection to a server through a proxy, for TLS to begin on. Raises `OSError` with the reason where there is none."""
     where = f"the proxy {proxy.hostname}"
     if proxy.scheme != "http" or not proxy.hostname:
-        raise OSError(f"HTTPS_PROXY has to be like http://proxy:3128, and begins with {proxy.scheme}://")
+        raise OSError(f"HTTPS_PROXY must have the form http://proxy:3128, but begins with {proxy.scheme}://")
     try:
         found = await asyncio.to_thread(socket.create_connection, (proxy.hostname, proxy.port or 80), 10.0)
     except OSError as error:
@@ -36,11 +36,11 @@ async def tunnel(proxy: SplitResult, host: str, port: int) -> socket.socket:
         while b"\r\n\r\n" not in reply:
             part = await loop.sock_recv(found, MAX_BYTES)
             if not part or len(reply) > MAX_BYTES:
-                raise OSError(f"{where} does not answer as proxies do")
+                raise OSError(f"{where} sent an invalid response")
             reply += part
         _, _, status = reply.partition(b"\r\n")[0].partition(b" ")
         if not status.startswith(b"2"):
-            raise OSError(f"{where} refuses: {status.decode('latin-1')[:100]}")
+            raise OSError(f"{where} rejected the connection: {status.decode('latin-1')[:100]}")
     except BaseException:
         found.close()
         raise

@@ -66,7 +66,7 @@ class ClientLimits:
             self._check_dollars(client, self._usd_per_day)
         if self._at_once is not None and self._under_way[client] >= self._at_once:
             raise OverLimit(
-                f"{client} has {self._at_once} requests under way, the most at once", 1, "rate_limit_exceeded"
+                f"{client} has reached its limit of {self._at_once} concurrent requests", 1, "rate_limit_exceeded"
             )
         self._under_way[client] += 1
 
@@ -76,10 +76,12 @@ class ClientLimits:
         spent = self._spending.usd.get(client, 0.0) if self._spending.day == today else 0.0
         if spent >= most_usd:
             left_s = SECONDS_PER_DAY - int(self._clock()) % SECONDS_PER_DAY
-            raise OverLimit(f"{client} has used up its ${most_usd:g} of this day (UTC)", left_s, "insufficient_quota")
+            raise OverLimit(
+                f"{client} has used up its daily budget of ${most_usd:g} (UTC)", left_s, "insufficient_quota"
+            )
         usd, count = self._paid.get(client, (0.0, 1))
         if spent + self._under_way[client] * usd / count >= most_usd:
-            told = f"{client} has requests under way that may use up its ${most_usd:g} of this day (UTC)"
+            told = f"{client} has requests in flight that may use up its daily budget of ${most_usd:g} (UTC)"
             raise OverLimit(told, 1, "rate_limit_exceeded")
 
     def leave(self, client: str, usd: float) -> None:

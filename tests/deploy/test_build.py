@@ -65,7 +65,7 @@ def test_the_header_says_what_the_cluster_needs_and_what_it_costs() -> None:
     ],
 )
 def test_keys_that_ray_would_ignore_are_refused(config: dict[str, object], key: str) -> None:
-    with pytest.raises(InvalidInput, match=f"{key}: is not a key of Ray Serve"):
+    with pytest.raises(InvalidInput, match=f"{key}: is not a Ray Serve key"):
         _check_keys(config, ServeDeploySchema, "serve.yaml")
 
 

@@ -114,7 +114,7 @@ def test_both_service_configs_are_serves_and_carry_the_plan(name: str) -> None:
             lambda d: d["available_node_types"]["m7i-xlarge"]["resources"].update(CPU=0.5),
             "0.5 is not of type 'integer'",
         ),
-        (lambda d: d["docker"].update(imaeg="x"), "docker: breaks Ray's schema"),
+        (lambda d: d["docker"].update(imaeg="x"), "docker: does not match Ray's cluster config schema"),
     ],
 )
 def test_rays_schema_is_asked(spoil: Callable[[dict[str, Any]], object], message: str) -> None:
@@ -162,7 +162,7 @@ def test_every_pod_lists_both_ports_by_names_that_kuberay_looks_for() -> None:
 def test_a_port_that_ray_takes_on_the_head_is_refused(taken: int) -> None:
     plan = aws_plan()
     for option, ports in (("service.port", {"port": taken}), ("service.grpc_port", {"grpc_port": taken})):
-        with pytest.raises(InvalidInput, match=f"{option}: is taken by Ray on the head"):
+        with pytest.raises(InvalidInput, match=f"{option}: is used by Ray on the head node"):
             ray_service(plan, serve_config(plan, ledger_dir=None, access=ACCESS, **ports), SETUP)
 
 
@@ -173,7 +173,7 @@ def test_a_file_of_another_plan_goes_and_one_of_yours_stays(tmp_path: Path) -> N
     build(aws_plan(), tmp_path)
     (tmp_path / "notes.txt").write_text("mine")
     notes = build(gcp_plan(), tmp_path)
-    assert any(note == f"removed {tmp_path / 'aws.yaml'}, which was of another plan" for note in notes)
+    assert any(note == f"removed {tmp_path / 'aws.yaml'}, which belonged to another plan" for note in notes)
     assert not (tmp_path / "aws.yaml").exists()
     (tmp_path / "aws.yaml").write_text("# my own cluster\n")
     build(gcp_plan(), tmp_path)
@@ -191,7 +191,7 @@ def test_nothing_of_yours_is_overwritten(tmp_path: Path, name: str) -> None:
     (tmp_path / name).parent.mkdir(exist_ok=True)
     (tmp_path / name).write_text("mine")
     before = sorted(tmp_path.rglob("*"))
-    with pytest.raises(InvalidInput, match=f"{name.partition('/')[0]}: would be overwritten.*; name a new folder"):
+    with pytest.raises(InvalidInput, match=f"{name.partition('/')[0]}: would be overwritten.*; choose a new folder"):
         build(aws_plan(), tmp_path)
     assert sorted(tmp_path.rglob("*")) == before
     assert (tmp_path / name).read_text() == "mine"
@@ -199,7 +199,7 @@ def test_nothing_of_yours_is_overwritten(tmp_path: Path, name: str) -> None:
 
 def test_nothing_is_written_for_a_plan_that_is_refused(tmp_path: Path) -> None:
     serverless = small_plan(snapshot("m7i.xlarge"), snapshot("modal-1xT4"), snapshot("g5.xlarge"))
-    with pytest.raises(InvalidInput, match="billed by the second"):
+    with pytest.raises(InvalidInput, match="is serverless"):
         build(serverless, tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
@@ -258,7 +258,7 @@ def test_a_gate_that_has_changed_or_cannot_travel_is_refused(tmp_path: Path, mon
     with pytest.raises(InvalidInput, match="must be named with its digest"):
         build(gated("gate:one.safetensors"), tmp_path / "out")
     for name in (str(tmp_path / "one.safetensors"), "../one.safetensors", "~/one.safetensors"):
-        with pytest.raises(InvalidInput, match="must be named by a path that leads down"):
+        with pytest.raises(InvalidInput, match="must be a relative path inside the working directory"):
             build(gated(f"gate:{name}#{rule.rpartition('#')[2]}"), tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
@@ -269,7 +269,9 @@ def test_a_gate_that_has_changed_or_cannot_travel_is_refused(tmp_path: Path, mon
 def test_images_are_named(tmp_path: Path) -> None:
     config = serve_config(aws_plan(), ledger_dir=None)
     notes = write_folder(aws_plan(), config, tmp_path, setup_here())
-    assert any("left out rayservice.yaml: access: the pods can be reached from the whole cluster" in n for n in notes)
+    assert any(
+        "skipped rayservice.yaml: access: the pods are reachable from the whole Kubernetes cluster" in n for n in notes
+    )
     write_folder(aws_plan(), config, tmp_path, setup_here(machine_image="ami-1"))
     kinds = yaml.safe_load((tmp_path / "aws.yaml").read_text())["available_node_types"].values()
     assert {k["node_config"]["ImageId"] for k in kinds} == {"ami-1"}

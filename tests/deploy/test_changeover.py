@@ -82,7 +82,7 @@ def test_without_room_models_restart_one_after_the_other_and_the_router_not_at_a
     assert restarted(change) == [{p.deployment} for p in largest_first] + [set()]
     assert plans_of_the_router(change) == [PLAN.fingerprint()] * len(NAMES) + [busier().fingerprint()]
     (note,) = change.notes({PLAN.placements[0].member: 12.3})
-    assert f"no room for a second replica: {PLAN.placements[0].member} (for about 12 s), " in note
+    assert f"no capacity for a second replica: {PLAN.placements[0].member} (for about 12 s), " in note
 
 
 def test_where_a_machine_has_room_the_new_replica_starts_beside_the_old() -> None:
@@ -90,7 +90,7 @@ def test_where_a_machine_has_room_the_new_replica_starts_beside_the_old() -> Non
     assert restarted(change) == [{NAMES[0]}, set()]
     (first, _) = change.steps()
     assert all(d._deployment_config.max_surge_percent == 100 for d in first.deployments if d.name in change.beside)
-    assert "so that nothing is away" in next(change.notes())
+    assert "without downtime" in next(change.notes())
 
 
 def test_the_only_router_is_followed_by_one_that_starts_beside_it_without_a_claim_on_the_full_machine() -> None:
@@ -99,7 +99,7 @@ def test_the_only_router_is_followed_by_one_that_starts_beside_it_without_a_clai
     routers = [next(d for d in step.deployments if d.name == ROUTER) for step in change.steps()]
     assert [router.ray_actor_options["num_cpus"] > 0 for router in routers] == [True, False, True, True]
     assert [router._deployment_config.max_surge_percent for router in routers] == [0, 100, 100, 0]
-    assert "so that nothing is away: router" in next(change.notes())
+    assert "without downtime: router" in next(change.notes())
 
 
 def test_one_of_two_routers_with_other_settings_answers_while_the_other_restarts() -> None:

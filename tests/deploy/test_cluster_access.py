@@ -155,4 +155,4 @@ def test_machines_that_cannot_read_the_code_are_announced() -> None:
     for place, told in (("s3://models/coe", True), ("local:///home/ray/deploy/project", False)):
         serve = {**SERVE, "applications": [{**application, "runtime_env": {"working_dir": f"{place}/coe-1.zip"}}]}
         notes = cluster_files(aws_plan(), serve, SETUP).notes
-        assert any("aws.yaml: its machines may read no bucket" in note and place in note for note in notes) is told
+        assert any("aws.yaml: the nodes have no bucket access" in note and place in note for note in notes) is told

@@ -301,12 +301,12 @@ def test_several_sites_are_refused_and_one_site_is_not() -> None:
     here = [snapshot(n).model_copy(update={"site": s}) for n, s in (("m7i.xlarge", ""), ("g5.xlarge", "edge"))]
     assert node_groups(small_plan(here[0], edge, here[1], workload=workload))
     away = here[1].model_copy(update={"site": "cloud"})
-    with pytest.raises(InvalidInput, match="must stand at one site.*got cloud, edge"):
+    with pytest.raises(InvalidInput, match="must all be at one site.*got cloud, edge"):
         node_groups(small_plan(here[0], edge, away, workload=workload))
 
 
 def test_serverless_offers_are_refused() -> None:
-    with pytest.raises(InvalidInput, match="modal-1xT4: is billed by the second"):
+    with pytest.raises(InvalidInput, match="modal-1xT4: is serverless"):
         node_groups(small_plan(snapshot("m7i.xlarge"), snapshot("modal-1xT4"), snapshot("g5.xlarge")))
 
 
@@ -319,7 +319,7 @@ def unknown(name: str, accelerator: str = "T4", **changes: Any) -> Offer:
     [
         (
             [snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), unknown("my-t4")],
-            "offer my-t4: provider: must name a cloud",
+            "offer my-t4: provider: must name a supported cloud",
         ),
         (
             [snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), snapshot("g2-standard-4")],
@@ -343,7 +343,7 @@ def unknown(name: str, accelerator: str = "T4", **changes: Any) -> Offer:
         ),
         (
             [snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), unknown("big", provider="aws", region="us-east-1")],
-            "offer big: instance_type: must name a machine type of its provider",
+            "offer big: instance_type: must name one of the provider's instance types",
         ),
         (
             [
@@ -351,7 +351,7 @@ def unknown(name: str, accelerator: str = "T4", **changes: Any) -> Offer:
                 snapshot("g2-standard-4"),
                 unknown("e2-gpu-1", provider="gcp", region="us-central1"),
             ],
-            "must come with its accelerators or be an n1",
+            "must include its accelerators, or be an n1",
         ),
     ],
 )
@@ -359,7 +359,7 @@ def test_a_launcher_file_that_would_be_a_guess_is_left_out_and_the_note_says_why
     found = cluster_files(small_plan(*offers), SERVE, SETUP)
     assert set(found.texts) == {"rayservice.yaml", KUSTOMIZATION, BUDGET, *IMAGE}
     assert found.launcher is None
-    (note,) = [n for n in found.notes if n.startswith("left out aws.yaml and gcp.yaml: ")]
+    (note,) = [n for n in found.notes if n.startswith("skipped aws.yaml and gcp.yaml: ")]
     assert why in note
 
 
@@ -383,7 +383,7 @@ def test_an_accelerator_that_kubernetes_does_not_know_leaves_the_ray_service_out
     odd = unknown("odd", "Wonder-9", provider="aws", instance_type="w9.large", region="us-east-1")
     found = cluster_files(small_plan(snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), odd), SERVE, SETUP)
     assert set(found.texts) == {"aws.yaml", AWS_ACCESS, *IMAGE}
-    assert any("left out rayservice.yaml: offer odd: accelerator" in n for n in found.notes)
+    assert any("skipped rayservice.yaml: offer odd: accelerator" in n for n in found.notes)
 
 
 def test_amd_accelerators_are_their_own_resource() -> None:
@@ -434,7 +434,8 @@ def test_members_code_travels_to_the_nodes() -> None:
     assert "torch==" not in needed
     assert environment(plan)["PYTHONPATH"] == f"{FOLDER}:/home/me/project"
     assert any(
-        "the image must hold, at the same paths, /home/me/project" in n for n in cluster_files(plan, SERVE, SETUP).notes
+        "the image must contain these files at the same paths: /home/me/project" in n
+        for n in cluster_files(plan, SERVE, SETUP).notes
     )
 
 
@@ -442,9 +443,9 @@ def test_every_file_says_where_it_is_from_and_how_it_is_used() -> None:
     plan = aws_plan()
     uses = {"aws.yaml": "ray up aws.yaml", "rayservice.yaml": "kubectl apply -k .",
             HEAD_UNIT: "systemctl enable --now ray-head", WORKER_UNIT: "systemctl enable --now ray-worker@g5.xlarge",
-            KUSTOMIZATION: "kubectl apply -k .", BUDGET: "drains one node at a time",
-            "Dockerfile": "docker build -t coe-example", AWS_ACCESS: "the network and the rights",
-            "requirements.txt": "what nodes need"}  # fmt: skip
+            KUSTOMIZATION: "kubectl apply -k .", BUDGET: "drain one node at a time",
+            "Dockerfile": "docker build -t coe-example", AWS_ACCESS: "network and permissions",
+            "requirements.txt": "packages that the nodes need"}  # fmt: skip
     texts = cluster_files(plan, SERVE, SETUP).texts
     assert set(texts) == set(uses)
     for name, text in texts.items():
@@ -457,12 +458,16 @@ def test_the_service_listens_where_its_routers_can_be_reached() -> None:
     assert listens_on(None, Access(), is_apart=False) == "127.0.0.1"
     assert listens_on("10.0.0.1", tokens, is_apart=False) == "10.0.0.1"
     assert listens_on(None, tokens, is_apart=True) == "0.0.0.0"
-    with pytest.raises(InvalidInput, match="cannot be had with Ray Serve"):
+    with pytest.raises(InvalidInput, match="is not supported by Ray Serve"):
         listens_on("::1", tokens, is_apart=False)
     for asked in ("127.0.0.1", "10.0.0.1"):
-        with pytest.raises(InvalidInput, match="service.host: must reach routers on other machines than the head"):
+        with pytest.raises(
+            InvalidInput, match="service.host: must be an address that routers on worker nodes can listen on"
+        ):
             listens_on(asked, tokens, is_apart=True)
-    with pytest.raises(InvalidInput, match=r"where anyone could ask at your expense; write `service: {access: {tokens"):
+    with pytest.raises(
+        InvalidInput, match=r"so anyone could send queries at your expense; set `service: {access: {tokens"
+    ):
         listens_on(None, Access(), is_apart=True)
 
 

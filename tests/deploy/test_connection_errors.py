@@ -17,10 +17,10 @@ from coe.errors import Unavailable
 def test_each_reason_is_told() -> None:
     port = free_port()
     told = {
-        f"127.0.0.1:{port}": f"connection refused: 127.0.0.1 is there, and nothing listens at port {port}",
-        "no-such-machine.invalid:6379": "no machine is known as no-such-machine.invalid",
-        "ray://10.0.0.1:10001": "is no address of a Ray cluster, which is that of its head, such as 10.0.0.1:6379",
-        "http://127.0.0.1:8265": "is no address of a Ray cluster",
+        f"127.0.0.1:{port}": f"connection refused: 127.0.0.1 is reachable, but nothing is listening on port {port}",
+        "no-such-machine.invalid:6379": "cannot resolve the host name no-such-machine.invalid",
+        "ray://10.0.0.1:10001": "must be the host and port of a Ray head node, such as 10.0.0.1:6379",
+        "http://127.0.0.1:8265": "must be the host and port of a Ray head node",
     }
     for address, reason in told.items():
         with pytest.raises(Unavailable) as raised:
@@ -32,13 +32,13 @@ def test_a_silent_machine_and_a_silent_program(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(connection, "LISTEN_S", 0.2)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as program:
         address = f"127.0.0.1:{program.getsockname()[1]}"
-        with pytest.raises(Unavailable, match="does not answer as Ray does within 0.5 s"):
+        with pytest.raises(Unavailable, match="did not respond as Ray within 0.5 s"):
             token_settings(address, 0.5)
         waiting = [socket.socket() for _ in range(8)]  # until the machine accepts no more
         for one in waiting:
             one.setblocking(False)
             one.connect_ex(program.getsockname())
-        with pytest.raises(Unavailable, match="timed out: 127.0.0.1 is off, or a firewall is between"):
+        with pytest.raises(Unavailable, match="timed out: 127.0.0.1 is down or behind a firewall"):
             token_settings(address, 0.5)
         for one in waiting:
             one.close()
@@ -54,7 +54,7 @@ def test_a_machine_that_is_no_part_of_the_cluster(monkeypatch: pytest.MonkeyPatc
         monkeypatch.setattr(connection, "find_node_ids", lambda here=here: here)
         if is_refused:
             with pytest.raises(
-                Unavailable, match=r"no part of the Ray cluster at x:1.* run coe on one of them \(10.0.0.1\)"
+                Unavailable, match=r"not part of the Ray cluster at x:1.* run coe on one of them \(10.0.0.1\)"
             ):
                 connection._check_part_of(nodes, "x:1")
         else:

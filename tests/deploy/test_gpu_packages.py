@@ -109,8 +109,8 @@ def test_vllm_is_not_planned_in_a_precision_that_the_gpu_lacks(tmp_path: Path) -
     assert machines(vllm("4b"), "aws/g4dn.xlarge") == {"g4dn.xlarge"}
     assert machines(vllm("tuned"), "aws/g4dn.xlarge", "aws/g6.xlarge") == {"g6.xlarge"}
     for why, entry in {
-        "vLLM refuses float16": vllm("google/gemma-2-2b-it", parameters="2B"),
-        "T4 has no bfloat16": vllm("4b", "--max-model-len 4096 --dtype bfloat16"),
+        "vLLM rejects float16": vllm("google/gemma-2-2b-it", parameters="2B"),
+        "T4 does not support bfloat16": vllm("4b", "--max-model-len 4096 --dtype bfloat16"),
         "with 15.0 GiB of weights": vllm("tuned", "--max-model-len 4096 --dtype float32"),
     }.items():
         with pytest.raises(InvalidInput, match=why):

@@ -87,7 +87,7 @@ def test_what_kubernetes_would_refuse_is_refused(
     data = copy.deepcopy(manifest())
     check_ray_service(data)
     spoil(data)
-    with pytest.raises(InvalidInput, match="breaks the schema of KubeRay's RayService") as caught:
+    with pytest.raises(InvalidInput, match="does not match KubeRay's RayService schema") as caught:
         check_ray_service(data)
     (problem,) = caught.value.problems
     assert problem.where.endswith(where)

@@ -69,7 +69,7 @@ def with_token(tmp_path: Path) -> Iterator[str]:
 def test_a_token_in_the_users_home_is_shown_only_where_it_is_wanted(
     without_tokens: str, with_token: str, home: Path
 ) -> None:
-    with pytest.raises(Unavailable, match=f"the Ray cluster at {with_token} does not let us in: .*token"):
+    with pytest.raises(Unavailable, match=f"authentication with the Ray cluster at {with_token} failed: .*token"):
         token_settings(with_token)
     assert token_settings(without_tokens) == {"RAY_AUTH_MODE": "disabled"}
     leave_token(home, THEIRS)
@@ -83,7 +83,7 @@ def test_the_users_own_settings_come_first(with_token: str, monkeypatch: pytest.
     monkeypatch.setenv("RAY_AUTH_MODE", "token")
     assert token_settings(with_token) == {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": THEIRS}
     monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
-    with pytest.raises(Unavailable, match="does not let us in"):
+    with pytest.raises(Unavailable, match="authentication with .* failed"):
         token_settings(with_token)
 
 

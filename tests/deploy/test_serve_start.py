@@ -23,7 +23,7 @@ def test_a_proxy_that_starts_late_is_found_by_a_second_try(monkeypatch: pytest.M
     monkeypatch.setattr(applications, "serve_start", started)
     config = serve_config(aws_plan(), ledger_dir=None, port=8123)
     if failures == 2:
-        with pytest.raises(Unavailable, match="Ray Serve does not start: HTTP proxies not available"):
+        with pytest.raises(Unavailable, match="Ray Serve failed to start: HTTP proxies not available"):
             start_serve(config)
     else:
         start_serve(config)

@@ -55,8 +55,11 @@ def test_the_alarm_is_taken_from_the_predictions() -> None:
 @pytest.mark.parametrize(
     ("audits", "why"),
     [
-        (Audits(share=0.01, usd_per_hour=0.5), "alarm_above: must be given"),
-        (Audits(share=0.01, usd_per_hour=1e-12, alarm_above=0.03), "usd_per_hour: must pay for one audit an hour"),
+        (Audits(share=0.01, usd_per_hour=0.5), "alarm_above: is required"),
+        (
+            Audits(share=0.01, usd_per_hour=1e-12, alarm_above=0.03),
+            "usd_per_hour: must cover at least one audit per hour",
+        ),
     ],
     ids=["no alarm", "no money"],
 )

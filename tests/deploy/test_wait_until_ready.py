@@ -61,7 +61,7 @@ def test_models_that_load_for_long_are_waited_for_and_told(monkeypatch: pytest.M
     told = list[str]()
     assert service.wait_until_ready("shop", URL, tell=told.append) == {"large": 600}
     assert clock.now_s == 600
-    assert told == ["1 of 2 models are ready, large not yet"] * 10
+    assert told == ["1 of 2 models are ready, waiting for large"] * 10
 
 
 @pytest.mark.parametrize(
@@ -70,10 +70,10 @@ def test_models_that_load_for_long_are_waited_for_and_told(monkeypatch: pytest.M
         (
             application("DEPLOYING", large="NONE"),
             200,
-            "0 of 1 models are ready, large not yet for 240 s(.|\n)*before still",
+            "0 of 1 models are ready, waiting for large \\(no progress for 240 s(.|\n)*previous version is still",
         ),
-        (application("DEPLOYING", large="STARTING"), 0, "for 1860 s(.|\n)*Nothing answers there now"),
-        (application("DEPLOY_FAILED"), 200, "deployed:\nno such file\nThe version before still answers.*: coe up"),
+        (application("DEPLOYING", large="STARTING"), 0, "for 1860 s(.|\n)*Nothing is being served there"),
+        (application("DEPLOY_FAILED"), 200, "deployed:\nno such file\nThe previous version is still serving.*: coe up"),
     ],
     ids=["no progress", "never starts", "failed"],
 )
@@ -94,7 +94,7 @@ def test_a_model_that_cannot_start_is_named_with_its_exception(monkeypatch: pyte
         "Traceback\n  line 3\n\x1b[31mKeyError: 'age'\x1b[0m\n",
     )
     serving(monkeypatch, iter([state] * 9), 0)
-    with pytest.raises(Unavailable, match="could not be deployed:\nlarge: KeyError: 'age'\nNothing answers"):
+    with pytest.raises(Unavailable, match="could not be deployed:\nlarge: KeyError: 'age'\nNothing is being served"):
         service.wait_until_ready("shop", URL)
     assert clock.now_s == 0
 

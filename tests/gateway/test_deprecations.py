@@ -24,5 +24,5 @@ def test_a_model_is_named_from_a_month_before_its_provider_switches_it_off() -> 
     assert found == {"dear": date(2027, 1, 14)}
     assert warnings(found, date(2026, 12, 14)) == []
     soon, late = (warnings(found, day)[0] for day in (date(2026, 12, 15), date(2027, 1, 14)))
-    assert soon == "models.dear is switched off by its provider on 2027-01-14: name another model there"
-    assert "was to be switched off" in late
+    assert soon == "models.dear will be retired by its provider on 2027-01-14: replace it with another model"
+    assert "was due to be retired" in late

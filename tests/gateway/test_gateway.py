@@ -221,7 +221,7 @@ def test_keys_go_only_where_they_belong(tmp_path: Path, monkeypatch: pytest.Monk
                     **SUM, extra_headers={"x-secret": key, "openai-organization": "org-1"}
                 )
             wait_until(lambda: len(cheap.seen) == 2)
-            with pytest.raises(openai.AuthenticationError, match="no longer, valid"):
+            with pytest.raises(openai.AuthenticationError, match="invalid or has been revoked"):
                 OpenAI(base_url=url, api_key=new_token()).models.list()
         on_this_machine = {**told, "access": {"tokens": str(tmp_path / "tokens.yaml")}, "is_local": True}
         with running(Gateway(read_config(on_this_machine))) as url:
@@ -255,7 +255,7 @@ def test_a_model_of_the_config_is_asked_at_its_own_address(monkeypatch: pytest.M
         told["models"]["unused"] = {**told["models"]["a"], "openai": "u-1"}
         with running(Gateway(read_config(told))) as url:
             client = OpenAI(base_url=f"{url}/v1", api_key="sk-client", max_retries=0)
-            with pytest.raises(openai.AuthenticationError, match="first ask gpt-4o with your key"):
+            with pytest.raises(openai.AuthenticationError, match="first send a request to gpt-4o with your key"):
                 client.chat.completions.create(**{**SUM, "model": "a"})
             client.chat.completions.create(**{**SUM, "messages": []})
             for name in ("a", "a-1", "unused"):
@@ -298,7 +298,7 @@ def test_an_error_with_status_200_is_no_evidence(case: Case) -> None:
     case.settle()
     assert case.provider.seen[1:] == []
     assert [proof.seen for proof in case.route.state.proofs.values()] == [0]
-    assert "no chat completion" in case.route.state.outages["dear"].latest.what
+    assert "not a chat completion" in case.route.state.outages["dear"].latest.what
 
 
 def test_a_cheap_model_whose_key_is_refused_is_named(
@@ -319,9 +319,9 @@ def test_a_cheap_model_whose_key_is_refused_is_named(
                     case.client.with_options(api_key="sk-wrong").chat.completions.create(**SUM)
             case.settle()
             problem = httpx.get(f"{url}/live.json").json()["problem"]
-            said = "a has refused its key since .* UTC: 4 of 4 calls. Put a valid key into CHEAP_KEY"
+            said = "a has rejected its API key since .* UTC: 4 of 4 calls. Put a valid key in CHEAP_KEY"
             assert re.fullmatch(f"{said}.*", problem)
-            assert re.search("a has refused its key since .* UTC: 3 of 3 calls", caplog.text)
+            assert re.search("a has rejected its API key since .* UTC: 3 of 3 calls", caplog.text)
             wait_until(lambda: states_in(tmp_path))
             states = states_in(tmp_path).values()
             assert routes_report(states, []).sentences[1:] == (problem,)
@@ -356,7 +356,7 @@ def test_an_application_says_later_how_good_a_reply_was(tmp_path: Path) -> None:
             case.client.post("/outcomes", cast_to=object, body={"id": reply.id, "good": is_good})
         (proof,) = case.route.state.proofs.values()
         assert (proof.tallies[0].worse, proof.tallies[0].judged_worse) == (1, 1)
-        with pytest.raises(openai.BadRequestError, match="takes {"):
+        with pytest.raises(openai.BadRequestError, match="expects {"):
             case.client.post("/outcomes", cast_to=object, body={"id": "x"})
 
 
@@ -555,7 +555,7 @@ def test_a_cheap_model_that_hangs_rests_and_is_tried_again() -> None:
                 assert case.ask().model == "gpt-4o-2026"
             assert Counter(provider.models()[before:]) == {"a": 3, "b": 3, "gpt-4o": 4}
             problem = httpx.get(f"{url}/live.json").json()["problem"]
-            assert re.match(r"a has not answered \(nothing in time\) since .* UTC: 3 of 3 calls", problem)
+            assert re.match(r"a has not responded \(timed out\) since .* UTC: 3 of 3 calls", problem)
             provider.pauses_s = {}
             wait_until(lambda: case.ask().model != "gpt-4o-2026")
 

@@ -120,7 +120,7 @@ def test_errors_have_anthropics_form(case: Case) -> None:
         "type": "error",
         "error": {"type": "not_found_error", "message": "The server is not in the mood"},
     }
-    with pytest.raises(anthropic.BadRequestError, match="tools: web_search_20250305 has no counterpart"):
+    with pytest.raises(anthropic.BadRequestError, match="tools: web_search_20250305 has no equivalent"):
         client(case).messages.create(**ASK, tools=[{"type": "web_search_20250305", "name": "web_search"}])
 
 

@@ -51,7 +51,7 @@ def test_a_full_gateway_refuses_at_once_and_recovers(tmp_path):
             assert json.load(replies[-1])["error"]["code"] == "overloaded"
             assert httpx.get(f"{url}/healthz").status_code == 200
             assert f"coe_gateway_refused_total {FILES - MOST}" in httpx.get(f"{url}/metrics").text
-            assert f"at most {MOST} requests at once" in httpx.get(f"{url}/live.json").text
+            assert f"at most {MOST} concurrent requests" in httpx.get(f"{url}/live.json").text
 
             for _ in range(MOST + 5):  # clients that never say anything
                 stack.enter_context(socket.create_connection(("127.0.0.1", port)))

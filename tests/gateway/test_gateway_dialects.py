@@ -44,9 +44,9 @@ def test_a_cheap_model_gets_what_it_understands_and_is_refused_once(
     assert asked(case.provider, "b") == asked(case.provider, "gpt-4o") == [ASK, ASK]
     assert case.provider.billed["a"] == 2
     assert sorted(record.getMessage() for record in caplog.records) == [
-        "a takes no `max_completion_tokens`: it is sent as `max_tokens`",
-        "a takes no `reasoning_effort`: it is left out",
-        "a takes no `store`: it is left out",
+        "a does not accept `max_completion_tokens`: it is sent as `max_tokens`",
+        "a does not accept `reasoning_effort`: it is omitted",
+        "a does not accept `store`: it is omitted",
     ]
     assert not case.route.state.outages
 
@@ -75,8 +75,8 @@ def test_a_model_without_a_field_that_matters_is_named_with_the_remedy(case: Cas
         case.ask(stop=["END"])
         case.settle()
     (problem,) = case.gateway.service.problems
-    assert problem.startswith("a has refused requests with stop since ")
-    assert problem.endswith("If its replies are right without that, write models.a.drop: [stop].")
+    assert problem.startswith("a has rejected requests with stop since ")
+    assert problem.endswith("If its replies are correct without that field, set models.a.drop: [stop].")
 
 
 def test_vllm_without_a_parser_for_tool_calls_is_named_with_the_options_that_it_needs(
@@ -90,7 +90,7 @@ def test_vllm_without_a_parser_for_tool_calls_is_named_with_the_options_that_it_
         case.ask(tools=[tool])
         case.settle()
     (problem,) = case.gateway.service.problems
-    assert problem.startswith("a has refused requests with tools since ")
+    assert problem.startswith("a has rejected requests with tools since ")
     assert problem.endswith("with --enable-auto-tool-choice and --tool-call-parser.")
 
 

@@ -70,7 +70,7 @@ def test_a_refused_key_of_the_operator_is_shown_to_nobody(tmp_path: Path) -> Non
         for path in ("/v1/chat/completions", "/v1/embeddings"):
             refused = case.ask(case.tokens["anna"], path=path)
             assert (refused.status_code, refused.json()["error"]["code"]) == (401, "invalid_api_key")
-            assert "refused the key of this gateway" in refused.json()["error"]["message"]
+            assert "rejected the gateway's API key" in refused.json()["error"]["message"]
             assert OPERATORS[:4] not in refused.text
             assert STRANGERS[:4] in case.ask(STRANGERS, path=path).text, "the client's own is its own affair"
     assert without_key(400, b"no access with sk-1", "sk-1", "dear") == b"no access with ***"

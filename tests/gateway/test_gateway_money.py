@@ -40,7 +40,7 @@ def test_a_clients_own_key_pays_for_its_requests_and_opens_nothing_else(tmp_path
 def test_a_server_that_asks_for_no_key_proves_none(tmp_path: Path, own_keys: bool | None) -> None:
     with tenants(tmp_path, dear="own", own_keys=own_keys) as case:
         assert set(asked_everything(case, "anything")) == {401}
-        assert "Send a token of this gateway" in case.ask("anything").json()["error"]["message"]
+        assert "Send a gateway token" in case.ask("anything").json()["error"]["message"]
         prompts = [seen for seen in [*case.hosted.seen, *case.own.seen] if seen.json["messages"]]
         assert prompts == []
         assert len(case.own.seen) <= 1, "it is asked once whether it refuses an invented key"

@@ -28,7 +28,7 @@ PRESSES_FOR_7 = """(() => {
   const better = [...document.querySelectorAll("#judge figure")].findIndex(reply => reply.textContent.includes("7"));
   if (better >= 0 && !window.hasErred) { window.hasErred = true; press(better ? "1" : "3"); press("u"); }
   if (better >= 0) press(better ? "3" : "1");
-  return better < 0 && document.querySelector("#judge h1")?.textContent.startsWith("All judged");
+  return better < 0 && document.querySelector("#judge h1")?.textContent.startsWith("Review complete");
 })()"""
 """A person who prefers the reply with a 7, on whichever side it stands. The first key is wrong, and is taken back."""
 READS_ON = """view !== null && (window.before ??= (() => {
@@ -38,7 +38,7 @@ READS_ON = """view !== null && (window.before ??= (() => {
     fetch("v1/chat/completions", {method: "POST", headers: {"Content-Type": "application/json"}, body});
     return {requests: view.total.requests};
   })(), view.total.requests > before.requests && document.activeElement === document.querySelector(".kinds a")
-    && getSelection().toString() === "Kinds of request")"""
+    && getSelection().toString() === "Tasks")"""
 """A person who has selected a text, and holds a row with the keyboard, while a request changes the figures."""
 LOSES = f"""{SHOWS} && (window.lost ??= (window.fetch = () => Promise.reject(new TypeError("Failed to fetch")), true),
   document.getElementById("state").className === "lost")"""
@@ -86,7 +86,7 @@ def test_a_newcomer_sees_what_is_saved_and_what_waits_without_scrolling(look: Lo
             assert seen.title == "(1) coe gateway"
             assert seen.found["head"].startswith("$0.000560 saved in ")
             assert ": $0.000640 instead of $0.00120 (47%)." in seen.found["head"]
-            assert "Save from now on" in seen.found["todo"]
+            assert "Enable cheap models" in seen.found["todo"]
         look(case.url, until=AGREES)
         assert [proof.status for proof in case.route.state.proofs.values()] == ["saving"]
 
@@ -106,9 +106,9 @@ def test_a_loss_is_not_shaded_as_a_saving_and_each_percentage_says_what_it_is(lo
             case.settle()
         seen = look(case.url, width=1200, until=shaded)
     assert "(47%)" in seen.found["head"]
-    assert "$0.000560 53% to compare models $0.0000800 total $0.000640 47%" in seen.found["money"]
-    assert "the total includes it" in seen.found["money"]
-    assert "Saves now: on this kind's recent requests" in seen.found["kinds"]
+    assert "$0.000560 53% model comparisons $0.0000800 total $0.000640 47%" in seen.found["money"]
+    assert "Only the total includes the cost of model comparisons" in seen.found["money"]
+    assert "Current savings are measured on a task's recent requests" in seen.found["kinds"]
 
 
 def test_pairs_are_judged_blind_with_one_key_each_and_the_latest_can_be_taken_back(look: Look) -> None:
@@ -117,7 +117,7 @@ def test_pairs_are_judged_blind_with_one_key_each_and_the_latest_can_be_taken_ba
         for _ in range(3):
             case.ask()
         case.settle()
-        assert "3 pairs of replies wait for you." in look(case.url, until=SHOWS).found["todo"]
+        assert "3 reply pairs need review." in look(case.url, until=SHOWS).found["todo"]
         for width in (1440, 390):
             seen = look(f"{case.url}/?view=judge", width=width, dark=width == 390, until="pairs.length === 3")
             assert is_whole(seen)
@@ -160,10 +160,10 @@ def test_a_link_shows_what_its_sender_saw_and_updates_take_nothing_away(look: Lo
         old = look(f"{case.url}/?month=1970-01", until=SHOWS)
         assert "in January: $7.00 paid" in old.found["head"]
         opens = f"{SHOWS} && (document.querySelector('.kinds a').click(), location.search)"
-        assert "surely at most" in look(case.url, until=opens).found["kinds"]
+        assert "upper confidence bound" in look(case.url, until=opens).found["kinds"]
         assert is_whole(look(case.url, until=READS_ON))
         lost = look(case.url, until=LOSES)
-    assert lost.found["state"].startswith("no answer for ")
+    assert lost.found["state"].startswith("no response for ")
     assert "The answer is a number" in lost.found["kinds"], "the latest figures stay"
 
 
@@ -177,5 +177,5 @@ def test_a_team_sees_its_own_bill_and_no_button_of_operators(look: Look, tmp_pat
         signs_in = f"view !== null || (token || (token = '{case.tokens['anna']}', look()), false)"
         seen = look(case.url, until=signs_in)
     assert (seen.cut_off, seen.faint) == ((), ())
-    assert "for 3 requests of anna in " in seen.found["head"]
+    assert "for 3 requests from anna in " in seen.found["head"]
     assert "todo" not in seen.found

@@ -207,7 +207,7 @@ def test_half_a_reply_is_asked_for_once_more(case: Case, fault: str) -> None:
 
 def test_a_silent_provider_is_a_time_out_that_may_have_been_billed(case: Case) -> None:
     case.provider.faults = ["hang"]
-    with pytest.raises(openai.InternalServerError, match="dear did not answer: silent for 2 s"):
+    with pytest.raises(openai.InternalServerError, match="dear did not respond: no data received for 2 s"):
         case.client.chat.completions.create(**ASK)
     (call,) = case.calls()
     assert (call["status"], call["unpriced"]) == ("late", 1)

@@ -100,7 +100,7 @@ def test_routes_change_and_the_last_request_is_answered_before_the_end(
 
     write(tmp_path, provider[1], port, large="nobody", more=", scaling: {}, nonsense: 1")
     os.kill(process.pid, signal.SIGHUP)
-    wait_until(lambda: "the routes stay as they were" in (tmp_path / "said.txt").read_text())
+    wait_until(lambda: "the routes are unchanged" in (tmp_path / "said.txt").read_text())
     assert ask(client) == "I am slow."
 
     asked = sum(model == "slow" for model in provider[0].models())
@@ -125,7 +125,7 @@ def test_a_taken_port_is_named_with_a_free_one(tmp_path: Path, provider: tuple[P
         [sys.executable, "-m", "coe.cli.main", "gateway", str(tmp_path), "--yes"], capture_output=True, text=True
     )
     assert (done.returncode, done.stdout) == (2, "")
-    assert f"127.0.0.1:{port} cannot be had" in done.stderr
+    assert f"cannot listen on 127.0.0.1:{port}" in done.stderr
     assert "service: {port: " in done.stderr
 
 

@@ -200,5 +200,5 @@ def test_a_stored_reply_is_continued_by_the_team_that_got_it(endpoints: list[str
                 if endpoints:
                     assert ben.responses.create(model="gpt-4o", input="?", previous_response_id=previous).id
                 else:
-                    with pytest.raises(PermissionDeniedError, match="a reply to another team"):
+                    with pytest.raises(PermissionDeniedError, match="belongs to another team"):
                         ben.responses.create(model="gpt-4o", input="?", previous_response_id=previous)

@@ -39,7 +39,9 @@ def test_a_team_spends_no_more_than_its_dollars_a_day(tmp_path: Path) -> None:
                 anna.chat.completions.create(**SUM, extra_headers={"x-coe-team": f"part-{number}"})
             case.settle()
             before = len(case.paid)
-            with pytest.raises(openai.RateLimitError, match=r"anna has used up its \$0.0005 of this day") as refusal:
+            with pytest.raises(
+                openai.RateLimitError, match=r"anna has used up its daily budget of \$0.0005"
+            ) as refusal:
                 anna.chat.completions.create(**SUM, extra_headers={"x-coe-team": "another"})
             assert len(case.paid) == before
             assert refusal.value.code == "insufficient_quota"
@@ -76,7 +78,9 @@ def test_a_client_has_only_so_many_requests_at_once(tmp_path: Path) -> None:
         with ThreadPoolExecutor(2) as threads:
             waiting = [threads.submit(anna.chat.completions.create, **SUM) for _ in range(2)]
             wait_until(lambda: len(case.hosted.seen) == 2)
-            with pytest.raises(openai.RateLimitError, match="anna has 2 requests under way") as refusal:
+            with pytest.raises(
+                openai.RateLimitError, match="anna has reached its limit of 2 concurrent requests"
+            ) as refusal:
                 anna.chat.completions.create(**SUM)
             assert refusal.value.response.headers["retry-after"] == "1"
             assert refusal.value.code == "rate_limit_exceeded"
@@ -172,4 +176,4 @@ def test_a_damaged_file_begins_the_day_anew(tmp_path: Path, caplog: pytest.LogCa
         path.write_text(text)
         with tenants(tmp_path, usd_per_day=1.0) as case:
             assert case.ask(case.tokens["anna"]).status_code == 200
-    assert caplog.text.count("begins anew") == 4
+    assert caplog.text.count("is reset") == 4

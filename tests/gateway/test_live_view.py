@@ -32,7 +32,7 @@ def test_all_lines_add_up_to_the_headline() -> None:
     }
     assert found["course"][-1][1:] == pytest.approx([paid, 3 * DEAR_USD])
     assert found["headline"][0] == "Nothing saved yet"
-    assert found["safety"] == "3 requests, all answered by the expensive model: nothing is proved yet."
+    assert found["safety"] == "The expensive model answered all 3 requests: no task is proved yet."
 
 
 def test_requests_that_fail_are_counted() -> None:
@@ -62,8 +62,8 @@ def test_another_month_and_the_number_of_pairs_can_be_asked_for() -> None:
         assert route["pairs"][0]["asked"].strip() == "17+25? The answer is a number."
         assert route["pairs"][0]["task"].startswith("number")
         for wrong, rule in (
-            ("month=1999-01", "month must be one with requests: 1970-01"),
-            ("pairs=many", "whole number"),
+            ("month=1999-01", "month must be a month with requests: 1970-01"),
+            ("pairs=many", "integer"),
         ):
             refused = httpx.get(f"{case.url}/live.json?{wrong}")
             assert refused.status_code == 400

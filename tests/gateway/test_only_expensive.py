@@ -38,12 +38,12 @@ def test_nobody_else_gets_such_a_request(case: Case, status: str) -> None:
 
 
 def test_a_wish_that_is_misspelt_is_refused(case: Case) -> None:
-    with pytest.raises(openai.BadRequestError, match="x-coe-only must be: expensive, got dear"):
+    with pytest.raises(openai.BadRequestError, match="x-coe-only must be 'expensive', got dear"):
         case.ask(extra_headers={"x-coe-only": "dear"})
 
 
 def test_such_a_request_cannot_name_a_cheap_model(case: Case) -> None:
-    with pytest.raises(openai.PermissionDeniedError, match="a may not get this request"):
+    with pytest.raises(openai.PermissionDeniedError, match="a is not allowed: this request is restricted"):
         case.ask(model="a", extra_headers=ONLY)
 
 

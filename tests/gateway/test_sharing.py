@@ -143,7 +143,7 @@ def test_what_no_store_takes_waits_on_disk(tmp_path: Path, monkeypatch: pytest.M
         gateway.learn(number)
         if number % 50 == 0:
             gateway.exchange()
-    assert "goes on with what it knows" in gateway.sharing.problem
+    assert "continues with its local state" in gateway.sharing.problem
     assert len(gateway.sharing._waiting) < 200
     with redis(tmp_path, port):
         other = Gateway(store_of(tmp_path / "b", address), tmp_path / "b")

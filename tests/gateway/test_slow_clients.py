@@ -38,7 +38,7 @@ def test_a_body_that_comes_byte_by_byte_is_refused(case: Case, kind: str, monkey
         while b"}" not in told:
             told += link.recv(10_000)
     assert told.startswith(b"HTTP/1.1 408")
-    assert b"the body must come within 0.5 s" in told
+    assert b"the request body must arrive within 0.5 s" in told
 
 
 def test_a_large_body_has_more_time(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -200,6 +200,6 @@ def test_key_files_are_read_as_people_save_them(tmp_path: Path, encoding: str, t
     if key is not None:
         assert key_of(model, "m") == key
         return
-    with pytest.raises(InvalidInput, match="must hold one key") as refusal:
+    with pytest.raises(InvalidInput, match="must contain one key") as refusal:
         key_of(model, "m")
     assert "sk-test" not in str(refusal.value)

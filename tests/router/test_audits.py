@@ -123,10 +123,10 @@ def test_the_alarm_is_the_claim_only_where_that_is_about_differing_answers() -> 
 
 def test_audits_that_cannot_be_are_refused() -> None:
     plan, rng = case.plan(), np.random.default_rng(0)
-    with pytest.raises(InvalidInput, match="usd_per_hour.*one audit an hour.*0.0008"):
+    with pytest.raises(InvalidInput, match="usd_per_hour.*one audit per hour.*0.0008"):
         AuditSampler(AUDITS.model_copy(update={"usd_per_hour": 0.0007}), plan, rng, 0.0)
     alone = plan.model_copy(update={"cascade": Cascade(tiers=(Tier(members=("large",)),))})
-    with pytest.raises(InvalidInput, match="a tier before the last"):
+    with pytest.raises(InvalidInput, match="at least two tiers"):
         AuditSampler(AUDITS, alone, rng, 0.0)
 
 
@@ -170,7 +170,7 @@ def test_a_rule_without_known_ends_is_closed_at_once() -> None:
     cascade = Cascade(tiers=(Tier(members=("small",), rule="gate:a.npz#0", threshold=3.5), Tier(members=("large",))))
     gates = tightened(cascade, 1)
     assert gates.closed == {0}
-    assert gates.says == "tier 1 passes on everything (nothing is known of how far gate:a.npz#0 reaches)"
+    assert gates.says == "tier 1 escalates all queries (the range of gate:a.npz#0 is unknown)"
 
 
 def test_with_closed_gates_the_last_tier_answers_everything() -> None:
@@ -291,7 +291,7 @@ def test_stricter_gates_are_watched_anew() -> None:
     assert found.drift_since_s is None
     assert found.strictness == 1
     assert found.differing == 0
-    assert "tier 1 passes on everything" in found.says
+    assert "tier 1 escalates all queries" in found.says
 
 
 @pytest.mark.slow

@@ -147,4 +147,4 @@ def test_cheap_answers_save_nothing_while_the_expensive_server_has_time(unasked:
 
 def test_the_break_even_is_the_load_whose_spared_fees_are_the_rent() -> None:
     route = Cost(name="r", requests=1000, early=600, usd=18 + 4, alone=Estimate(10, 10, 10), unknown_calls=0)
-    assert break_even(route, 18).endswith("They pay from 3,000 requests in that time, 3 times its load.")
+    assert break_even(route, 18).endswith("They break even at 3,000 requests in that period, 3 times the actual load.")

@@ -56,5 +56,5 @@ def test_ray_serve_llm_gets_an_application_that_only_this_machine_reaches(tmp_pa
 
 
 def test_the_last_lines_of_a_server_survive_serves_message() -> None:
-    ours = "m does not start. Its last lines:\n  | OSError: no weights\n  | bye"
+    ours = "m failed to start. Last output:\n  | OSError: no weights\n  | bye"
     assert _reason(f"RuntimeError: Traceback\n    raise Unavailable(detail)\ncoe.errors.Unavailable: {ours}\n") == ours

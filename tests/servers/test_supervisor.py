@@ -85,14 +85,14 @@ def dying(text: str) -> str:
     ("command", "stall_s", "message"),
     [
         ("no-such-program", 120, "cannot run no-such-program on here: No such file.*install it"),
-        (dying("no such option"), 120, r"exit code 3\). Its last lines:\n  \| no such option$"),
+        (dying("no such option"), 120, r"exit code 3\). Last output:\n  \| no such option$"),
         # as in github.com/skypilot-org/skypilot/issues/2634 and github.com/vllm-project/vllm/issues/9255
-        (dying("OSError: You are trying to access a gated repo."), 120, "licence must be accepted.*HF_TOKEN"),
-        (dying("Cannot access gated repo for url"), 120, "licence must be accepted"),
-        (dying("OSError: We couldn't connect to 'the hub' to load the files"), 120, "hub cannot be reached"),
-        (f"{PLAYED} --status 400", 120, "refuses a chat completion.*HTTP 400"),
-        (f"{PLAYED} --status 503", 0.6, "has given no token .*done nothing"),
-        ("sleep 100", 0.2, r"it was given port \d+, and listens on none.*printed nothing"),
+        (dying("OSError: You are trying to access a gated repo."), 120, "accept its license.*HF_TOKEN"),
+        (dying("Cannot access gated repo for url"), 120, "accept its license"),
+        (dying("OSError: We couldn't connect to 'the hub' to load the files"), 120, "Hub is unreachable"),
+        (f"{PLAYED} --status 400", 120, "rejects a chat completion.*HTTP 400"),
+        (f"{PLAYED} --status 503", 0.6, "generated no token .*was idle"),
+        ("sleep 100", 0.2, r"it was assigned port \d+, but listens on none.*produced no output"),
     ],
     ids=["missing", "ends", "licence", "licence, offline", "hub", "refuses", "loads for ever", "silent"],
 )
@@ -140,6 +140,6 @@ def test_servers_on_one_card_start_in_turn_and_again_only_with_free_memory(
             second.wait_until_ready()
         memory.write_text("2300, 23034\n")
         os.kill(first.status.pid, 9)
-        wait_until(lambda: first.status.detail == "only 10% of the memory of card 3 is free")
+        wait_until(lambda: first.status.detail == "only 10% of the memory of GPU 3 is free")
         memory.write_text("12000, 23034\n")
         wait_until(lambda: is_replaced(first), 30)

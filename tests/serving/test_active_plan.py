@@ -85,13 +85,13 @@ def test_with_tighten_the_gates_close_and_nothing_opens_them(tmp_path: Path, cap
     view = service.totals.view()
     assert view.audits is not None
     assert view.audits.strictness == 1
-    assert "tier 1 passes on everything" in view.audits.says
+    assert "tier 1 escalates all queries" in view.audits.says
     answers = [t.answers for t in view.window("all").tiers]
     assert 4 < answers[0] < 40, "as many early answers as it took to show drift"
     assert answers[1] == 160 - answers[0]
     assert 'coe_audit_strictness{router="replica-1"} 1.0' in service.totals.metrics().decode()
     assert [r.getMessage() for r in caplog.records if "drift" in r.getMessage()] == [
-        "drift: tier 1 passes on everything (its 2 voters cannot be asked for more than 2 votes)"
+        "drift: tier 1 escalates all queries (its 2 models cannot give more than 2 votes)"
     ]
 
 

@@ -88,7 +88,7 @@ def test_tokens_rotate_and_a_broken_file_changes_nothing(tmp_path: Path, caplog:
         assert known.owner("Bearer new") == "newer"
         path.unlink()
         assert known.owner("Bearer new") == "newer"
-    assert [("stay valid" in r.message) for r in caplog.records] == [True, True]
+    assert [("remain valid" in r.message) for r in caplog.records] == [True, True]
     write(path, last="last")
     assert (known.owner("Bearer new"), known.owner("Bearer last")) == (None, "last")
 
@@ -171,7 +171,7 @@ def test_the_bench_client_takes_a_token(tmp_path: Path) -> None:
     with served(access) as service:
         known = drive(service.url, data, rate_per_s=500.0, token="secret-a")
         with pytest.raises(
-            Unavailable, match="none of 20 queries was answered: 20 with status 401 .*bearer token is needed"
+            Unavailable, match="none of 20 queries was answered: 20 with status 401 .*bearer token is required"
         ):
             drive(service.url, data, rate_per_s=500.0)
     assert [a.answer for a in known.answers] == route(planned().cascade, TABLE).answer[:20].tolist()
@@ -226,7 +226,7 @@ def test_a_body_that_comes_drop_by_drop_is_not_awaited(monkeypatch: pytest.Monke
         await asyncio.sleep(0.01)
         return {"type": "http.request", "body": b" ", "more_body": True}
 
-    with pytest.raises(TooSlow, match="must come within 0.05 s"):
+    with pytest.raises(TooSlow, match="must arrive within 0.05 s"):
         asyncio.run(body_within(slow, "1000", 1000))
 
 
@@ -239,7 +239,7 @@ def test_who_asks_too_often_is_told_when_to_come_back(tmp_path: Path) -> None:
         late = client.get(f"/v2/models/{NAME}", headers=bearer("secret-a"))
         assert late.status_code == 429
         assert 8 <= int(late.headers["retry-after"]) <= 10
-        assert "anna asks too often" in late.json()["error"]
+        assert "rate limit exceeded for anna" in late.json()["error"]
         assert client.post("/predict", json=BODY, headers=bearer("secret-b")).status_code == 200
         assert client.get("/healthz").status_code == 200
         assert len(service.router.ids) == 4
@@ -249,7 +249,10 @@ def test_without_tokens_clients_are_told_apart_by_address() -> None:
     with served(Access(requests_per_s=0.1, burst=1)) as service, httpx.Client(base_url=service.url) as client:
         assert client.get("/plan").status_code == 200
         refused = client.get("/plan")
-        assert (refused.status_code, refused.json()["error"][:23]) == (429, "127.0.0.1 asks too ofte")
+        assert (refused.status_code, refused.json()["error"].split(";")[0]) == (
+            429,
+            "rate limit exceeded for 127.0.0.1",
+        )
 
 
 @given(
@@ -340,7 +343,7 @@ def test_a_service_for_others_may_be_asked_by_any_name(tmp_path: Path) -> None:
 @pytest.mark.parametrize("reach", [{"host": "0.0.0.0"}, {"host": "10.0.0.7"}, {"grpc_port": 9000}], ids=str)
 def test_beyond_its_own_machine_a_service_needs_tokens_unless_it_is_for_anyone(reach: dict[str, Any]) -> None:
     with pytest.raises(
-        InvalidInput, match="anyone could ask at your expense; write `service: {access: {tokens: FILE}}`"
+        InvalidInput, match="anyone could send queries at your expense; set `service: {access: {tokens: FILE}}`"
     ):
         serve_config(planned(), ledger_dir=None, **reach)
     for access in (Access(tokens="tokens.yaml"), Access(anyone=True)):

@@ -89,7 +89,7 @@ def test_each_project_changes_without_the_others(ray_session: str, ports: ServeP
             after = running_replicas(found.name)
             changed = {name for name in before if set(before[name]) != set(after[name])}
             assert {name.partition("@")[0] for name in changed} == {"mini"}, "the router and the other model go on"
-            assert any("so that nothing is away: mini" in line for line in told)
+            assert any("without downtime: mini" in line for line in told)
 
             deploy_theirs(tmp_path, "hello", "more")  # their next file does not have ours
             assert all_answer()

@@ -72,7 +72,7 @@ def test_a_copy_of_a_folder_does_not_own_its_cluster(tmp_path: Path) -> None:
 def test_a_cluster_is_not_started_twice(fleet_cluster: ClusterState, test_fleet: Fleet) -> None:
     folder = Path(fleet_cluster.folder)
     assert local_cluster.current(folder) == fleet_cluster
-    with pytest.raises(Unavailable, match=r"already up .* coe down"):
+    with pytest.raises(Unavailable, match=r"already running .* coe down"):
         local_cluster.up(test_fleet, folder)
 
 

@@ -42,7 +42,7 @@ def test_without_a_cluster_it_speaks_of_this_machine() -> None:
     report = examine()
     assert report.nodes == ()
     assert set(REQUIRED) < set(report.versions)
-    assert "cluster   none looked at" in report.text
+    assert "cluster   not checked" in report.text
     assert report.is_healthy
 
 
@@ -83,18 +83,18 @@ def test_missing_settings_labels_and_versions_are_problems() -> None:
     )
     texts = [f"{f.text}; {f.remedy}" for f in _findings_there(sick, HERE)]
     for part in (
-        "1 node (10.0.0.2) with GPUs of unknown type",
+        "1 node (10.0.0.2) with GPUs of an unknown type",
         "1 node (silent) did not run a task",
         f"2 nodes (t4, silent) started without {setting}",
         f"set {setting}=1 before `ray start`",
-        "1 node (old) run ray 2.50.0, this machine 2.60.0",
+        "1 node (old) with ray 2.50.0, while this machine has 2.60.0",
     ):
         assert any(part in text for text in texts), part
 
 
 def test_a_head_alone_cannot_host_members() -> None:
     findings = _findings_there((node(node_type="router", is_head=True, gpus=0.0, accelerators=()),), HERE)
-    assert [f.text for f in findings] == ["no node beside the head can host members"]
+    assert [f.text for f in findings] == ["the cluster has no worker nodes to run models on"]
 
 
 def test_in_a_projects_folder_it_looks_at_the_running_service(
@@ -107,7 +107,7 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     (tmp_path / ".coe").mkdir()
     files.write(tmp_path / ".coe/service.json", state)
     replies = {
-        "http://127.0.0.1:8000/readyz": (503, '{"missing": ["tier 1 needs 1 of 1 members; down: large"]}'),
+        "http://127.0.0.1:8000/readyz": (503, '{"missing": ["tier 1 needs 1 of 1 models; down: large"]}'),
         "http://127.0.0.1:8000/live.json": (200, '{"alarms": ["Likely cause: calls failed. Next: coe doctor"]}'),
     }
     router = node(node_type="router-here", is_head=True, gpus=0.0, accelerators=(), versions=doctor._versions())
@@ -123,18 +123,18 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     assert run(["doctor"]) == 0
     printed = capsys.readouterr().out
     for line in (
-        "service   http://127.0.0.1:8000, 1 of 2 models are ready, large not yet; deployed by coe 0.2.0 or earlier",
-        f"hint      the service still runs coe 0.2.0 or earlier, and {release_id()} is installed here; to bring it",
-        "problem   large lacks replicas; see Ray's logs, mend the cause, then: coe up",
-        "problem   http://127.0.0.1:8000 is not ready: tier 1 needs 1 of 1 members; down: large; see",
+        "service   http://127.0.0.1:8000, 1 of 2 models are ready, waiting for large; deployed by coe 0.2.0 or earlier",
+        f"hint      the service still runs coe 0.2.0 or earlier, and {release_id()} is installed here; to deploy it",
+        "problem   large is missing replicas; check Ray's logs, fix the cause, then run: coe up",
+        "problem   http://127.0.0.1:8000 is not ready: tier 1 needs 1 of 1 models; down: large; check",
         "problem   Likely cause: calls failed; see",
     ):
         assert line in printed
-    assert "can host members" not in printed, "the service has the nodes that it needs"
+    assert "no worker nodes" not in printed, "the service has the nodes that it needs"
     served["deployments"] = {"Hello": {"deployment_config": {}}}
     assert run(["doctor"]) == 0
     printed = capsys.readouterr().out
-    assert "problem   the cluster does not serve this project any more" in printed
+    assert "problem   the cluster no longer serves this project" in printed
     assert "are ready" not in printed, "these are another team's models"
 
 
@@ -143,9 +143,7 @@ def test_the_next_limit_is_told_and_a_load_near_it_is_a_finding(
 ) -> None:
     plan = plan_case.planned()
     files.write(tmp_path / "plan.yaml", plan)
-    assert (
-        "limit     on the machines of the last plan, at some" in doctor.examine(plan_file=tmp_path / "plan.yaml").text
-    )
+    assert "limit     on the nodes of the latest plan, at some" in doctor.examine(plan_file=tmp_path / "plan.yaml").text
     assert not doctor.examine(plan_file=tmp_path / "none.yaml").next_limit
     limit = doctor._limit_in_service(plan.model_dump(), (node(node_type=plan.router.node_type, connections=5),))
     assert limit is not None
@@ -155,7 +153,7 @@ def test_the_next_limit_is_told_and_a_load_near_it_is_a_finding(
         monkeypatch.setattr(doctor, "ask", lambda _url, view=view, **_: (200, view))
         found = list(doctor._findings_of_service("url", Rollout(ready=("first",), waiting=()), "logs", limit))
         assert len(found) == count
-    assert "90% of that at which" in found[0].text
+    assert "90% of the load at which" in found[0].text
     assert "all 5 connections" in found[0].text
 
 

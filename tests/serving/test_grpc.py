@@ -148,7 +148,7 @@ def test_metadata_and_health_as_triton_reads_them(calm: Served, client: triton.I
     assert planned().fingerprint().startswith(version)
     assert client.is_model_ready(NAME, version)
     assert client.infer(NAME, [tensor(items(1))], model_version=version).as_numpy("answer").shape == (1,)
-    calm.router.lacking = ["tier 1 needs 1 of 1 members; down: large"]
+    calm.router.lacking = ["tier 1 needs 1 of 1 models; down: large"]
     assert client.is_server_live()
     assert not client.is_server_ready()
     assert not client.is_model_ready(NAME)
@@ -195,12 +195,12 @@ def nan_tensor() -> triton.InferInput:
     [
         ({"inputs": [truth_tensor()]}, "inputs[0].datatype: must be FP32"),
         ({"inputs": [wide_tensor()]}, "inputs[0].shape: must be [-1, 2, 2]"),
-        ({"inputs": [nan_tensor()]}, "inputs[0].data: must not hold NaN"),
-        ({"inputs": [tensor(items(1))] * 2}, "inputs: must be a list of the one tensor 'input'"),
+        ({"inputs": [nan_tensor()]}, "inputs[0].data: must not contain NaN"),
+        ({"inputs": [tensor(items(1))] * 2}, "inputs: must be a list with the single tensor 'input'"),
         ({"outputs": [triton.InferRequestedOutput("logits")]}, "outputs[0].name: must be one of label"),
         ({"outputs": [triton.InferRequestedOutput("label", class_count=3)]}, "outputs[0].parameters: may only have"),
         ({"sequence_id": 7}, "parameters: may only have the keys"),
-        ({"timeout": -1}, "parameters.timeout: must be a positive whole number of microseconds"),
+        ({"timeout": -1}, "parameters.timeout: must be a positive integer, in microseconds"),
         ({"request_id": "x" * 201}, "id: must be a string of 1 to 200 characters"),
         ({"headers": {"x-request-timeout-ms": "soon"}}, "X-Request-Timeout-Ms: must be a positive number"),
     ],
@@ -238,7 +238,7 @@ def test_a_full_house_silent_members_and_faults_have_their_codes(
     assert "secret detail" in caplog.text
     calm.router.fault, calm.router.down = None, {"small", "middle", "other", "large"}
     status, told = failure(lambda: client.infer(NAME, [tensor(items(2))]))
-    assert (status, told) == ("UNAVAILABLE", "no member answered 2 of 2 items: rows 0, 1")
+    assert (status, told) == ("UNAVAILABLE", "2 of 2 items were not answered by any model: rows 0, 1")
 
 
 def test_tokens_limits_and_the_log_are_those_of_the_door(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -260,7 +260,7 @@ def test_tokens_limits_and_the_log_are_those_of_the_door(tmp_path: Path, caplog:
         assert client.is_model_ready(NAME, headers=token)
         status, told = failure(lambda: client.infer(NAME, [tensor(items(1))], headers=token))
         assert status == "RESOURCE_EXHAUSTED"
-        assert "anna asks too often" in told
+        assert "rate limit exceeded for anna" in told
     lines = [json.loads(record.message) for record in caplog.records if record.name == log.name]
     assert [line["status"] for line in lines] == [200, 200, 401, 401, 200, 200, 429]
     asked = lines[4]
@@ -280,11 +280,11 @@ def test_trailing_metadata_say_how_far_it_had_to_go(calm: Served) -> None:
         assert (found["x-request-id"], found["x-coe-degraded"]) == ("mine-2", "0")
         assert (found["x-coe-tier"], found["x-coe-votes"]) in {("1", "3/3"), ("2", "1/1")}
         put.contents.int_contents.append(1)
-        with pytest.raises(grpc.RpcError, match="inputs.0..contents: may only have the fp32_contents"):
+        with pytest.raises(grpc.RpcError, match="inputs.0..contents: may only use the field fp32_contents"):
             stub.ModelInfer(request)
         del put.contents.int_contents[:]
         request.raw_input_contents.append(items(1).tobytes())
-        with pytest.raises(grpc.RpcError, match="raw_input_contents: must hold the bytes of every input"):
+        with pytest.raises(grpc.RpcError, match="raw_input_contents: must contain the bytes of every input"):
             stub.ModelInfer(request)
         with pytest.raises(grpc.RpcError, match="message: must be a ModelInferRequest"):
             channel.unary_unary(f"/{SERVICE}/ModelInfer")(b"\xff\xff")
@@ -294,7 +294,7 @@ def test_trailing_metadata_say_how_far_it_had_to_go(calm: Served) -> None:
             stub.ModelInfer(request)
         assert dict(caught.value.trailing_metadata())["retry-after"] == "2"
         calm.router.fault, calm.router.down = None, {"small", "middle", "other", "large"}
-        with pytest.raises(grpc.RpcError, match="no member answered") as caught:
+        with pytest.raises(grpc.RpcError, match="not answered by any model") as caught:
             stub.ModelInfer(request)
         assert dict(caught.value.trailing_metadata())["retry-after"] == "1", "when the members' rest ends"
 
@@ -440,7 +440,7 @@ def test_the_config_listens_only_where_it_is_asked_to() -> None:
     told = serve_config(planned(), ledger_dir=None, access=Access(anyone=True), grpc_port=9001)["grpc_options"]
     assert (told["port"], told["grpc_servicer_functions"]) == (9001, ["coe.serving.http.v2.messages:add_servicer"])
     assert [f.__name__ for f in gRPCOptions(**told).grpc_servicer_func_callable] == ["add_servicer"]
-    with pytest.raises(InvalidInput, match="must be another port than that of HTTP"):
+    with pytest.raises(InvalidInput, match="must differ from the HTTP port"):
         serve_config(planned(), ledger_dir=None, port=8000, grpc_port=8000)
-    with pytest.raises(InvalidInput, match="Serve listens for gRPC on all addresses"):
+    with pytest.raises(InvalidInput, match="Serve listens for gRPC on all interfaces"):
         serve_config(planned(), ledger_dir=None, grpc_port=9001)

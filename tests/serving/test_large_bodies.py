@@ -61,7 +61,7 @@ def test_mistakes_in_large_bodies_are_told_as_in_small_ones() -> None:
             await parser.parsed(parsed_items, large, (80_000,), FreshIds(), 1)
         assert parser._process is not None
         parser._process.kill()
-        with pytest.raises(RuntimeError, match="has ended"):
+        with pytest.raises(RuntimeError, match="has exited"):
             await parser.parsed(parsed_items, large, (80_000,), FreshIds())
         assert len(await parser.parsed(parsed_items, large, (80_000,), FreshIds())) == 2
 

@@ -28,8 +28,8 @@ def watching(state: LedgerState | None) -> LiveTotals:
 def test_lost_and_waiting_records_are_alarms_notes_and_samples() -> None:
     watch = watching(LedgerState(100, 7, 30, 2, 5000, 3, 1, says="No space left on device"))
     said = (
-        "The ledger cannot be written (No space left on device); 30 records wait.",
-        "7 records are lost to the ledger; the sums here have them, `coe report` will not.",
+        "The ledger cannot be written (No space left on device); 30 records are waiting.",
+        "7 ledger records were lost; the totals here include them, but `coe report` will not.",
     )
     assert watch.view().alarms[-2:] == said
     assert set(said) <= set(watch.report().notes)

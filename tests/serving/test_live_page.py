@@ -146,16 +146,16 @@ def test_a_browser_shows_who_answers_and_what_is_saved(look: Look) -> None:
     assert not {"alarms", "ask"} & set(text)
     assert "".join(hour.headline) in text["head"]
     assert "99% within" in text["head"]
-    assert "no query lost" in text["head"]
+    assert "no failed queries" in text["head"]
     assert seen.view().accuracy in text["head"]
     assert f"{100 * (hour.tiers[0].agreement or 0):.0f}% answered here" in text["pictures"]
     assert "t4-node, 35% busy" in text["pictures"]
-    assert "Why this one" in text["pictures"]
+    assert "Candidates" in text["pictures"]
     assert "chosen" in text["pictures"]
     assert "planned 1" in text["lines"]
     assert "2 of 2 votes" in text["details"]
     assert "30 queries compared, 3 answered differently" in audits
-    assert "2 audits failed; 1 left out for lack of money or time" in audits
+    assert "2 audits failed; 1 skipped for lack of budget or time" in audits
     assert set(asked.paths) <= {"/", "/live.json", "/favicon.ico"}
 
 
@@ -174,7 +174,7 @@ def test_one_load_whole_labels_and_a_reason_against_cheaper_points(look: Look, w
     load = significant(hour.requests / hour.seconds)
     assert load != significant(hour.rate_per_s), "some queries got no answer"
     assert f"in the last hour: {load} queries/s" in text["head"]
-    assert f"where {load} " in text["pictures"]
+    assert f"by tier {load} " in text["pictures"]
     assert f"Queries/s {load} " in text["lines"]
     assert "…" not in text["pictures"]
     assert "t4-node, 35% busy" in text["pictures"]
@@ -220,6 +220,6 @@ def test_a_browser_asks_for_the_token(look: Look, tmp_path: Path) -> None:
     files.write(tmp_path / "tokens.yaml", BearerTokens(tokens=(hashed("anna", "secret"),)))
     with served(watch(up_s=9), Access(tokens=str(tmp_path / "tokens.yaml"))) as (url, _):
         shown = look(url, until="!document.getElementById('ask').hidden")
-    assert shown.found["state"] == "token needed"
+    assert shown.found["state"] == "token required"
     assert "Show" in shown.found["ask"]
     assert "head" not in shown.found

@@ -133,20 +133,20 @@ IMAGE = {"type": "image_url", "image_url": {"url": "data:image/png;base64,AA"}}
 @pytest.mark.parametrize(
     ("change", "param", "code", "rule"),
     [
-        ({"stream": True}, "stream", "unsupported_value", "must be false, or be left out: the answer is there all"),
-        ({"n": 2}, "n", "unsupported_value", "must be 1, or be left out"),
-        ({"n": True}, "n", "unsupported_value", "must be 1, or be left out"),
-        ({"tools": [TOOL]}, "tools", "unsupported_value", "members answer with a class and call nothing"),
+        ({"stream": True}, "stream", "unsupported_value", "must be false or omitted: the answer is returned in one"),
+        ({"n": 2}, "n", "unsupported_value", "must be 1 or omitted"),
+        ({"n": True}, "n", "unsupported_value", "must be 1 or omitted"),
+        ({"tools": [TOOL]}, "tools", "unsupported_value", "models answer with a class and do not call tools"),
         ({"tool_choice": "required"}, "tool_choice", "unsupported_value", 'must be "none" or "auto"'),
         ({"response_format": {"type": "json_object"}}, "response_format", "unsupported_value", '{"type": "text"}'),
-        ({"logprobs": True}, "logprobs", "unsupported_value", "members vote"),
-        ({"stop": 5}, "stop", "invalid_value", "must be a string or a list of them"),
+        ({"logprobs": True}, "logprobs", "unsupported_value", "models vote"),
+        ({"stop": 5}, "stop", "invalid_value", "must be a string or a list of strings"),
         ({"logit_bias": {"1": 5}}, "logit_bias", "unsupported_value", "must be {}"),
         ({"web_search_options": {}}, "web_search_options", "unsupported_value", "is not supported; known: "),
         ({"temprature": 0}, "temprature", "unsupported_value", "is not supported; known: "),
         ({"temperature": "hot"}, "temperature", "invalid_value", "must be a number from 0 to 2"),
         ({"temperature": 3}, "temperature", "invalid_value", "must be a number from 0 to 2"),
-        ({"max_tokens": 0}, "max_tokens", "invalid_value", "must be a whole number from 1"),
+        ({"max_tokens": 0}, "max_tokens", "invalid_value", "must be an integer from 1"),
         ({"metadata": {"a": 1}}, "metadata", "invalid_value", "must be an object of strings"),
         ({"messages": []}, "messages", "invalid_value", "must be a list of one message"),
         ({"messages": "hi"}, "messages", "invalid_value", "must be a list of one message"),
@@ -155,19 +155,19 @@ IMAGE = {"type": "image_url", "image_url": {"url": "data:image/png;base64,AA"}}
             {"messages": [{"role": "system", "content": "Be brief."}, user("3")]},
             "messages[0].role",
             "unsupported_value",
-            "the members' instructions are part of the plan",
+            "the plan sets the models' instructions",
         ),
         (
             {"messages": [user("1"), {"role": "assistant", "content": "2"}, user("3")]},
             "messages[1].role",
             "unsupported_value",
-            "earlier turns have no place",
+            "earlier turns are not supported",
         ),
-        ({"messages": [user("1"), user("2")]}, "messages", "unsupported_value", "must be one user message"),
-        ({"messages": [{**user("1"), "name": "bob"}]}, "messages[0].name", "unsupported_value", "a text alone"),
-        ({"messages": [{"role": "user"}]}, "messages[0].content", "invalid_value", "must be a text"),
-        ({"messages": [user("")]}, "messages[0].content", "invalid_value", "must be a text that is not empty"),
-        ({"messages": [user("a\0")]}, "messages[0].content", "invalid_value", "must hold no NUL"),
+        ({"messages": [user("1"), user("2")]}, "messages", "unsupported_value", "must be a single user message"),
+        ({"messages": [{**user("1"), "name": "bob"}]}, "messages[0].name", "unsupported_value", "text only"),
+        ({"messages": [{"role": "user"}]}, "messages[0].content", "invalid_value", "must be a non-empty string"),
+        ({"messages": [user("")]}, "messages[0].content", "invalid_value", "must be a non-empty string"),
+        ({"messages": [user("a\0")]}, "messages[0].content", "invalid_value", "must not contain NUL"),
         ({"messages": [user([])]}, "messages[0].content", "unsupported_value", "a list of one text part"),
         (
             {"messages": [user([{"type": "text", "text": "1"}, IMAGE])]},
@@ -185,7 +185,7 @@ IMAGE = {"type": "image_url", "image_url": {"url": "data:image/png;base64,AA"}}
             {"messages": [user([{"type": "text", "text": 5}])]},
             "messages[0].content[0].text",
             "invalid_value",
-            "must be a text",
+            "must be a non-empty string",
         ),
         ({"model": 5}, "model", "invalid_value", "must be a string"),
     ],
@@ -207,7 +207,7 @@ def test_what_cannot_be_represented_is_refused(
 def test_model_and_messages_must_be_there(client: OpenAI, key: str) -> None:
     body: dict[str, Any] = {"model": NAME, "messages": [user("3")]}
     del body[key]
-    with pytest.raises(openai.BadRequestError, match="must be there") as caught:
+    with pytest.raises(openai.BadRequestError, match="is required") as caught:
         client.post("/chat/completions", body=body, cast_to=object)
     assert caught.value.param == key
 
@@ -237,7 +237,7 @@ def test_a_full_house_and_silent_members_are_503(calm: Served, client: OpenAI) -
     assert (caught.value.status_code, caught.value.code) == (503, "overloaded")
     assert caught.value.response.headers["retry-after"] == "2"
     calm.router.fault, calm.router.down = None, {"small", "middle", "other", "large"}
-    with pytest.raises(openai.InternalServerError, match="no member answered") as caught:
+    with pytest.raises(openai.InternalServerError, match="no model answered") as caught:
         client.chat.completions.create(model=NAME, messages=[user("3")])
     assert (caught.value.status_code, caught.value.code) == (503, "unanswered")
     assert caught.value.response.headers["retry-after"] == "1", "when the members' rest ends"
@@ -273,7 +273,7 @@ def test_items_of_numbers_cannot_chat() -> None:
             lambda: client.models.retrieve(NAME),
             lambda: client.chat.completions.create(model=NAME, messages=[user("3")]),
         ):
-            with pytest.raises(openai.NotFoundError, match=r"numbers of shape \[2, 2\].* ask at /predict") as caught:
+            with pytest.raises(openai.NotFoundError, match=r"numbers of shape \[2, 2\].* use /predict") as caught:
                 ask()
             assert caught.value.code == "not_a_text_model"
         assert numbers.router.asked == 0
@@ -283,12 +283,12 @@ def test_tokens_and_limits_are_those_of_the_door(tmp_path: Path) -> None:
     files.write(tmp_path / "tokens.yaml", BearerTokens(tokens=(hashed("anna", "secret"),)))
     access = Access(tokens=str(tmp_path / "tokens.yaml"), requests_per_s=0.01, burst=2)
     with served(access, is_text=True) as guarded, client_of(guarded, "secret") as anna, client_of(guarded) as nobody:
-        with pytest.raises(openai.AuthenticationError, match="a known bearer token is needed") as refused:
+        with pytest.raises(openai.AuthenticationError, match="a valid bearer token is required") as refused:
             nobody.models.list()
         assert refused.value.type == "authentication_error"
         assert anna.models.retrieve(NAME).id == NAME
         assert anna.chat.completions.create(model=NAME, messages=[user("3")]).choices
-        with pytest.raises(openai.RateLimitError, match="anna asks too often") as limited:
+        with pytest.raises(openai.RateLimitError, match="rate limit exceeded for anna") as limited:
             anna.models.list()
         assert limited.value.type == "rate_limit_error"
 

@@ -132,7 +132,7 @@ def test_what_goes_wrong_later_is_as_described(service: Served, document: dict[s
         overloaded = httpx.post(f"{service.url}/predict", json=body)
         service.router.fault, service.router.down = None, {"small", "middle", "other", "large"}
         unanswered = httpx.post(f"{service.url}/predict", json=body)
-        service.router.lacking = ["tier 1 needs 3 of 3 members; down: small"]
+        service.router.lacking = ["tier 1 needs 3 of 3 models; down: small"]
         unready = httpx.get(f"{service.url}/readyz")
     finally:
         service.router.fault, service.router.down, service.router.lacking = None, set(), []

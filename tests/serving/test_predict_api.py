@@ -43,15 +43,15 @@ def test_items_become_arrays_under_their_ids() -> None:
         ({"items": [{"id": "a", "input": GOOD}, {"id": "a", "input": GOOD}]}, r"items\[1\].id: must be unique"),
         ({"items": [{"input": [1, 2]}]}, r"items\[0\].input: must have shape \(2, 2\), got \(2,\)"),
         ({"items": [{"input": [[1], [2, 3]]}]}, "must be nested lists of numbers"),
-        ({"items": [{"input": {"height": 1, "width": 2}}]}, "in the order of the columns, without their names"),
+        ({"items": [{"input": {"height": 1, "width": 2}}]}, "in column order, without column names"),
         ({"items": [{"input": [["a", "b"], ["c", "d"]]}]}, "must be nested lists of numbers"),
         ({"items": [{"input": [["1", "2"], ["3", "4"]]}]}, "must be nested lists of numbers"),
         ({"items": [{"input": [[True, False], [True, True]]}]}, "must be nested lists of numbers"),
         ({"items": [{"input": [[1, 10**400], [2, 3]]}]}, "must be nested lists of numbers"),
-        ({"items": [{"input": [[1, 1e39], [2, 3]]}]}, "must not hold NaN"),
+        ({"items": [{"input": [[1, 1e39], [2, 3]]}]}, "must not contain NaN"),
         ({"items": [{"id": "\ud800", "input": GOOD}]}, r"items\[0\].id: must be a string"),
-        ({"items": [{"input": [[1, None], [2, 3]]}]}, "must not hold NaN"),
-        ({"items": [{"input": [[1, float("nan")], [2, 3]]}]}, "must not hold NaN"),
+        ({"items": [{"input": [[1, None], [2, 3]]}]}, "must not contain NaN"),
+        ({"items": [{"input": [[1, float("nan")], [2, 3]]}]}, "must not contain NaN"),
     ],
 )
 def test_what_is_refused_names_field_and_rule(body: object, message: str) -> None:
@@ -73,7 +73,7 @@ def test_answers_keep_the_order_of_the_request() -> None:
     body = answer_body(["b", "a"], answers, ["no", "yes"])
     assert body["answers"] == [
         {"id": "b", "answer": "no", "class": 0, "tier": 2, "score": 0.75, "degraded": True},
-        {"id": "a", "error": "no member answered"},
+        {"id": "a", "error": "no model answered"},
     ]
 
 

@@ -147,7 +147,7 @@ listener = socket.create_server(("127.0.0.1", 0))
 try:
     connect(f"127.0.0.1:{listener.getsockname()[1]}", within_s=1.0)
 except Unavailable as error:
-    sys.exit(0 if "does not answer as Ray does within 1 s" in str(error) else str(error))
+    sys.exit(0 if "did not respond as Ray within 1 s" in str(error) else str(error))
 sys.exit("it connected")
 """
 

@@ -30,7 +30,7 @@ def test_ready_until_a_member_fails_several_times_in_a_row() -> None:
         case.readiness.failed("other@t4")
     assert case.readiness.missing() == []
     case.readiness.failed("other@t4")
-    assert case.readiness.missing() == ["tier 1 needs 3 of 3 members; down: other"]
+    assert case.readiness.missing() == ["tier 1 needs 3 of 3 models; down: other"]
 
 
 def test_a_success_or_a_while_without_failures_brings_a_member_back() -> None:
@@ -54,13 +54,13 @@ def test_a_member_is_down_when_all_its_deployments_are() -> None:
     case.break_down("large@t4")
     assert case.readiness.missing() == []
     case.break_down("large@a100")
-    assert case.readiness.missing() == ["tier 2 needs 1 of 1 members; down: large"]
+    assert case.readiness.missing() == ["tier 2 needs 1 of 1 models; down: large"]
 
 
 def test_a_member_that_has_not_started_cannot_answer_unless_another_deployment_of_it_has() -> None:
     case = Case(quorum=2)
     assert case.readiness.missing({"other@t4"}) == []
-    assert case.readiness.missing({"other@t4", "small@t4"}) == ["tier 1 needs 2 of 3 members; down: other, small"]
+    assert case.readiness.missing({"other@t4", "small@t4"}) == ["tier 1 needs 2 of 3 models; down: other, small"]
     assert case.readiness.missing({"large@t4"}) == []
 
 

@@ -108,7 +108,7 @@ def test_a_missing_folder_or_node_is_one_line_in_serve_status(
     cluster.output("serve", "deploy", tmp_path / "serve.yaml")
     expected = {
         "gone": "args.project: must be a folder with coe.yaml",
-        "greedy": "lacks machines of the plan: 2 x g5.xlarge (1 A10G)",
+        "greedy": "is missing nodes that the plan needs: 2 x g5.xlarge (1 A10G)",
     }
     for name, words in expected.items():
         _, line = cluster.settled(name)["message"].splitlines()
@@ -173,7 +173,7 @@ def test_the_builder_on_the_command_line(cluster: StockCluster, starter: Path, t
         file.write(f"service: {{port: {PORT}}}\n")
     refused = cluster.run("serve", "run", "--non-blocking", "coe.serve:app", f"project={project}")
     assert refused.returncode == 1
-    assert "Error: the Ray cluster lacks machines of the plan" in refused.stderr
+    assert "Error: the Ray cluster is missing nodes that the plan needs" in refused.stderr
     assert "Traceback" not in refused.stderr
     cluster.output("serve", "run", "--non-blocking", "coe.serve:app", f"project={project}", "local=true")
     reply = httpx.post(f"http://127.0.0.1:{PORT}/predict", json={"items": [{"input": [0.1] * 8}]}, trust_env=False)

@@ -104,7 +104,7 @@ def test_every_page_counts_every_query_once_while_routers_come_go_and_are_silent
         await routers.ask(b=7)
         await asyncio.sleep(20)
         assert routers.answers() == {635, 642}
-        assert "1 of 2 routers give no figures" in routers.up["a"].totals.view().alarms[-1]
+        assert "1 of 2 routers are not reporting" in routers.up["a"].totals.view().alarms[-1]
         routers.silent.clear()
         await routers.ask()
         assert routers.answers() == {642}

@@ -92,13 +92,13 @@ def test_triton_sends_them_over_grpc() -> None:
 @pytest.mark.parametrize(
     ("value", "rule"),
     [
-        (3, "must be a text that is not empty"),
-        ("", "must be a text that is not empty"),
-        ([], "must be a text that is not empty"),
-        (["a", "b"], "must be a text that is not empty"),
-        ([["a"]], "must be a text that is not empty"),
-        ("a\0", "must hold no NUL"),
-        ("\ud800", "must hold no NUL and no half of a surrogate pair"),
+        (3, "must be a non-empty string"),
+        ("", "must be a non-empty string"),
+        ([], "must be a non-empty string"),
+        (["a", "b"], "must be a non-empty string"),
+        ([["a"]], "must be a non-empty string"),
+        ("a\0", "must not contain NUL"),
+        ("\ud800", "must not contain NUL or unpaired surrogates"),
     ],
 )
 def test_what_is_no_text_reaches_no_member(service: Served, value: Any, rule: str) -> None:

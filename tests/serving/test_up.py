@@ -60,7 +60,7 @@ def test_only_who_has_the_token_can_use_the_cluster(fleet_cluster: ClusterState)
 
 def test_the_cluster_says_which_machines_it_has(fleet_cluster: ClusterState) -> None:
     """Its node types are made up for tests: they are in no price list, and the message says what to do."""
-    with pytest.raises(InvalidInput, match=r"node type 't4' is no machine of the price list.*accelerator: T4"):
+    with pytest.raises(InvalidInput, match=r"node type 't4' is not in the price list.*accelerator: T4"):
         offers_of_cluster(fleet_cluster.address)
 
 
@@ -69,7 +69,9 @@ def test_machines_that_the_cluster_lacks_are_named(
 ) -> None:
     write_quick_starter(tmp_path)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
-    with pytest.raises(Unavailable, match=r"lacks machines of the plan: .*g5.xlarge.*coe plan --write cluster"):
+    with pytest.raises(
+        Unavailable, match=r"is missing nodes that the plan needs: .*g5.xlarge.*coe plan --write cluster"
+    ):
         kind_of(coe.open(tmp_path)).up(address=fleet_cluster.address)
 
 

@@ -104,7 +104,7 @@ def test_metadata_and_health_as_triton_reads_them(calm: Served, client: triton.I
     assert planned().fingerprint().startswith(version)
     assert client.is_model_ready(NAME, version)
     assert client.infer(NAME, [tensor(items(1), binary=True)], model_version=version).as_numpy("answer").shape == (1,)
-    calm.router.lacking = ["tier 1 needs 1 of 1 members; down: large"]
+    calm.router.lacking = ["tier 1 needs 1 of 1 models; down: large"]
     assert client.is_server_live()
     assert not client.is_server_ready()
     assert not client.is_model_ready(NAME)
@@ -114,7 +114,7 @@ def test_metadata_and_health_as_triton_reads_them(calm: Served, client: triton.I
 def test_other_models_and_versions_are_not_here(service: Served, client: triton.InferenceServerClient) -> None:
     with pytest.raises(InferenceServerException, match=f"only model {NAME}, version"):
         client.infer("other", [tensor(items(1), binary=True)])
-    with pytest.raises(InferenceServerException, match="asked for .*, version 7"):
+    with pytest.raises(InferenceServerException, match="got .*, version 7"):
         client.get_model_metadata(NAME, "7")
     assert httpx.get(f"{service.url}/v2/models/other/ready").status_code == 404
 
@@ -126,7 +126,7 @@ def test_the_timeout_is_in_microseconds_and_the_shorter_one_counts(
     assert service.router.waited_s[-1] == 1.5
     client.infer(NAME, [tensor(items(1), binary=True)], timeout=1_500_000, headers={"X-Request-Timeout-Ms": "900"})
     assert service.router.waited_s[-1] == 0.9
-    with pytest.raises(InferenceServerException, match="no member answered 2 of 2 items: rows 0, 1"):
+    with pytest.raises(InferenceServerException, match="2 of 2 items were not answered by any model: rows 0, 1"):
         client.infer(NAME, [tensor(items(2), binary=True)], timeout=1)
 
 
@@ -142,7 +142,7 @@ def test_a_missing_vote_is_told(calm: Served, client: triton.InferenceServerClie
     expected = route(planned().cascade, TABLE).tier[:40] == 1  # these fall back on the tier before
     assert got.as_numpy("degraded").tolist() == expected.tolist()
     calm.router.down = set(TABLE.members)
-    with pytest.raises(InferenceServerException, match="no member answered 1 of 1 items"):
+    with pytest.raises(InferenceServerException, match="1 of 1 items were not answered by any model"):
         client.infer(NAME, [tensor(items(1), binary=True)])
     response = post(calm, request())
     assert (response.status_code, response.headers["retry-after"]) == (503, "1"), "when the members' rest ends"
@@ -191,13 +191,13 @@ def test_the_request_that_the_others_break_is_a_good_one(service: Served) -> Non
         ({**request(), "id": "\ud800"}, "id", "must be a string"),
         ({**request(), "parameters": []}, "parameters", "must be an object"),
         ({**request(), "parameters": {"sequence_id": 1}}, "parameters", "may only have the keys"),
-        ({**request(), "parameters": {"priority": -1}}, "parameters.priority", "whole number"),
+        ({**request(), "parameters": {"priority": -1}}, "parameters.priority", "integer"),
         ({**request(), "model_name": "other"}, "model_name", f"must be {NAME}"),
-        ({**request(), "parameters": {"timeout": 0}}, "parameters.timeout", "positive whole number of microseconds"),
-        ({**request(), "parameters": {"timeout": True}}, "parameters.timeout", "positive whole number"),
+        ({**request(), "parameters": {"timeout": 0}}, "parameters.timeout", "positive integer, in microseconds"),
+        ({**request(), "parameters": {"timeout": True}}, "parameters.timeout", "positive integer"),
         ({**request(), "parameters": {"binary_data_output": 1}}, "parameters.binary_data_output", "true or false"),
-        ({"inputs": []}, "inputs", "the one tensor 'input'"),
-        ({"inputs": request()["inputs"] * 2}, "inputs", "the one tensor 'input'"),
+        ({"inputs": []}, "inputs", "the single tensor 'input'"),
+        ({"inputs": request()["inputs"] * 2}, "inputs", "the single tensor 'input'"),
         ({"inputs": [5]}, "inputs[0]", "must be an object"),
         (request(name=7), "inputs[0].name", "must be a string"),
         (request(datatype="BOOL"), "inputs[0].datatype", "must be FP32"),
@@ -208,13 +208,13 @@ def test_the_request_that_the_others_break_is_a_good_one(service: Served) -> Non
         (request(shape=[True, 2, 2]), "inputs[0].shape", "must be [-1, 2, 2]"),
         (request(shape=[]), "inputs[0].shape", "must be [-1, 2, 2]"),
         (request(shape=[10**15, 2, 2]), "inputs[0].shape", "at most 50 items"),
-        (request(shape=[2, 2, 2]), "inputs[0].data", "must hold values for shape [2, 2, 2]"),
-        (request(data=[1, 2, 3]), "inputs[0].data", "must hold values for shape"),
+        (request(shape=[2, 2, 2]), "inputs[0].data", "must contain values for shape [2, 2, 2]"),
+        (request(data=[1, 2, 3]), "inputs[0].data", "must contain values for shape"),
         (request(data=[[1, 2], [3]]), "inputs[0].data", "nested lists of numbers"),
         (request(data=["1", "2", "3", "4"]), "inputs[0].data", "nested lists of numbers"),
         (request(data=[1, 2, 3, {}]), "inputs[0].data", "nested lists of numbers"),
-        (request(data=[1, 2, 3, float("nan")]), "inputs[0].data", "must not hold NaN"),
-        (request(data=[1, 2, 3, 1e39]), "inputs[0].data", "must not hold NaN, infinities"),
+        (request(data=[1, 2, 3, float("nan")]), "inputs[0].data", "must not contain NaN"),
+        (request(data=[1, 2, 3, 1e39]), "inputs[0].data", "must not contain NaN, infinity"),
         (request(data=[1, 2, 3, 10**400]), "inputs[0].data", "nested lists of numbers"),
         (request(data=None), "inputs[0]", "must have the key 'data'"),
         (
@@ -225,7 +225,7 @@ def test_the_request_that_the_others_break_is_a_good_one(service: Served) -> Non
         (request(parameters={"shared_memory_region": "x"}), "inputs[0].parameters", "may only have the keys"),
         (request(data=None, parameters={"binary_data_size": 16}), "inputs[0].parameters.binary_data_size", "header"),
         ({**request(), "outputs": [{"name": "probs"}]}, "outputs[0].name", "must be one of label, answer"),
-        ({**request(), "outputs": [{"name": "tier"}] * 2}, "outputs[1].name", "must be named once"),
+        ({**request(), "outputs": [{"name": "tier"}] * 2}, "outputs[1].name", "must be unique"),
         (
             {**request(), "outputs": [{"name": "tier", "parameters": {"classification": 3}}]},
             "outputs[0].parameters",
@@ -260,27 +260,27 @@ def framed(head: object, tail: bytes, length: str | None = None) -> tuple[bytes,
 @pytest.mark.parametrize(
     ("frame", "field", "rule"),
     [
-        (framed(BINARY, SIXTEEN, "x"), "Inference-Header-Content-Length", "must be a number of bytes"),
-        (framed(BINARY, SIXTEEN, "-5"), "Inference-Header-Content-Length", "must be a number of bytes"),
-        (framed(BINARY, SIXTEEN, "0"), "Inference-Header-Content-Length", "must be a number of bytes"),
-        (framed(BINARY, SIXTEEN, "99999"), "Inference-Header-Content-Length", "must be a number of bytes"),
-        (framed(BINARY, SIXTEEN, "9" * 5000), "Inference-Header-Content-Length", "must be a number of bytes"),
+        (framed(BINARY, SIXTEEN, "x"), "Inference-Header-Content-Length", "must be a byte count"),
+        (framed(BINARY, SIXTEEN, "-5"), "Inference-Header-Content-Length", "must be a byte count"),
+        (framed(BINARY, SIXTEEN, "0"), "Inference-Header-Content-Length", "must be a byte count"),
+        (framed(BINARY, SIXTEEN, "99999"), "Inference-Header-Content-Length", "must be a byte count"),
+        (framed(BINARY, SIXTEEN, "9" * 5000), "Inference-Header-Content-Length", "must be a byte count"),
         (framed(BINARY, SIXTEEN, "10"), "body", "must be JSON"),
-        (framed(BINARY, SIXTEEN[:-1]), "inputs[0].parameters.binary_data_size", "must be the 15 bytes that follow"),
-        (framed(BINARY, SIXTEEN * 2), "inputs[0].parameters.binary_data_size", "must be the 32 bytes that follow"),
-        (framed(request(), SIXTEEN), "body", "must end where the JSON ends"),
+        (framed(BINARY, SIXTEEN[:-1]), "inputs[0].parameters.binary_data_size", "must equal the 15 bytes that follow"),
+        (framed(BINARY, SIXTEEN * 2), "inputs[0].parameters.binary_data_size", "must equal the 32 bytes that follow"),
+        (framed(request(), SIXTEEN), "body", "must end after the JSON"),
         (
             framed(request(parameters={"binary_data_size": 16}), SIXTEEN),
             "inputs[0].data",
-            "must not stand beside binary_data_size",
+            "must not be combined with binary_data_size",
         ),
         (
             framed(request(data=None, shape=[2, 2, 2], parameters={"binary_data_size": 16}), SIXTEEN),
             "inputs[0].parameters.binary_data_size",
-            "must hold 8 FP32 values in 32 bytes",
+            "must contain 8 FP32 values in 32 bytes",
         ),
-        (framed(BINARY, np.full(4, np.nan, "<f4").tobytes()), "inputs[0].data", "must not hold NaN"),
-        (framed(BINARY, np.full(4, np.inf, "<f4").tobytes()), "inputs[0].data", "must not hold NaN, infinities"),
+        (framed(BINARY, np.full(4, np.nan, "<f4").tobytes()), "inputs[0].data", "must not contain NaN"),
+        (framed(BINARY, np.full(4, np.inf, "<f4").tobytes()), "inputs[0].data", "must not contain NaN, infinity"),
     ],
     ids=lambda value: str(value)[-40:],
 )

@@ -128,5 +128,7 @@ def test_a_proxy_that_refuses_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
         finally:
             proxy.close()
 
-    with pytest.raises(ConnectionLost, match=r"the proxy 127.0.0.1 refuses: 407 Proxy Authentication Required"):
+    with pytest.raises(
+        ConnectionLost, match=r"the proxy 127.0.0.1 rejected the connection: 407 Proxy Authentication Required"
+    ):
         asyncio.run(ask())

@@ -64,7 +64,11 @@ def aws_access(plan: AnyPlan) -> dict[str, Any]:
             LaunchTemplateData={"ImageId": {"Ref": "Image"}, "SecurityGroupIds": [inside]},
         ),
     }
-    described = {"Type": "String", "AllowedPattern": "[0-9.]+/[0-9]+", "Description": "Who may use SSH: 203.0.113.7/32"}
+    described = {
+        "Type": "String",
+        "AllowedPattern": "[0-9.]+/[0-9]+",
+        "Description": "CIDR allowed to use SSH, such as 203.0.113.7/32",
+    }
     image = {"Type": "AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>", "Default": AWS_IMAGE}
     return {"Parameters": {"From": described, "Image": image}, "Resources": resources}
 

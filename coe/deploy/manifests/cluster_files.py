@@ -102,7 +102,7 @@ def cluster_files(
     says why. Raises `InvalidInput` for a plan that no cluster file can express, and for options that do not fit it.
     """
     if setup.redis is not None and "://" in setup.redis:
-        rule = "must be host:port in cluster files, which pass it to Ray's head; only gateways take a URL"
+        rule = "must be host:port in cluster files, which pass it to the Ray head node; only gateways accept a URL"
         raise InvalidInput(Problem("service.redis", rule, setup.redis))
     scalings = [application["args"].get("scaling") or {} for application in serve.get("applications", ())]
     setup = replace(setup, max_routers=max((scaling.get("max_routers", 1) for scaling in scalings), default=1))
@@ -116,12 +116,14 @@ def cluster_files(
     if setup.image is None:
         packages, servers, recipe = _image(plan, serve, setup, project)
         if servers:
-            texts[SERVERS] = first_line(plan, "the servers' packages, for an environment of their own") + servers
-        texts["requirements.txt"] = first_line(plan, "what nodes need beside Ray") + packages
+            texts[SERVERS] = (
+                first_line(plan, "packages of the LLM servers, installed in a separate environment") + servers
+            )
+        texts["requirements.txt"] = first_line(plan, "packages that the nodes need in addition to Ray") + packages
         if not setup.content:
             folders = [Path(coe.__file__).parent, *([project] if project and code_uri(serve) == PROJECT_URI else [])]
             setup = replace(setup, content=content_tag([packages + servers, recipe, str(gate_digests(plan))], folders))
-        head = first_line(plan, "the image of rayservice.yaml") + comment(*_image_use(plan, setup))
+        head = first_line(plan, "container image for rayservice.yaml") + comment(*_image_use(plan, setup))
         texts["Dockerfile"] = head + recipe
     launched = deployed = None
     try:
@@ -140,21 +142,27 @@ def cluster_files(
         notes += _left_out("rayservice.yaml", error)
     else:
         texts["rayservice.yaml"] = _kuberay_head(plan, serve, setup) + to_blocks(deployed)
-        texts[KUSTOMIZATION] = first_line(plan, "kubectl apply -k . takes it") + to_blocks(kustomization(plan, serve))
-        texts[BUDGET] = first_line(plan, "Kubernetes drains one node at a time") + to_blocks(disruption_budget(plan))
+        texts[KUSTOMIZATION] = first_line(plan, "entry point for kubectl apply -k .") + to_blocks(
+            kustomization(plan, serve)
+        )
+        texts[BUDGET] = first_line(plan, "disruption budget that lets Kubernetes drain one node at a time") + to_blocks(
+            disruption_budget(plan)
+        )
         notes += _kuberay_notes(plan, serve, setup)
         if isinstance(plan, Plan) and (balancer := load_balancer(plan, serve, setup)):
-            use = f"for clients outside Kubernetes, at the cloud's price: kubectl apply -f {LOAD_BALANCER}"
-            texts[LOAD_BALANCER] = first_line(plan, "one address for all routers") + comment(use) + to_blocks(balancer)
-    texts[HEAD_UNIT] = first_line(plan, "Ray's head on a machine of yours") + head_unit(plan, setup)
-    texts[WORKER_UNIT] = first_line(plan, "Ray on your other machines") + worker_unit(plan)
+            use = f"Optional, for clients outside Kubernetes (billed by the cloud provider): kubectl apply -f {LOAD_BALANCER}"
+            texts[LOAD_BALANCER] = (
+                first_line(plan, "load balancer for all routers") + comment(use) + to_blocks(balancer)
+            )
+    texts[HEAD_UNIT] = first_line(plan, "systemd unit for the Ray head node") + head_unit(plan, setup)
+    texts[WORKER_UNIT] = first_line(plan, "systemd unit for Ray worker nodes") + worker_unit(plan)
     code = code_uri(serve)
     if code.startswith(IN_IMAGE) and code != PROJECT_URI:
         notes.append(
-            f"service.code: every node's image must hold {code.removeprefix(IN_IMAGE)}; those named here do not"
+            f"service.code: every node's image must contain {code.removeprefix(IN_IMAGE)}; the images in these files do not"
         )
     if _archive(serve).startswith(_BUCKETS):
-        notes.append(f"service.ledger.parquet: give the routers' machines a role that writes to {_archive(serve)}")
+        notes.append(f"service.ledger.parquet: give the router nodes a role with write access to {_archive(serve)}")
     return ClusterFiles(texts, tuple(notes), launched, deployed)
 
 
@@ -213,7 +221,7 @@ def _image_use(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
     base, own = _base(plan, setup), own_image(plan, setup)
     name = base.partition(":")[0]
     yield f"  docker build -t {own} . && docker push {own}"
-    yield f"For the same base each time add its digest, --build-arg BASE={name}@sha256:..., which this finds:"
+    yield f"To pin the base image, add --build-arg BASE={name}@sha256:... with the digest that this command prints:"
     yield f"  docker buildx imagetools inspect {base} --format '{{{{.Manifest.Digest}}}}'"
 
 
@@ -236,13 +244,13 @@ def _left_out(what: str, error: InvalidInput) -> list[str]:
     """Notes on the reasons why a file is left out. Raises `error` where a setting is wrong."""
     if any(p.where.startswith(("service.", "zone")) for p in error.problems):
         raise error
-    return [f"left out {what}: {p}" for p in error.problems]
+    return [f"skipped {what}: {p}" for p in error.problems]
 
 
 def _bill(plan: AnyPlan) -> Iterator[str]:
     rented = ", ".join(f"{n.count} x {n.node_type}" for n in plan.nodes)
     usd_per_hour = plan.cost.usd_per_hour_allocation if isinstance(plan, Plan) else plan.usd_per_hour
-    yield f"Rents {rented}: ${usd_per_hour:.3f} per hour, without disks and traffic."
+    yield f"Rents {rented}: ${usd_per_hour:.3f} per hour, excluding disks and network traffic."
     yield f"Prices: {provenance(plan.offers)}"
 
 
@@ -254,29 +262,31 @@ def _launcher_text(plan: AnyPlan, data: Fields, serve: dict[str, Any], setup: Cl
     ports, provider = service_ports(serve), data["provider"]
     tunnels = " ".join(f"-p {port}" for port in ports.values())
     file = _launcher_name(provider)
-    head = first_line(plan, "a cluster for Ray's launcher, ray up")
+    head = first_line(plan, "Ray cluster launcher config for ray up")
     lines = [
         *_bill(plan),
-        "Use it in its own folder, which is copied to every node:",
+        "Run these commands in this folder, which is copied to every node:",
         *(
-            ["  ray get-auth-token --generate > /dev/null    # once: the token without which nobody runs code there"]
+            [
+                "  ray get-auth-token --generate > /dev/null    # once: creates the token required to run code on the cluster"
+            ]
             * needs_token(setup)
         ),
         *_access_use(plan, provider),
         f"  ray up {file}",
         f"  ray exec {file} 'serve deploy {FOLDER}/serve.yaml'",
         f"  ray exec {file} 'serve status'",
-        f"  ray attach {file} {tunnels}    # while it is open, the service is at {_here(ports)}",
+        f"  ray attach {file} {tunnels}    # while attached, the service is at {_here(ports)}",
         f"  ray down {file}",
     ]
     if provider["type"] == "gcp" and provider["project_id"] is None:
-        lines.insert(0, f"{GCP_ACCESS} fills in provider.project_id; ray up refuses the file without it.")
+        lines.insert(0, f"{GCP_ACCESS} fills in provider.project_id, which ray up requires.")
     return head + comment(*lines) + to_blocks(data)
 
 
 def _access_text(plan: AnyPlan, provider: Fields) -> dict[str, str]:
     """The file that makes network and rights for a launcher file."""
-    what = "the network and the rights of its machines"
+    what = "network and permissions for the cluster's nodes"
     if provider["type"] == "gcp":
         return {GCP_ACCESS: first_line(plan, what) + google_access(plan, provider["region"])}
     return {AWS_ACCESS: first_line(plan, what) + to_blocks(aws_access(plan))}
@@ -284,7 +294,7 @@ def _access_text(plan: AnyPlan, provider: Fields) -> dict[str, str]:
 
 def _access_use(plan: AnyPlan, provider: Fields) -> tuple[str, ...]:
     """How network and rights are made, before the first start."""
-    why = "    # once: network and rights; SSH is open to your ADDRESS alone"
+    why = "    # once: network and permissions; only ADDRESS can use SSH"
     if provider["type"] == "gcp":
         return (f"  sh {GCP_ACCESS} PROJECT ADDRESS/32{why}",)
     stack = f"--region {provider['region']} --stack-name {cluster_name(plan)} --template-file {AWS_ACCESS}"
@@ -303,20 +313,20 @@ def _here(ports: dict[str, int]) -> str:
 def _launcher_notes(plan: AnyPlan, provider: Fields, setup: ClusterSetup, code: str) -> Iterator[str]:
     file = _launcher_name(provider)
     if code.startswith(_BUCKETS):
-        yield f"{file}: its machines may read no bucket; give them a role that reads {code.rpartition('/')[0]}"
+        yield f"{file}: the nodes have no bucket access; give them a role with read access to {code.rpartition('/')[0]}"
     groups = node_groups(plan)
     if provider["type"] == "gcp":
         if setup.project is None:
             yield f"{file}: provider.project_id is empty; {GCP_ACCESS} fills it in"
         if setup.zone is None:
             zone = provider["availability_zone"]
-            yield f"{file}: zone {zone}, which may lack the accelerators of the plan; then name another one there"
+            yield f"{file}: zone {zone} may not offer the plan's accelerators; if so, change the zone in this file"
     if setup.machine_image is not None and _capabilities(plan):
         yield f"{file}: service.machine_image must have Docker and NVIDIA's driver {DRIVER} or newer"
     elif min(_capabilities(plan), default=7.5) < 7.5:
-        yield f"{file}: GPUs before Turing need NVIDIA's proprietary driver; name such an image in service.machine_image"
+        yield f"{file}: GPUs older than Turing need NVIDIA's proprietary driver; set service.machine_image to an image with it"
     if groups[0].offer.market == "spot":
-        yield f"{file}: the head is a spot node, and when it is taken away the cluster ends"
+        yield f"{file}: the head node is a spot instance, and the cluster stops if it is reclaimed"
 
 
 def _gpus(plan: AnyPlan) -> Iterator[bool]:
@@ -328,13 +338,13 @@ def _kuberay_head(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> 
     password = f"  kubectl create secret generic {redis_secret(plan)} --from-literal=password=..."
     return first_line(plan, f"a RayService for KubeRay {KUBERAY} or newer") + comment(
         *_bill(plan),
-        f"Use it with this, which also makes {f'the Secret {secret} and ' if secret else ''}a budget for disruptions:",
+        f"Deploy it with this command, which also creates {f'the Secret {secret} and ' if secret else ''}a disruption budget:",
         "  kubectl apply -k .",
-        *([f"If the Redis at {setup.redis} wants a password, before that:", password] if setup.redis else []),
-        "Ray runs code only for those who have the token that KubeRay makes, in a Secret with the name of the Ray cluster.",
-        "Node pools must hold the nodes above; one pod fills one node.",
+        *([f"If Redis at {setup.redis} requires a password, first run:", password] if setup.redis else []),
+        "Running code on the cluster requires the token that KubeRay stores in a Secret named after the Ray cluster.",
+        "Your node pools must provide the nodes above. Each pod fills one node.",
         *(
-            [f"Nodes with GPUs need NVIDIA's driver {DRIVER} or newer, and its device plugin."]
+            [f"GPU nodes need NVIDIA driver {DRIVER} or newer and the NVIDIA device plugin."]
             if _capabilities(plan)
             else []
         ),
@@ -343,18 +353,18 @@ def _kuberay_head(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> 
 
 def _kuberay_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
     if GRPC in service_ports(serve):
-        yield f"rayservice.yaml: KubeRay before March 2026 leaves {GRPC} out of its service; then add a Service for that port"
+        yield f"rayservice.yaml: KubeRay releases before March 2026 do not expose {GRPC}; with those, add a Service for that port"
     if setup.image is None:
-        yield f"rayservice.yaml: build the image from the Dockerfile beside it, and push it: {own_image(plan, setup)}"
+        yield f"rayservice.yaml: build the image from the Dockerfile in the same folder, and push it: {own_image(plan, setup)}"
     elif setup.is_traced:
-        yield "rayservice.yaml: the image must hold coe[tracing], for the router's spans"
+        yield "rayservice.yaml: the image must contain coe[tracing] for the router to send spans"
     if labelled := by_own_label(plan):
         wanted = ", ".join(f"{NODE_TYPE_LABEL}={name}" for name in labelled)
-        yield f"rayservice.yaml: no provider's machine type is known, so label the nodes in Kubernetes: {wanted}"
+        yield f"rayservice.yaml: the cloud instance types are unknown, so label the nodes in Kubernetes: {wanted}"
     held = [*filter(None, [plan.python_path])]
     held += [f"{FOLDER}/{name}" for name in gate_files(plan)] if setup.image is not None else []
     if held:
-        yield f"rayservice.yaml: the image must hold, at the same paths, {', '.join(held)}"
+        yield f"rayservice.yaml: the image must contain these files at the same paths: {', '.join(held)}"
 
 
 def to_blocks(data: Any) -> str:

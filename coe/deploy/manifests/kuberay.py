@@ -74,9 +74,7 @@ def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fi
     """
     groups = node_groups(plan, setup.max_routers)
     problems = [
-        Problem(
-            f"offer {g.offer.node_type}: accelerator", "is not known as a resource of Kubernetes", g.offer.accelerator
-        )
+        Problem(f"offer {g.offer.node_type}: accelerator", "has no known Kubernetes resource name", g.offer.accelerator)
         for g in groups
         if g.offer.accelerators_per_node and provider_names.device_resource(g.offer) is None
     ]
@@ -84,7 +82,7 @@ def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fi
         raise InvalidInput(problems)
     for application in serve.get("applications", ()):
         access = Access.model_validate(application["args"].get("access", {}))
-        check_guarded(access, "access", "the pods can be reached from the whole cluster")
+        check_guarded(access, "access", "the pods are reachable from the whole Kubernetes cluster")
     ports, secret = service_ports(serve), tokens_secret(plan, serve)
     keys = slugs([g.offer.node_type for g in groups])
     head = {
@@ -120,9 +118,9 @@ def service_ports(serve: dict[str, Any]) -> Ports:
     ports = {"serve": serve["http_options"]["port"], **({} if grpc is None else {GRPC: grpc["port"]})}
     for name, port in ports.items():
         if port in HEAD_PORTS.values():
-            rule = f"is taken by Ray on the head: {', '.join(f'{n} {p}' for n, p in HEAD_PORTS.items())}"
+            rule = f"is used by Ray on the head node: {', '.join(f'{n} {p}' for n, p in HEAD_PORTS.items())}"
             raise InvalidInput(
-                Problem("service.grpc_port" if name == GRPC else "service.port", rule, str(port), "choose another")
+                Problem("service.grpc_port" if name == GRPC else "service.port", rule, str(port), "choose another port")
             )
     return ports
 
@@ -269,7 +267,7 @@ def check_ray_service(data: dict[str, Any]) -> None:
     error = best_match(_validator().iter_errors(data))
     if error is not None:
         where = ".".join(str(part) for part in error.absolute_path) or "RayService"
-        raise InvalidInput(Problem(where, "breaks the schema of KubeRay's RayService", error.message[:300]))
+        raise InvalidInput(Problem(where, "does not match KubeRay's RayService schema", error.message[:300]))
 
 
 @lru_cache(maxsize=1)

@@ -100,7 +100,7 @@ def _agreed(values: Sequence[str], groups: Sequence[NodeGroup], key: str, known:
     """The one value that all offers share."""
     for value, group in zip(values, groups, strict=True):
         if not value or (known is not None and value not in known):
-            rule = f"must name {'a cloud that we can launch on: ' + ' or '.join(known) if known else 'its region'}"
+            rule = f"must name {'a supported cloud: ' + ' or '.join(known) if known else 'its region'}"
             found = getattr(group.offer, key) or "nothing"
             raise InvalidInput(Problem(f"offer {group.offer.node_type}: {key}", rule, found))
     if len(set(values)) > 1:
@@ -114,17 +114,21 @@ def _problems(offer: Offer, cloud: str) -> list[Problem]:
     machine = provider_names.instance(offer)
     if machine is None:
         example = "m7i.xlarge" if cloud == provider_names.AWS else "n2-standard-4"
-        rule = f"must name a machine type of its provider, like {example}"
+        rule = f"must name one of the provider's instance types, such as {example}"
         return [Problem(f"{where}: instance_type", rule, offer.instance_type or offer.node_type)]
     if offer.market == "owned":
-        return [Problem(f"{where}: market", "must be rented: what is owned cannot be launched", offer.market)]
+        return [
+            Problem(
+                f"{where}: market", "must be a rental market, because owned hardware cannot be launched", offer.market
+            )
+        ]
     if cloud == provider_names.GCP and offer.accelerators_per_node and not provider_names.google_built_in(machine):
         if not provider_names.google_attaches(machine):
-            rule = "must come with its accelerators or be an n1, to which they are attached"
+            rule = "must include its accelerators, or be an n1 type to which they can be attached"
             return [Problem(f"{where}: instance_type", rule, machine)]
         if provider_names.google_accelerator(offer) is None:
             known = ", ".join(provider_names.GOOGLE_ACCELERATORS)
-            return [Problem(f"{where}: accelerator", "has no name at Google that we know", offer.accelerator, known)]
+            return [Problem(f"{where}: accelerator", "has no known name on Google Cloud", offer.accelerator, known)]
     return []
 
 

@@ -20,32 +20,32 @@ FOLDER = "/etc/systemd/system/"
 PORT = 6379
 OWN_SETTINGS = "/etc/coe/ray"
 """A file with settings of one machine, and the password of the Redis where it wants one."""
-ADAPT = "# Adapt User and the path of ray where they are others than here. Then, on"
+ADAPT = "# Adjust User and the path of ray if they differ on the target node. Then, on"
 
 
 def head_unit(plan: AnyPlan, setup: ClusterSetup) -> str:
     """The unit of the machine with Ray's head, which is one of the routers'."""
     use = [
-        f"{ADAPT} the head:",
+        f"{ADAPT} the head node:",
         f"#   sudo cp {HEAD_UNIT} {FOLDER} && sudo systemctl enable --now {HEAD_UNIT.removesuffix('.service')}",
     ]
     settings, arguments = _settings(plan, is_head=True), ["--head", f"--port={PORT}"]
     if setup.redis is not None:
-        use.append(f"# If the Redis wants a password, write the line REDIS_PASSWORD=... into {OWN_SETTINGS}.")
+        use.append(f"# If Redis requires a password, add the line REDIS_PASSWORD=... to {OWN_SETTINGS}.")
         settings |= {"RAY_REDIS_ADDRESS": setup.redis, "RAY_external_storage_namespace": cluster_name(plan)}
         arguments.append("--redis-password=${REDIS_PASSWORD}")
-    return _unit(use, "Ray's head", settings, node_groups(plan)[0].offer.node_type, arguments)
+    return _unit(use, "Ray head node", settings, node_groups(plan)[0].offer.node_type, arguments)
 
 
 def worker_unit(plan: AnyPlan) -> str:
     """The unit of all other machines; what stands behind its @ is the machine's type."""
     unit = WORKER_UNIT.removesuffix(".service")
     use = [
-        f"{ADAPT} each other machine, with the head's address and the machine's own type:",
+        f"{ADAPT} each worker node, with the head node's address and the worker's node type:",
         f"#   sed 's/HEAD:/10.0.0.1:/' {WORKER_UNIT} | sudo tee {FOLDER}{WORKER_UNIT}",
         f"#   sudo systemctl enable --now {unit}{plan.nodes[-1].node_type}",
     ]
-    return _unit(use, "Ray on a machine of type %i", _settings(plan), "%i", [f"--address=HEAD:{PORT}"])
+    return _unit(use, "Ray worker node of type %i", _settings(plan), "%i", [f"--address=HEAD:{PORT}"])
 
 
 def _settings(plan: AnyPlan, *, is_head: bool = False) -> dict[str, str]:
@@ -69,7 +69,7 @@ def _unit(use: Sequence[str], what: str, settings: Mapping[str, str], node_type:
         "[Service]",
         f"User={os.environ.get('USER') or os.getuid()}",
         *(f'Environment="{name}={value}"' for name, value in settings.items()),
-        "# a file of yours for options of this machine alone: RAY_START_OPTIONS=--node-ip-address=10.0.0.1",
+        "# Optional file with settings for this node, such as RAY_START_OPTIONS=--node-ip-address=10.0.0.1",
         f"EnvironmentFile=-{OWN_SETTINGS}",
         f"ExecStart={' '.join(started)} $RAY_START_OPTIONS",
         "Restart=always",

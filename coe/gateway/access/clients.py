@@ -48,10 +48,10 @@ ACCEPTED_S = 3600.0
 MAX_ACCEPTED = 100_000
 
 NO_TOKEN = (
-    "You didn't provide an API key. Send one of this gateway's tokens, or your key of the model's provider, as "
+    "You didn't provide an API key. Send a gateway token, or your API key for the model's provider, as "
     "Authorization: Bearer KEY."
 )
-WRONG_TOKEN = "This token of the gateway is not, or no longer, valid."
+WRONG_TOKEN = "The gateway token is invalid or has been revoked."
 
 
 def is_secret(key: str) -> bool:
@@ -128,7 +128,7 @@ class ClientList:
         client = self._known(method, headers)
         wait_s = 0.0 if self._limiter is None else self._limiter.wait_s(client.name)
         if wait_s > 0:
-            message = f"{client.name} asks too often; try again in {wait_s:.1f} s"
+            message = f"rate limit exceeded for {client.name}; try again in {wait_s:.1f} s"
             raise Refused(message, 429, {"retry-after": str(math.ceil(wait_s))})
         return client
 

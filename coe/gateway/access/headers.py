@@ -99,5 +99,5 @@ def without_key(status: int, body: bytes, key: str, model: str) -> bytes:
     """
     if status != 401:
         return body.replace(key.encode("latin-1"), b"***")
-    message = f"{model}'s provider has refused the key of this gateway, which only those who run it can mend."
+    message = f"The provider of {model} rejected the gateway's API key. Contact the gateway's operator."
     return orjson.dumps(openai_error(message, status, code="invalid_api_key"))

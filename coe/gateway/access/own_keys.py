@@ -30,7 +30,7 @@ from coe.web.http_client import ConnectionLost
 ASKED_EVERY_S = 3600.0
 """Seconds after which a provider is asked again whether it refuses an invented key."""
 PATIENCE_S = 10.0
-NO_KEYS = "This gateway takes no keys of providers. Send one of its tokens (made by: coe token new)."
+NO_KEYS = "This gateway does not accept provider API keys. Send a gateway token (create one with: coe token new)."
 TIER = ((b"x-coe-tier", b"2"),)
 """No cheap model is asked."""
 MAX_HELD_BYTES = 2**29
@@ -68,7 +68,7 @@ class OwnKeys:
         length = exchange.headers.get("content-length", "")
         size = min(int(length), most_bytes) if length.isdecimal() else most_bytes if exchange.method == "POST" else 0
         if self._held_bytes + size > max(MAX_HELD_BYTES, most_bytes):
-            raise Refused("too many large requests without a token are under way", 429, {"retry-after": "1"})
+            raise Refused("too many large requests without a gateway token are in flight", 429, {"retry-after": "1"})
         self._held_bytes += size
         try:
             await self._answer(exchange, client, most_bytes)
@@ -105,7 +105,7 @@ class OwnKeys:
         await self._check_key_counts(model)
         request = ProviderRequest(b"", b"GET", b"/models", client.account)
         if (await self._apart(model).ask(request, client.key)).status in (401, 403):
-            raise Refused("This is neither a token of this gateway nor a key that the model's provider accepts.")
+            raise Refused("The API key is neither a gateway token nor a key that the model's provider accepts.")
 
     def _model(self, name: str) -> tuple[Provider, bool]:
         """The model that answers, and whether the request names it. `Refused` for one that the client's key does not pay."""
@@ -117,11 +117,13 @@ class OwnKeys:
         if any(named.origins <= model.origins for model in expensive):
             return named, True
         remedy = (
-            f", or first ask {next(iter(self._service.routes))} with your key"
+            f", or first send a request to {next(iter(self._service.routes))} with your key"
             if self._service.config.access.own_keys
             else ""
         )
-        raise Refused(f"{named.name} is not at the provider of your key. Send a token of this gateway{remedy}.")
+        raise Refused(
+            f"{named.name} is hosted by a different provider than your API key is for. Send a gateway token{remedy}."
+        )
 
     def _apart(self, model: Provider) -> Provider:
         """The same model with connections, prices and failures of its own, and without the operator's key or a ledger."""
@@ -156,7 +158,7 @@ class OwnKeys:
         is_closed = entry.server is not None or (is_rented and not self._service.config.access.own_keys)
         if is_closed or not await self._refuses_invented_keys(model, entry.at[0]):
             raise Refused(
-                f"{model.name} runs at the operator's expense. Send a token of this gateway (made by: coe token new)."
+                f"{model.name} runs at the operator's expense. Send a gateway token (create one with: coe token new)."
             )
 
     async def _refuses_invented_keys(self, model: Provider, address: str) -> bool:

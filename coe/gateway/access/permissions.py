@@ -82,7 +82,7 @@ def check(client: Client, method: str, path: str, opened: Collection[str]) -> No
     if least(method, path) == "operator" and not is_operator(client, path, opened):
         what = path.strip("/").partition("/")[0]
         remedy = f"coe token new --role operator, or service: {{access: {{endpoints: [{what}]}}}}"
-        raise Refused(f"{method} {path[:100]} is for those who run this gateway ({remedy}).", 403)
+        raise Refused(f"{method} {path[:100]} requires operator permissions ({remedy}).", 403)
 
 
 class StoredReplies:
@@ -98,7 +98,7 @@ class StoredReplies:
         """Raise `Refused` for a request that continues another team's reply."""
         known = self._replies.get(str(request.get("previous_response_id")))
         if known is not None and known[0] != team_of(client.name):
-            raise Refused("previous_response_id is a reply to another team of this gateway.", 403)
+            raise Refused("previous_response_id refers to a response that belongs to another team.", 403)
 
     def is_own(self, client: Client, path: str) -> bool:
         """True for the path of a reply to this client's team."""

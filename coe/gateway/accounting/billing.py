@@ -122,7 +122,7 @@ class Billing:
     def _warn_once(self, model: str, key: str) -> None:
         if (model, key) not in self._warned:
             self._warned.add((model, key))
-            log.warning("calls of %s have an unknown price: add %s to its price in coe.yaml", model, key)
+            log.warning("calls to %s have an unknown price: add %s to its price in coe.yaml", model, key)
 
     def _listed(self, call: Call) -> TokenPrice | None:
         """The price of a model that the config does not name. The list has none for what a server of one's own answers."""

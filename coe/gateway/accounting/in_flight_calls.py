@@ -67,7 +67,7 @@ def left_behind(folder: Path) -> Iterator[tuple[str, str]]:
         except BlockingIOError:  # its gateway is alive
             continue
         except Exception as error:  # whatever a damaged file holds
-            log.error("%s: calls of a killed gateway may be missing in the bill: %s", path, error)
+            log.error("%s: calls of a killed gateway may be missing from the cost report: %s", path, error)
             continue
         yield from found
 

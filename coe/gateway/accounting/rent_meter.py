@@ -56,7 +56,7 @@ class RentMeter:
             try:
                 files.write_text(self._folder / READING, repr(at_s))
             except (OSError, CoeError) as error:
-                log.error("the reading of the rent cannot be stored: %s", error)
+                log.error("cannot store the metered server cost: %s", error)
 
     def close(self) -> None:
         """Close the ledger."""

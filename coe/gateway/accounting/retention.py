@@ -65,7 +65,9 @@ def forget(folder: Path, client: str, now_s: float, store: Store | None = None) 
     ends_s = time.monotonic() + WAIT_S
     while request.exists():
         if time.monotonic() > ends_s:
-            raise Unavailable(f"the gateway has not forgotten {client} within {WAIT_S:g} s; see its log, or: coe down")
+            raise Unavailable(
+                f"the gateway did not delete the data of {client} within {WAIT_S:g} s; check its log, or stop it: coe down"
+            )
         time.sleep(0.1)
 
 
@@ -100,7 +102,7 @@ def delete_old(folder: Path, states: Mapping[Path, RouteState], keep_days: float
     for path in [*left, folder / SPENT]:
         if path.exists() and path.stat().st_mtime < before_s and not _is_newer(path):
             path.unlink()
-            log.warning("deleted %s, as keep_days says", path)
+            log.warning("deleted %s, which is older than keep_days", path)
 
 
 def _is_newer(path: Path) -> bool:

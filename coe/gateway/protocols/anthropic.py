@@ -69,7 +69,7 @@ class Messages(Protocol):
                 chat["response_format"] = {"type": "json_schema", "json_schema": schema}
             return _unknown(request) | chat | _tools(request)
         except (KeyError, TypeError, AttributeError) as error:
-            why = f"messages: is not as Anthropic's protocol writes it ({error})"
+            why = f"messages: does not match the Anthropic Messages API ({error})"
             raise Refused(why, 400, param="messages") from None
 
     def reason_against(self, request: Json, *, is_native: bool) -> str:
@@ -281,7 +281,7 @@ class MessageTranslation:
             except _Failed as failure:
                 found = {"message": str(failure)}
             except (LookupError, TypeError, AttributeError):
-                found = {"message": "the model's reply is no chat completion"}
+                found = {"message": "the model's reply is not a chat completion"}
         status = BAD_GATEWAY if status == 200 else status
         return status, body if found.get("type") == "error" else dumps(
             {"type": "error", "error": _error(status, found)}
@@ -303,7 +303,7 @@ class MessageTranslation:
             return b"".join(out)
         try:
             if not self._ended:
-                raise _Failed("the model's stream broke off before its end")
+                raise _Failed("the model's stream ended prematurely")
             ended = self._end(self._ended, self._calls, is_refusal=self._refusal)
         except _Failed as failure:
             return b"".join([*out, event("error", error=_error(BAD_GATEWAY, {"message": str(failure)}))])
@@ -357,7 +357,7 @@ class MessageTranslation:
         if not is_whole({"choices": [choice]}):
             raise _Failed(f"the model did not finish its reply (finish_reason: {reason[:40]})")
         if any(_arguments(call["function"].get("arguments")) is None for call in calls):
-            raise _Failed("the model has called a tool with arguments that are no JSON object")
+            raise _Failed("the model called a tool with arguments that are not a JSON object")
         if not calls and sequence in self._stop_sequences:
             return {"stop_reason": "stop_sequence", "stop_sequence": sequence}
         return {"stop_reason": "tool_use" if calls else "end_turn", "stop_sequence": None}

@@ -39,7 +39,7 @@ CHAT_COMPLETIONS = Protocol()
 
 def untranslatable(what: object, param: str) -> Refused:
     """The error for a part of a request that chat completions do not have."""
-    return Refused(f"{param}: {str(what)[:60]} has no counterpart in chat completions", 400, param=param)
+    return Refused(f"{param}: {str(what)[:60]} has no equivalent in the Chat Completions API", 400, param=param)
 
 
 def unknown_fields(value: Json, known: Collection[str]) -> dict[str, Any]:

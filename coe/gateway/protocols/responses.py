@@ -36,7 +36,7 @@ class Responses(Protocol):
 
     def as_chat(self, request: Json) -> dict[str, Any]:
         if field := next((name for name in STATEFUL if request.get(name)), None):
-            raise untranslatable("state at the provider", field)
+            raise untranslatable("provider-side state", field)
         try:
             chat: dict[str, Any] = {"model": request.get("model"), "messages": _messages(request)}
             text, choice = request.get("text") or {}, request.get("tool_choice")
@@ -56,7 +56,7 @@ class Responses(Protocol):
             }
             return unknown_fields(chat, ())
         except (KeyError, TypeError, AttributeError) as error:
-            raise Refused(f"input: is not as the Responses API writes it ({error})", 400, param="input") from None
+            raise Refused(f"input: does not match the Responses API ({error})", 400, param="input") from None
 
     def reason_against(self, request: Json, *, is_native: bool) -> str:  # noqa: ARG002
         unknown = [

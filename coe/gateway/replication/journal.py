@@ -54,7 +54,7 @@ def catch_up(state: Shared, event: Event) -> bool:
     try:
         state.repeat(event.name, event.arguments)
     except Exception:  # its request was answered long ago, and others follow
-        log.exception("an event is left out: %s", event.name)
+        log.exception("skipped an event: %s", event.name)
     state.contains(event.gateway, event.number)
     return True
 
@@ -114,7 +114,10 @@ class Journal:
             os.write(file, HEADER.ljust(PART_BYTES, b"\0"))  # memory of a full disk could not be written
             self._parts.append(_Part(path, file, mmap.mmap(file, PART_BYTES), self.number))
         except (OSError, ValueError) as error:  # the latter for a file that is too short
-            log.error("if this gateway is killed now, its latest requests are missing in the bill: %s", error)
+            log.error(
+                "cannot write the journal; if this gateway is killed, its latest requests are missing from the bill: %s",
+                error,
+            )
             if file is not None:
                 os.close(file)
                 path.unlink(missing_ok=True)
@@ -250,7 +253,7 @@ def _events(path: Path, file: BinaryIO, state_of: StateOf) -> Iterator[Event]:
             if state is not None and number > state.counted.get(gateway, 0):
                 yield Event(gateway, number, name, event, arguments_of(type(state), event, written))
         except ValueError as error:
-            log.error("%s: an event of another release is left out: %s", path, str(error).partition("\n")[0])
+            log.error("%s: skipped an event written by another release: %s", path, str(error).partition("\n")[0])
 
 
 def _plain(value: Any) -> Any:

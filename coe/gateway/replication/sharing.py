@@ -100,7 +100,7 @@ class _Copy(Generic[S]):
         try:
             stored = self._read(text)
         except ValueError as error:
-            log.error("%s cannot be read, and is replaced: %s", self.name, error)
+            log.error("%s cannot be read and will be replaced: %s", self.name, error)
             return
         if not self._add_up(stored):
             self.waiting = deque(event for event in self.waiting if catch_up(stored, event))
@@ -177,7 +177,7 @@ class Sharing:
             self._failed(error)
             return
         if self._fails_since_s is not None:
-            log.warning("the gateways share again what they learn")
+            log.warning("state sharing between gateways has resumed")
         self._fails_since_s, self.problem = None, ""
         own = [event.number for event in self._waiting if event.gateway == self._journal.gateway]
         self._journal.stored(min(own, default=self._journal.number + 1) - 1)
@@ -189,10 +189,10 @@ class Sharing:
     def _failed(self, error: Unavailable | NewerVersion) -> None:
         if self._fails_since_s is None:
             self._fails_since_s = now_s()
-            log.error("what the routes learn is not shared: %s", error)
+            log.error("cannot share route state with other gateways: %s", error)
         since = formatting.moment(self._fails_since_s)
         self.problem = (
-            f"Nothing is shared with other gateways since {since}: {error}. This one goes on with what it knows."
+            f"State sharing has been failing since {since}: {error}. This gateway continues with its local state."
         )
         if len(self._waiting) > MAX_WAITING:
             self._journal.renew()  # the files that it had are read again once the store answers

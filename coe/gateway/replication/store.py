@@ -132,7 +132,7 @@ class RedisStore:
             return self._client.execute_command(*command)  # type: ignore[no-untyped-call,unused-ignore]
         except self._errors as error:  # a server that does not know AUTH repeats its arguments
             reason = str(error).replace(self._password, "***") if self._password else error
-            raise Unavailable(f"the Redis at {self.address} does not answer: {reason}") from None
+            raise Unavailable(f"Redis at {self.address} is not responding: {reason}") from None
 
 
 def store_of(folder: Path, redis: str | None) -> Store:

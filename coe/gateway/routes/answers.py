@@ -104,10 +104,15 @@ class Comparison:
     """For the kind ``facts``: the least resemblance of two replies that counts as the same answer. With 1 only equal texts do."""
 
     def groups(self, replies: Sequence[Json | None], known: dict[str, int] | None = None) -> IntArray:
-        """(replies,): the number of each reply's answer, from 0 in order of appearance; equal answers have equal numbers.
+        """Group replies that give the same answer.
 
-        `MISSING_VOTE` for None, a model that did not reply; `ABSTAINED` for a reply without an answer; `TEXT_ONLY`.
-        known: numbers of the answers in earlier replies to the same request; new ones are added to it.
+        Args:
+            replies: Chat completions for one request, with None for a model that did not reply.
+            known: Group numbers of the answers in earlier replies to the same request. New answers are added to it.
+
+        Returns:
+            An integer array of shape (replies,). Groups are numbered from 0 in order of appearance. A missing reply gets
+            `MISSING_VOTE`, a reply without an answer `ABSTAINED`, and free text in place of a tool call `TEXT_ONLY`.
         """
         known = {} if known is None else known
         numbers = []
@@ -229,7 +234,17 @@ def text_of(reply: Json) -> str:
 def comparison_of(
     request: Json, answers: str | Sequence[str] | None = None, ignore: Sequence[str] = ()
 ) -> Comparison | None:
-    """The likeliest of `comparisons_of` a request; None where its replies have nothing comparable."""
+    """Return the rule that most likely applies when comparing replies to a request.
+
+    Args:
+        request: The body of a chat completion request.
+        answers: The route's `answers` setting: ``number``, ``short text``, ``facts``, a list of choices, or the path
+            ``package.module:name`` of a function that extracts the answer. None infers the format from the request.
+        ignore: Names of free-text fields that may differ between equivalent replies.
+
+    Returns:
+        The first result of `comparisons_of`, or None if replies to this request cannot be compared.
+    """
     return next(iter(comparisons_of(request, answers, ignore)), None)
 
 

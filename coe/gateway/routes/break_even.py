@@ -59,7 +59,7 @@ def servers_table(servers: Sequence[ServerBill]) -> Table:
         )
         for s in servers
     ]
-    titles = ("", "hours", "rent", "a million tokens", "hosted", "tokens/s", "break-even")
+    titles = ("", "hours", "rent", "per 1M tokens", "hosted", "tokens/s", "break-even")
     return Table(titles, "lrrrrrr", tuple(map(TableRow, rows)))
 
 
@@ -71,11 +71,11 @@ def break_even(route: Cost, rent_usd: float) -> str:
     if route.saved is None or route.alone is None:
         return ""
     spared_usd = route.alone.usd - (route.usd - rent_usd)
-    paid = f"Break-even of {route.name}: its servers cost {formatting.usd(rent_usd)}"
+    paid = f"Break-even for {route.name}: its servers cost {formatting.usd(rent_usd)}"
     if not route.early or spared_usd <= 0:
-        return f"{paid}, and have spared no fees yet."
+        return f"{paid} and have not saved any API fees yet."
     requests = math.ceil(route.requests * rent_usd / spared_usd)
     return (
-        f"{paid} and spared {formatting.usd(spared_usd)} of fees. They pay from {requests:,} requests in that time, "
-        f"{significant(requests / route.requests, 2)} times its load."
+        f"{paid} and saved {formatting.usd(spared_usd)} in API fees. They break even at {requests:,} requests in that period, "
+        f"{significant(requests / route.requests, 2)} times the actual load."
     )

@@ -72,8 +72,8 @@ class Survey:
         self.calls = [call for call in calls if _is_of(call, route.name)]
         if not self.calls:
             found = ", ".join(f"{name} ({n})" for name, n in Counter(_model(call) for call in calls).most_common(5))
-            remedy = "name the route as the applications name the model"
-            raise InvalidInput(Problem("log", f"must hold calls of '{route.name}'", found, remedy))
+            remedy = "name the route after the model that your applications request"
+            raise InvalidInput(Problem("log", f"must contain calls to '{route.name}'", found, remedy))
         self.months = len(self.calls) / requests_per_month if requests_per_month else _months(self.calls)
         state = RouteState(route)
         self.worse_conversations = state.worse_conversations
@@ -116,10 +116,12 @@ class Survey:
 
     def __str__(self) -> str:
         if not self._chosen:
-            return f"{len(self.calls):,} requests, and replies to none of them can be compared: they are free text, or cut off."
+            return (
+                f"None of the {len(self.calls):,} requests can be compared: their replies are free text or truncated."
+            )
         return (
             f"Replies to {self.comparable:,} of {len(self.calls):,} requests can be compared. "
-            f"Asking {_listed(self.route.members)} about "
+            f"Running {_listed(self.route.members)} on "
             f"{len(self._chosen):,} of them will cost about {dollars(self.asking_usd)}."
         )
 
@@ -216,39 +218,43 @@ class LogCheck:
                 min(filter(None, map(p.still_needed, range(len(p.tallies)))), default=0) for p in self.proofs.values()
             ]
             saved = f"{dollars(hoped.saved_usd or 0.0)} a month could be saved ({hoped.saved:.0%})"
-            return f"About {saved}, but that is not proved yet: it takes about {max(needed):,} more requests."
-        reason = "asking the cheap models first would save nothing"
+            return (
+                f"About {saved}, but the guarantee is not proved yet: that takes about {max(needed):,} more requests."
+            )
+        reason = "calling the cheap models first would save nothing"
         unpriced = next(filter(None, (proof.without_price for proof in self.proofs.values())), "")
         if unpriced:
             reason = unpriced
         elif not self.proofs:
-            reason = "replies to these requests are free text or cut off, and cannot be compared"
+            reason = "replies to these requests are free text or truncated, and cannot be compared"
         elif not any(proof.is_proved(n) for proof in self.proofs.values() for n in range(len(proof.tallies))):
-            reason = "the cheap models agree on other answers too often" + (
-                "" if self.is_judged else "; a judge could tell whether these are worse"
+            reason = "the cheap models too often agree on a different answer" + (
+                "" if self.is_judged else "; a judge could determine whether those answers are worse"
             )
-        return f"Stay with {name} alone: {reason}."
+        return f"Keep using {name} alone: {reason}."
 
     def __str__(self) -> str:
         calls = len(self.survey.calls)
         route, differ = self.survey.route, "are worse than" if self.is_judged else "differ from"
         lines = [self.sentence]
         if self.unpriced:
-            counted = "it is taken for the mean of the others"
+            counted = "the mean price of the other calls is assumed"
             if not is_few(self.unpriced, calls):
-                counted = "they are left out. Streams tell their tokens after stream_options: {include_usage: true}"
+                counted = (
+                    "they are excluded. Streams report token usage only with stream_options: {include_usage: true}"
+                )
             lines.append(f"  The price of {self.unpriced:,} of {calls:,} logged calls is unknown: {counted}.")
         for task, proof in self.proofs.items():
             ensemble, _ = self._best(proof, proof.is_proved) or (proof.safest, 1.0)
             tally = proof.tallies[ensemble]
             lines.append(
-                f"  {task}: {_listed(route.members_of(ensemble))} agree in {tally.early} of {proof.known(ensemble)} requests, "
-                f"and {differ} {route.name} in {tally.worse}. That is at most {proof.worse_at_most(ensemble):.1%}; "
-                f"{proof.worse:.1%} is allowed."
+                f"  {task}: {_listed(route.members_of(ensemble))} agree on {tally.early} of {proof.known(ensemble)} requests, "
+                f"and {differ} {route.name} on {tally.worse}. Upper bound: {proof.worse_at_most(ensemble):.1%}; "
+                f"allowed: {proof.worse:.1%}."
             )
             if (many := self.survey.worse_conversations(task)) > 2 * proof.worse:
                 lines.append(
-                    f"  Conversations make several of these calls: {many:.0%} of them may get a worse reply somewhere."
+                    f"  Conversations make several of these calls: {many:.0%} of them may get at least one worse reply."
                 )
             lines += [f"  {advice}." for advice in [proof.advice(route.expensive)] if advice]
         return "\n".join(lines)
@@ -307,14 +313,14 @@ def _months(calls: Sequence[LoggedCall]) -> float:
     times = np.sort([call.at_s for call in calls if call.at_s is not None])
     together = max(np.split(times, np.flatnonzero(np.diff(times) > FAR_S) + 1), key=len)
     seconds = float(np.ptp(together)) if len(together) > 1 else 0.0
-    remedy = "say how many requests a month has (--requests-per-month)"
+    remedy = "pass the number of requests per month (--requests-per-month)"
     if seconds <= 0 or len(together) < (1 - STRAY) * len(calls):
-        found = f"{len(together):,} of {len(calls):,} calls with times that lie together"
-        raise InvalidInput(Problem("log", "must say when calls were made, for dollars per month", found, remedy))
+        found = f"{len(together):,} of {len(calls):,} calls with plausible timestamps"
+        raise InvalidInput(Problem("log", "must have timestamps to estimate the monthly cost", found, remedy))
     few = len(together) // 100
     most_s = float(np.ptp(together[few : len(together) - few]))
     if most_s < seconds / UNEVEN:
-        rule, day_s = "must hold calls from all of its time, for dollars per month", 86_400
-        found = f"98% of them within {most_s / day_s:.2g} of its {seconds / day_s:.2g} days"
+        rule, day_s = "must cover its whole time span to estimate the monthly cost", 86_400
+        found = f"98% of the calls within {most_s / day_s:.2g} of its {seconds / day_s:.2g} days"
         raise InvalidInput(Problem("log", rule, found, remedy))
     return seconds * len(together) / (len(together) - 1) / 3600 / HOURS_PER_MONTH

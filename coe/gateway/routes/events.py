@@ -105,7 +105,7 @@ def arguments_of(kind: type[Shared], name: str, written: list[Any]) -> tuple[Any
     """The arguments of an event from JSON. ValueError for others, and for an event that there is not."""
     method = getattr(kind, name, None)
     if not hasattr(method, "__wrapped__"):
-        raise ValueError(f"there is no event {name}")
+        raise ValueError(f"unknown event {name}")
     adapter, defaults = _reader(method)
     return adapter.validate_python([*written, *defaults[len(written) :]])
 

@@ -13,6 +13,15 @@ MAX_ROWS = 10
 """The most kinds of requests that have a row; the others share one."""
 OTHERS = "others"
 TEAM = "send the header x-coe-team with the application's name"
+REWORDED = {
+    "offer tools that are no functions": "offer tools other than functions",
+    "hold images, sound or files": "contain images, audio or files",
+    "may go to no other model": "are restricted to the expensive model",
+    "belong to rare tasks, or came when the route had its most tasks (name theirs under `tasks`)": (
+        "belong to rare tasks, or arrived after the route reached its task limit (list their task under `tasks`)"
+    ),
+}
+"""Stored reason -> the text that reports show. Reasons are keys in a route's stored state, so their own text cannot change."""
 
 
 class Forwarded(FrozenModel):
@@ -41,7 +50,7 @@ def forwarded(prompts: Prompts, bill: Bill) -> tuple[Forwarded, ...]:
     rows.sort(key=lambda row: (-row.usd, -row.requests))
     if len(rows) > MAX_ROWS:
         rare = [history for row in rows[MAX_ROWS - 1 :] for history in found[row.name, row.why, row.remedy]]
-        rows[MAX_ROWS - 1 :] = [_row((OTHERS, "many kinds of requests", ""), rare, paid)]
+        rows[MAX_ROWS - 1 :] = [_row((OTHERS, "various request types", ""), rare, paid)]
     return tuple(rows)
 
 
@@ -56,11 +65,11 @@ def _row(explained: tuple[str, ...], histories: Iterable[ReplyHistory], paid: fl
 def _explained(history: ReplyHistory) -> tuple[str, str, str]:
     """Name, reason and remedy."""
     if history.reason:
-        return history.words, f"they {history.reason}", ""
+        return history.words, f"they {REWORDED.get(history.reason, history.reason)}", ""
     why, answers = "the replies are free text", "package.module:name"
     if history.read > 1 - MIN_SHORT:
-        return history.words, "some replies are short, and others free text", TEAM
+        return history.words, "some replies are short and others are free text", TEAM
     if history.short >= MIN_SHORT:
-        why, answers = "the replies are short, but more than a word or a number", "short text"
+        why, answers = "the replies are short, but longer than a word or a number", "short text"
     named = f"tasks: {{{json.dumps(history.words, ensure_ascii=False)}: {{answers: {answers}}}}}"
     return history.words, why, named if history.words else TEAM

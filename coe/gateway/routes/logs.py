@@ -55,13 +55,11 @@ def read_log(entries: Iterable[Any]) -> list[LoggedCall]:
     found = [_call(entry) for entry in found_in]
     calls = [call for call in found if call is not None]
     if not calls:
-        remedy = (
-            'log both, as {"request": {...}, "response": {...}}; LiteLLM does with store_prompts_in_spend_logs: true'
-        )
+        remedy = 'log both, as {"request": {...}, "response": {...}}; in LiteLLM, set store_prompts_in_spend_logs: true'
         if any(isinstance(entry, Mapping) and "custom_id" in entry for entry in found_in):
-            remedy = "a batch has its requests in one file and the replies in another: name both"
+            remedy = "a batch job keeps requests and replies in separate files: pass both"
         raise InvalidInput(
-            Problem("log", "must hold requests with their replies", f"{len(found)} entries without", remedy)
+            Problem("log", "must contain requests with their replies", f"{len(found)} incomplete entries", remedy)
         )
     return calls
 

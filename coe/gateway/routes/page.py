@@ -12,7 +12,7 @@ from coe.report.plots import Part, bar, bars
 
 MAX_BARS = 12
 """The most clients with a bar; the table has all."""
-ABOUT = "Estimates have a 95% interval. Everything that was charged is in it, comparisons too."
+ABOUT = "Estimates have a 95% confidence interval. Costs include all charges, including those for comparing models."
 
 
 def as_page(report: RoutesReport) -> str:
@@ -26,10 +26,8 @@ def as_page(report: RoutesReport) -> str:
         ),
         "clients": _paid_and_saved(sorted(clients, key=lambda cost: -cost.usd)[:MAX_BARS]),
     }
-    footer = "every figure here is in the JSON report too"
-    return page(
-        "Language models behind one address", headline, " ".join([*more, ABOUT]), sections(report), footer, drawn=drawn
-    )
+    footer = "all figures are also in the JSON report"
+    return page("LLM gateway cost report", headline, " ".join([*more, ABOUT]), sections(report), footer, drawn=drawn)
 
 
 def _paid_and_saved(costs: Sequence[Cost]) -> str:

@@ -389,8 +389,10 @@ class Proof:
     def without_price(self) -> str:
         """``the price of 30 of 500 replies of mini is unknown``, with the reason; empty where only a few are."""
         models = self.lacks_price(self.unpriced)
-        counts = " and ".join(f"{min(self.unpriced[m], self.seen):,} of {self.seen:,} replies of {m}" for m in models)
-        return f"the price of {counts} is unknown: no token counts, or another service tier" if models else ""
+        counts = " and ".join(f"{min(self.unpriced[m], self.seen):,} of {self.seen:,} replies from {m}" for m in models)
+        return (
+            f"the price of {counts} is unknown: token counts are missing, or the service tier differs" if models else ""
+        )
 
     def asked_first(self, is_early: bool, cheap_usd: float, expensive_usd: float) -> bool:
         """Record that the cheap models were asked first. False where that has lately cost more than it saved.
@@ -460,7 +462,7 @@ class Proof:
         a, is_sure = candidates[name], name in self.better_alone
         return (
             f"{name} alone {'is' if is_sure else 'may be'} better than {expensive}: its reply was better in {a.better} and "
-            f"worse in {a.worse} of {self.seen} requests, for {self.usd.get(name, 0.0) / self.usd[expensive]:.0%} of the bill"
+            f"worse in {a.worse} of {self.seen} requests, at {self.usd.get(name, 0.0) / self.usd[expensive]:.0%} of the cost"
         )
 
     def _is_more(self, ones: int, others: int) -> bool:

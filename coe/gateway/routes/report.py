@@ -108,7 +108,7 @@ class RoutesReport(FrozenModel):
         month = max((each.month for each in self.months), default="")
         costs = [each.total for each in self.months if each.month == month]
         if not costs:
-            return ("No request has been answered yet.", *self._in_all, *self.problems)
+            return ("No requests have been answered yet.", *self._in_all, *self.problems)
         each = [headline([cost], month, cost.name).sentence for cost in costs] if len(costs) > 1 else []
         return (headline(costs, month).sentence, *each, *self._in_all, *self.problems)
 
@@ -120,7 +120,7 @@ class RoutesReport(FrozenModel):
         usd = self.ledger_usd.get(month, 0.0)
         if usd <= of_routes * (1 + SAME):
             return ()
-        return (f"{formatting.usd(usd)} paid in all in {month}, with other models and idle servers.",)
+        return (f"{formatting.usd(usd)} paid in total in {month}, including other models and idle servers.",)
 
 
 def task_title(name: str, words: str) -> str:
@@ -193,10 +193,10 @@ def waits_for_consent(state: RouteState) -> str:
         paid_usd, saved_usd = paid_usd + usd, saved_usd + (1 - (1.0 if share is None else share)) * usd
     if not paid_usd:
         return ""
-    kinds = f"{len(proved)} kind{'s' if len(proved) > 1 else ''} of requests"
+    kinds = f"{len(proved)} task{'s' if len(proved) > 1 else ''}"
     return (
-        f"{state.route.name} only watches. Cheap models may answer {kinds}, which cost {formatting.usd(paid_usd)} so far, "
-        f"for {saved_usd / paid_usd:.0%} less: agree on the live page."
+        f"{state.route.name} is in shadow mode (watch_only). Cheap models could answer {kinds} "
+        f"({formatting.usd(paid_usd)} so far) for {saved_usd / paid_usd:.0%} less: approve this on the dashboard."
     )
 
 
@@ -276,33 +276,38 @@ def sections(report: RoutesReport) -> tuple[Section, ...]:
     latest = max((month.month for month in report.months), default="")
     routes = [_row(f"{m.total.name}, {m.month}", m.total) for m in report.months]
     clients = [_row(f"{c.name}: {m.total.name}", c) for m in report.months if m.month == latest for c in m.clients]
-    costs = ("", "requests", "by cheap models", "paid", "the expensive model alone", "saved")
+    costs = ("", "requests", "by cheap models", "paid", "expensive model alone", "saved")
     notes = [
-        f"{formatting.usd(m.learning_usd)} of what {m.total.name} cost were spent to learn."
+        f"{formatting.usd(m.learning_usd)} of the cost of {m.total.name} went to shadow mode, audits and judges."
         for m in report.months
         if m.month == latest and m.learning_usd
     ]
     notes += [
-        f"{formatting.usd(m.cold_cache_usd)} more were paid to {m.total.name}, whose prompt cache is cold when asked seldom."
+        f"{formatting.usd(m.cold_cache_usd)} extra was paid for {m.total.name}, because fewer calls leave its prompt cache cold."
         for m in report.months
         if m.month == latest and m.cold_cache_usd > 0
     ]
     notes += [
-        f"{formatting.usd(m.unshared_idle_usd)} for idle servers of {m.total.name} are no client's: they waited, or only learnt."
+        (
+            f"{formatting.usd(m.unshared_idle_usd)} for idle servers of {m.total.name} is not allocated to a client: "
+            "the servers were waiting for traffic or only running comparisons."
+        )
         for m in report.months
         if m.month == latest and m.unshared_idle_usd > 0
     ]
     unknown = sum(model.unknown_calls for model in report.models)
     if unknown:
-        notes.append(f"Nobody knows the price of {unknown:,} calls; providers may have billed them.")
+        notes.append(f"The price of {unknown:,} calls is unknown; providers may have billed them.")
     turning = tuple(m.break_even for m in report.months if m.month == latest and m.break_even)
     every = (
-        Section("savings", "What it cost", _table(costs, routes)),
-        Section("clients", f"By client, {latest}", _table(costs, clients), tuple(notes)),
-        Section("servers", "Own servers, idle time included", servers_table(report.servers), turning),
-        Section("tasks", "What is answered by whom", *_tasks(report)),
-        Section("forwarded", "What is not compared, so always answered by the expensive model", *_forwarded(report)),
-        Section("models", "By model, as the ledger has it", _by_model(report.models), report.ledger_notes),
+        Section("savings", "Cost by route", _table(costs, routes)),
+        Section("clients", f"Cost by client, {latest}", _table(costs, clients), tuple(notes)),
+        Section("servers", "Self-hosted servers, including idle time", servers_table(report.servers), turning),
+        Section("tasks", "Routing by task", *_tasks(report)),
+        Section(
+            "forwarded", "Requests that are not compared (always answered by the expensive model)", *_forwarded(report)
+        ),
+        Section("models", "Cost by model, from the ledger", _by_model(report.models), report.ledger_notes),
     )
     return tuple(part for part in every if part.sentences or (part.table is not None and part.table.rows))
 
@@ -326,7 +331,7 @@ def _tasks(report: RoutesReport) -> tuple[Table, tuple[str, ...]]:
         for task in tasks
     ]
     steps = [f"{task.title}: {task.next_step}" for tasks in report.tasks.values() for task in tasks if task.next_step]
-    return Table(("kind of request", "", "requests", "since", "why"), "llrll", tuple(rows)), tuple(steps)
+    return Table(("task", "status", "requests", "since", "reason"), "llrll", tuple(rows)), tuple(steps)
 
 
 def _forwarded(report: RoutesReport) -> tuple[Table, tuple[str, ...]]:
@@ -336,8 +341,8 @@ def _forwarded(report: RoutesReport) -> tuple[Table, tuple[str, ...]]:
         TableRow((f"{route}: {row.name or 'others'}", f"{row.requests:,}", formatting.percent(row.share, 0), row.why))
         for route, row in every
     ]
-    remedies = dict.fromkeys(f"To compare these of {route}: {row.remedy}" for route, row in every if row.remedy)
-    return Table(("prompts", "requests", "of the bill", "why"), "lrrl", tuple(rows)), tuple(remedies)
+    remedies = dict.fromkeys(f"To enable comparison in {route}: {row.remedy}" for route, row in every if row.remedy)
+    return Table(("prompts", "requests", "share of cost", "reason"), "lrrl", tuple(rows)), tuple(remedies)
 
 
 def _by_model(models: Sequence[ModelCost]) -> Table:
@@ -354,4 +359,4 @@ def _by_model(models: Sequence[ModelCost]) -> Table:
         )
         for m in models
     ]
-    return _table(("", "calls", "only to learn", "prompt tokens", "completion tokens", "paid"), rows)
+    return _table(("", "calls", "for comparison", "prompt tokens", "completion tokens", "paid"), rows)

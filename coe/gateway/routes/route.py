@@ -43,7 +43,7 @@ class Ensemble(NamedTuple):
 
 
 class Route(ExtendedModel):
-    """One entry of `routes` in ``coe.yaml``. Its name is the model's name that applications send."""
+    """An entry of `routes` in ``coe.yaml``. Its name is the model name that applications request."""
 
     model_config = ConfigDict(populate_by_name=True)
     added: ClassVar[tuple[str, ...]] = ("tasks", "any_tools")
@@ -52,28 +52,29 @@ class Route(ExtendedModel):
     ask: Annotated[tuple[Tier, ...], Field(min_length=1)]
     """Ensembles of cheap models that may answer, in order of preference. Their proofs share `delta`."""
     expensive: Annotated[Name, Field(alias="otherwise")]
-    """The expensive model, with whose answers the others are compared."""
+    """The expensive model, against which the cheap models are compared."""
     worse: OpenFraction = 0.03
-    """The promise: at most this share of the comparable requests gets a cheap reply that is worse than the expensive model's."""
+    """The guarantee: the maximum share of comparable requests that get a worse reply than the expensive model's."""
     delta: OpenFraction = 0.05
-    """The highest probability that the route ever saves without keeping that promise."""
+    """The maximum probability that cheap models are ever enabled although they violate the guarantee."""
     judge: str | None = None
-    """The judge of cheap replies that differ: ``outcomes`` reported by the application, a ``person``, the name of another model,
-    or a function ``package.module:name``. None: every reply that differs counts as worse."""
+    """The judge of differing replies: ``outcomes`` reported by the application, ``person``, another model's name, or a
+    function ``package.module:name``. Without a judge, every differing reply counts as worse."""
     usd_per_day: Positive | None = None
-    """The budget for shadow mode and audits. Without it, shadow mode may add 2.5% to the direct bill."""
+    """The daily budget for shadow mode and audits. By default, shadow mode may add 2.5% to the expensive model's cost."""
     answers: str | tuple[str, ...] | None = None
-    """The kind of its texts, where the prompts do not ask for it in a usual way: see `routes.answers.comparison_of`."""
+    """The answer format: ``number``, ``short text``, ``facts``, a list of choices, or a function ``package.module:name``.
+    Inferred by default."""
     ignore: tuple[str, ...] = ()
-    """Fields of free text that may differ; `coe.gateway.routes.answers.Comparison.ignore`."""
+    """Free-text fields that may differ between equivalent replies."""
     confirm: bool = False
-    """True: the route only watches, until a person agrees on the live page that a proved task saves."""
+    """Keep each proved task in shadow mode until an operator approves it on the dashboard."""
     any_tools: bool = False
-    """``tools: any``: requests share a proof whatever tools they offer, as where these are chosen for each request."""
+    """Written as ``tools: any``. Requests share one proof even if they offer different tools."""
     models: dict[Name, str] = Field(default_factory=dict)
     """Name of each model -> fingerprint of its entry; also of those that judge for `tasks`."""
     tasks: dict[str, Route] = {}  # noqa: RUF012  # pydantic copies it, and `added` needs a default
-    """First or last words of prompts, or a team -> the route for these, with the keys that the entry has for itself."""
+    """Per-task overrides, keyed by a team or by the first or last words of the prompts."""
 
     def of(self, task: str) -> Route:
         """The route for one of `tasks`; itself for any other name."""
@@ -130,8 +131,8 @@ def _route(where: str, name: str, form: Any, models: Mapping[str, Any]) -> Route
     """The same for a route, or for one of its tasks with the route's own keys."""
     form = _with_new_names(form)
     if not isinstance(form, Mapping):
-        remedy = "write {ask: [mini, llama], else: dear, worse: at most 2%}"
-        raise InvalidInput(Problem(where, "must say whom to ask", repr(form), remedy))
+        remedy = "write {ask: [mini, llama], else: large, worse: at most 2%}"
+        raise InvalidInput(Problem(where, "must be a mapping with the keys `ask` and `else`", repr(form), remedy))
     problems, tasks = list(_problems(where, form, models)), dict[str, Route]()
     if not problems:
         for task, keys in form.get("tasks", {}).items():
@@ -210,7 +211,7 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
     there = f"known models: {', '.join(models)}" if models else "add it under `models`"
     expensive, ask = form.get("else"), form.get("ask")
     if not isinstance(expensive, str) or expensive not in models:
-        yield Problem(f"{where}.else", "must name the expensive model, one of `models`", _found(expensive), there)
+        yield Problem(f"{where}.else", "must name the expensive model, an entry of `models`", _found(expensive), there)
     ensembles: list[list[str]] = []
     if not isinstance(ask, list) or not ask or not (_are_names(ask) or all(map(_are_names, ask))):
         yield Problem(f"{where}.ask", "must list cheap models", _found(ask), "write ask: [mini, llama]")
@@ -219,24 +220,31 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
         for names in ensembles:
             for model in names:
                 if model not in models:
-                    yield Problem(f"{where}.ask", "must name models of `models`", f"'{model}'", there)
+                    yield Problem(f"{where}.ask", "must name entries of `models`", f"'{model}'", there)
                 elif model == expensive:
-                    yield Problem(f"{where}.ask", "must not name the expensive model", f"'{model}'", "leave it out")
+                    yield Problem(f"{where}.ask", "must not name the expensive model", f"'{model}'", "remove it")
             if len(set(names)) < len(names):
-                yield Problem(f"{where}.ask", "must name each model once", _found(names), "a model agrees with itself")
+                yield Problem(
+                    f"{where}.ask", "must name each model once", _found(names), "a model always agrees with itself"
+                )
     if _share(form.get("worse", "3%")) is None:
         yield Problem(f"{where}.worse", "must be a share of requests", _found(form["worse"]), "write worse: at most 2%")
     if not _is_number(form.get("delta", 0.05)) or not 0 < form.get("delta", 0.05) < 1:
-        yield Problem(f"{where}.delta", "must be a probability between 0 and 1", _found(form["delta"]), "leave it out")
+        yield Problem(
+            f"{where}.delta",
+            "must be a probability between 0 and 1",
+            _found(form["delta"]),
+            "remove it to use the default",
+        )
     if "usd_per_day" in form and not (_is_number(form["usd_per_day"]) and form["usd_per_day"] > 0):
-        remedy = "leave it out for no limit"
-        yield Problem(f"{where}.usd_per_day", "must be dollars, more than 0", _found(form["usd_per_day"]), remedy)
+        remedy = "remove it to use the default budget"
+        yield Problem(f"{where}.usd_per_day", "must be a positive amount in USD", _found(form["usd_per_day"]), remedy)
     judge = form.get("judge")
     if judge is not None and not (
         isinstance(judge, str) and (judge in ("outcomes", "person", *models) or ":" in judge)
     ):
-        remedy = "use outcomes, person, a model's name, or a function package.module:name"
-        yield Problem(f"{where}.judge", "must say who judges replies that differ", _found(judge), remedy)
+        remedy = "use outcomes, person, a model name, or a function package.module:name"
+        yield Problem(f"{where}.judge", "must name a judge for replies that differ", _found(judge), remedy)
     elif judge is not None and judge in [expensive, *(name for names in ensembles for name in names)]:
         yield Problem(f"{where}.judge", "must not judge its own replies", _found(judge), "name another strong model")
     answers = form.get("answers")
@@ -248,45 +256,52 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
     elif answers == FACTS:
         yield from _problems_of_facts(where, judge, ensembles)
     elif answers not in (None, "number", "short text") and not (_are_names(answers) and len(answers) > 1):
-        remedy = "write answers: number, short text, facts, the choices: [billing, technical], or a function package.module:name"
+        remedy = (
+            "use number, short text, facts, choices such as [billing, technical], or a function package.module:name"
+        )
         if isinstance(answers, list) and any(isinstance(answer, bool) for answer in answers):
-            remedy = 'write them in quotes: answers: ["yes", "no"]'
-        yield Problem(f"{where}.answers", "must be what the replies' texts hold", _found(answers), remedy)
+            remedy = 'quote the choices: answers: ["yes", "no"]'
+        yield Problem(f"{where}.answers", "must be a known answer format", _found(answers), remedy)
     if not (isinstance(form.get("ignore", []), list) and (not form.get("ignore") or _are_names(form["ignore"]))):
-        yield Problem(f"{where}.ignore", "must list names of fields", _found(form["ignore"]), "write ignore: [summary]")
+        yield Problem(
+            f"{where}.ignore", "must be a list of field names", _found(form["ignore"]), "write ignore: [summary]"
+        )
     if not isinstance(form.get("watch_only", False), bool):
         yield Problem(f"{where}.watch_only", "must be true or false", _found(form["watch_only"]))
     if form.get("tools", "any") != "any":
-        remedy = "leave it out for one proof per set of tools"
-        yield Problem(f"{where}.tools", "must be: any", _found(form["tools"]), remedy)
+        remedy = "remove it for one proof per set of tools"
+        yield Problem(f"{where}.tools", "must be 'any'", _found(form["tools"]), remedy)
     yield from _problems_of_tasks(f"{where}.tasks", form.get("tasks", {}))
 
 
 def _problems_of_facts(where: str, judge: Any, ensembles: Sequence[Sequence[str]]) -> Iterator[Problem]:
     """Mistakes with ``answers: facts``, which needs two models that can agree, and somebody who compares what they say."""
     if judge in (None, "outcomes"):
-        rule, remedy = "must compare replies for `answers: facts`", "write judge: person, or the name of a strong model"
+        rule, remedy = (
+            "must be able to compare replies for `answers: facts`",
+            "write judge: person, or the name of a strong model",
+        )
         yield Problem(f"{where}.judge", rule, _found(judge), remedy)
     if not any(len(names) > 1 for names in ensembles):
-        rule = "must list two cheap models or more for `answers: facts`"
+        rule = "must list at least two cheap models for `answers: facts`"
         yield Problem(f"{where}.ask", rule, _found(ensembles), "write ask: [mini, llama]")
 
 
 def _problems_of_tasks(where: str, tasks: Any) -> Iterator[Problem]:
     """Mistakes in the form of `tasks`; the values are checked like a route's own."""
-    remedy = "write the first words of its prompts, or its team: {Classify the ticket: {answers: [billing, technical]}}"
+    remedy = "name a task by its team or the first words of its prompts: {Classify the ticket: {answers: [billing, technical]}}"
     if not isinstance(tasks, Mapping):
-        yield Problem(where, "must name tasks", _found(tasks), remedy)
+        yield Problem(where, "must map task names to their settings", _found(tasks), remedy)
         return
     for task, keys in tasks.items():
         if not isinstance(task, str) or not task.strip():
-            yield Problem(where, "must name tasks by text", _found(task), "put it in quotes")
+            yield Problem(where, "must have strings as task names", _found(task), "put it in quotes")
         elif not isinstance(keys, Mapping) or not keys:
-            yield Problem(f"{where}.{task}", "must say what is different", _found(keys), remedy)
+            yield Problem(f"{where}.{task}", "must override at least one of the route's keys", _found(keys), remedy)
         else:
             for key in sorted(map(str, set(_with_new_names(keys)) - set(TASK_KEYS))):
                 yield Problem(
-                    f"{where}.{task}.{key}", "is not a key of a task", remedy=f"known: {', '.join(TASK_KEYS)}"
+                    f"{where}.{task}.{key}", "is not a known task key", remedy=f"known: {', '.join(TASK_KEYS)}"
                 )
 
 

@@ -93,7 +93,7 @@ class Routing:
     def vote(self, groups: IntArray) -> Vote:
         """Count the votes of `ask`; `MISSING_VOTE` for a model that has not replied yet, or failed."""
         if self.ensemble is None:
-            raise ValueError(f"nobody votes on a request to {self.action}: the expensive model answers it")
+            raise ValueError(f"a request with the action {self.action} has no votes: the expensive model answers it")
         numbers = tuple(groups.tolist())
         answer, is_settled = agreed_answer(self.ensemble, numbers)
         return Vote(None if answer is None else numbers.index(answer), is_settled)

@@ -98,9 +98,9 @@ def headline(costs: Sequence[Cost], month: str, of: str = "") -> Headline:
         whole = added_up(costs)
         paid = "Unknown cost" if whole.unknown_calls and not whole.usd else f"{_usd(whole.usd)} paid"
         if not whole.has_known_prices:
-            why = f"Nobody knows the price of {whole.unknown_calls:,} calls, so the savings are unknown."
+            why = f"The price of {whole.unknown_calls:,} calls is unknown, so savings cannot be estimated."
         else:
-            why = "What it would have cost without cheap models is not known yet."
+            why = "The cost without cheap models is not known yet."
         return Headline(paid, f"{when}. {why}")
     whole = added_up(known)
     assert whole.alone is not None
@@ -108,16 +108,18 @@ def headline(costs: Sequence[Cost], month: str, of: str = "") -> Headline:
     others = [cost.name for cost in costs if cost.saved is None]
     without = f" The savings of {' and '.join(others)} are unknown." if others else ""
     if not is_few(whole.unknown_calls, whole.requests):
-        without += f" {whole.unknown_calls:,} calls of unknown price are left out."
+        without += f" {whole.unknown_calls:,} calls with an unknown price are excluded."
     paid, alone = _usd(whole.usd), _usd(whole.alone.usd)
     is_exact = alone == _usd(whole.alone.low) == _usd(whole.alone.high)
     instead = f"{paid} instead of {'' if is_exact else 'about '}{alone}"
     if abs(whole.saved) < SAME or paid == alone:
-        return Headline("Nothing saved yet", f"{when}: {paid} paid, as the expensive model alone would cost.{without}")
+        return Headline(
+            "Nothing saved yet", f"{when}: {paid} paid, the same as for the expensive model alone.{without}"
+        )
     if whole.saved < 0:
         is_idle = whole.idle_usd > (whole.usd - whole.alone.usd) / 2
-        why = f"idle servers cost {_usd(whole.idle_usd)}" if is_idle else "comparing models costs, too"
-        return Headline("Nothing saved yet", f"{when}: {instead}, since {why}.{without}")
+        why = f"idle servers cost {_usd(whole.idle_usd)}" if is_idle else "comparing models adds cost"
+        return Headline("Nothing saved yet", f"{when}: {instead}, because {why}.{without}")
     saved = f"{'' if is_exact else 'About '}{_usd(whole.alone.usd - whole.usd)} saved"
     return Headline(saved, f"{when}: {instead} ({whole.saved:.0%}).{without}")
 
@@ -128,15 +130,15 @@ def safety(cost: Cost, proofs: Iterable[Proof]) -> str:
     if not cost.requests:
         return ""
     if not cost.early and not saving:
-        return f"{cost.requests:,} requests, all answered by the expensive model: nothing is proved yet."
+        return f"The expensive model answered all {cost.requests:,} requests: no task is proved yet."
     share = f"Cheap models answered {cost.early / cost.requests:.0%} of {cost.requests:,} requests."
     if not saving:
-        return f"{share} At present the expensive model answers everything."
+        return f"{share} The expensive model currently answers all requests."
     checks, worse = sum(proof.checks for proof in saving), sum(proof.checked_worse for proof in saving)
-    promised = f"at most {100 * max(proof.worse for proof in saving):.3g}% are promised"
+    promised = f"the guarantee allows {100 * max(proof.worse for proof in saving):.3g}%"
     if not checks:
-        return f"{share} {promised[:1].upper()}{promised[1:]} to be worse, and none is checked yet."
-    return f"{share} {worse:,} of {checks:,} checked replies {'was' if worse == 1 else 'were'} worse; {promised}."
+        return f"{share} No replies have been audited yet; {promised} to be worse."
+    return f"{share} {worse:,} of {checks:,} audited replies {'was' if worse == 1 else 'were'} worse; {promised}."
 
 
 def month_name(month: str) -> str:

@@ -74,8 +74,8 @@ NO_ROOM = "belong to rare tasks, or came when the route had its most tasks (name
 PAUSED = " after a pause"
 MIN_CACHED = 1_024
 """The shortest prompt, in tokens, that OpenAI caches."""
-SELDOM = "the cheap models agree so seldom or so late now that asking them first costs more than it saves"
-COLD_CACHE = "asking the cheap models first costs more than it saves, with the prompt cache that it leaves cold"
+SELDOM = "the cheap models now agree so rarely or so late that calling them first costs more than it saves"
+COLD_CACHE = "calling the cheap models first costs more than it saves, because it leaves the prompt cache cold"
 SECONDS_PER_DAY = 86_400
 _NEEDS_NEW_PROOF = {
     "ask": "ask",
@@ -341,7 +341,7 @@ class RouteState(Shared):
         if routing.attempt != proof.attempt:  # the request was sent before this proof began
             return []
         if new := proof.new_versions(names, observation.versions):
-            return [self._begin_anew(routing.task, "watching", f"another version answers: {', '.join(new)}", now_s)]
+            return [self._begin_anew(routing.task, "watching", f"the model version changed: {', '.join(new)}", now_s)]
         if routing.action == "ask_first":
             proof.timed(dict(zip(names, observation.seconds, strict=False)))
         if routing.action == "ask_first" and proof.status == "saving":
@@ -579,7 +579,7 @@ class RouteState(Shared):
         if proof.status != "saving" or not proof.check(is_worse):
             return []
         allowed = f"{100 * proof.worse:.3g}%"
-        why = f"{proof.checked_worse} of {proof.checks} checks got a worse reply, and {allowed} are allowed"
+        why = f"{proof.checked_worse} of {proof.checks} audited replies were worse ({allowed} allowed)"
         return [self._begin_anew(task, "alarm", why, now_s)]
 
     def _judge_proof(self, task: str, now_s: float) -> list[Change]:
@@ -610,7 +610,7 @@ class RouteState(Shared):
     def confirm(self, task: str, now_s: float) -> list[Change]:
         """Record a person's consent that a proved task may save."""
         is_proved = self.proofs[task].status == "proved"
-        return [self._change(task, "saving", "a person agreed", now_s)] if is_proved else []
+        return [self._change(task, "saving", "approved by an operator", now_s)] if is_proved else []
 
     def how_it_resumes(self, task: str) -> str:
         """A sentence on how a stopped task starts again by itself; empty for others."""
@@ -618,7 +618,7 @@ class RouteState(Shared):
         if proof.status != "stopped":
             return ""
         seen, one_in = 0 if sample is None else sample.seen, round(1 / sampled_share(proof))
-        return f"One request in {one_in} is still compared; if {proof.sample_size} look good ({seen} so far), it starts again."
+        return f"One request in {one_in} is still compared; shadow mode resumes if {proof.sample_size} look good ({seen} so far)."
 
     def record_result(self, model: str, failure: Failure | None, now_s: float) -> Outage | None:
         """Record that a model has answered, or failed. Returns the outage that has just become a lasting one, or has ended."""
@@ -679,7 +679,7 @@ class RouteState(Shared):
         state = cls.read(text)
         before, state.route = state.route, route
         if before.name != route.name:
-            raise ValueError(f"it is the state of {before.name}")
+            raise ValueError(f"the state belongs to {before.name}")
         if (before.ask, before.identities) != (route.ask, route.identities):
             state.unjudged.clear()
             state.outages.clear()
@@ -690,7 +690,7 @@ class RouteState(Shared):
             is_uncounted = NEVER_COUNTED in old.unpriced.values() and old.status in ("watching", "alarm")
             rule = route.of(state.tasks.entries.get(task, ""))
             if is_uncounted or (old.status == "stopped" and old.without_price and not paying_ensembles(old, rule)):
-                why = "the comparison began anew, since too many prices were unknown"
+                why = "the comparison restarted because too many prices were unknown"
                 state._begin_anew(task, "watching", why, now_s)
         return state
 
@@ -701,14 +701,14 @@ class RouteState(Shared):
         changed = [key for key in relevant if getattr(before, key) != getattr(now, key)]
         if changed:
             self._drop_questions(task)
-            why = f"the comparison began anew, since `{_NEEDS_NEW_PROOF[changed[0]]}` has changed in coe.yaml"
+            why = f"the comparison restarted because `{_NEEDS_NEW_PROOF[changed[0]]}` changed in coe.yaml"
             # nobody has looked yet where so few were seen, so no part of delta is spent
             self._begin_anew(task, "watching", why, now_s, proof.attempt + (proof.seen >= LOOK_EVERY))
             self.proofs[task].versions = {}
         elif proof.worse != now.worse:
             self._promise(task, now.worse, now_s)
         if self.proofs[task].status == "proved" and not now.confirm:
-            self._change(task, "saving", "coe.yaml no longer says `watch_only`", now_s)
+            self._change(task, "saving", "`watch_only` is no longer set in coe.yaml", now_s)
 
     def _drop_questions(self, task: str) -> None:
         """Forget a task's replies that wait for a judge."""
@@ -723,9 +723,7 @@ class RouteState(Shared):
         proof.promise(worse)
         is_over = proof.status in ("saving", "proved")
         if proof.status == "stopped" or (is_over and not proof.is_proved(proof.chosen)):
-            why = (
-                f"at most {100 * proof.worse:.3g}% are promised now; the {proof.seen:,} requests compared so far count"
-            )
+            why = f"the guarantee now allows {100 * proof.worse:.3g}%; the {proof.seen:,} requests compared so far still count"
             self._change(task, "watching", why, now_s)
 
     def _new_proof(self, task: str, now_s: float, attempt: int = 1) -> Proof:

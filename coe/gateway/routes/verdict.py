@@ -59,15 +59,18 @@ def verdict(proof: Proof, route: Route) -> tuple[Status, str] | None:
         proof.chosen = min(nearly, key=lambda number: (proof.tallies[number].worse, shares[number]))
         tally, proof.saves = proof.tallies[proof.chosen], 1 - shares[proof.chosen]
         about = "about " if proof.strictnesses else ""
-        why = f"{about}{tally.worse} of {proof.known(proof.chosen)} requests would have got a worse reply"
+        why = f"{about}{tally.worse} of {proof.known(proof.chosen)} requests would have received a worse reply"
         return ("proved" if route.confirm else "saving"), why
     if proof.seen >= FEWEST_SEEN and not paying and proof.without_price:
-        return "stopped", f"{proof.without_price}; once that is mended, `coe down` and `coe up` begin anew"
+        return (
+            "stopped",
+            f"{proof.without_price}; after fixing that, run `coe down` and `coe up` to restart the comparison",
+        )
     is_postponed = any(tally.postponed_usd for tally in proof.tallies)
     fewest = FEWEST_AT_A_LOSS if is_postponed and min(shares) > 1 else FEWEST_SEEN
     if proof.seen >= fewest and not paying and math.inf not in shares:
-        because = f", since {route.expensive} reads most of each prompt from its cache" if is_postponed else ""
-        return "stopped", f"asking the cheap models first would save nothing{because}"
+        because = f", because {route.expensive} reads most of each prompt from its cache" if is_postponed else ""
+        return "stopped", f"calling the cheap models first would save nothing{because}"
     if proof.strictnesses:
         return ("stopped", _why_hopeless(proof, paying)) if paying and _is_hopeless(proof, route, paying) else None
     if paying and all(proof.is_refuted(number) for number in paying):
@@ -75,7 +78,7 @@ def verdict(proof: Proof, route: Route) -> tuple[Status, str] | None:
         known, promised = proof.known(proof.safest), f"{100 * proof.worse:.3g}%"
         return (
             "stopped",
-            f"{tally.judged_worse:,} of {known:,} requests would have got a worse reply, and {promised} are allowed",
+            f"{tally.judged_worse:,} of {known:,} requests would have received a worse reply ({promised} allowed)",
         )
     return None
 
@@ -97,11 +100,11 @@ def _why_hopeless(proof: Proof, paying: Sequence[int]) -> str:
     rates = [tally.judged_worse / max(1, tally.early) for tally in (strict, loose)]
     agreeing = [tally.early / max(1, proof.known(number)) for tally, number in zip((strict, loose), ends, strict=True)]
     if agreeing[1] >= MANY_MORE * agreeing[0] and rates[0] > proof.worse and rates[0] >= SAYS_NOTHING * rates[1]:
-        return f"replies with the same words are worse as often as others ({rates[0]:.0%} of them), so words say nothing here"
+        return f"word overlap does not predict quality: similar replies are worse as often as others ({rates[0]:.0%} of them)"
     known = proof.known(paying[0])
     return (
-        f"no proof is in sight after {known:,} requests: about {strict.judged_worse:,} would have got a worse reply, "
-        f"and {100 * proof.worse:.3g}% are allowed"
+        f"a proof is unlikely after {known:,} requests: about {strict.judged_worse:,} would have received a worse reply "
+        f"({100 * proof.worse:.3g}% allowed)"
     )
 
 
@@ -120,7 +123,7 @@ def lateness(proof: Proof, route: Route, ensembles: Sequence[int]) -> str:
     names = [name for name in route.members if name in slow]
     took = " and ".join(dict.fromkeys(formatting.seconds(usual[name]) for name in names))
     slow_ones = f"{' and '.join(names)} {'takes' if len(names) == 1 else 'take'} {took}"
-    return f"{slow_ones}, and {route.expensive} {formatting.seconds(expensive_s)}, so it would answer first"
+    return f"{slow_ones}, but {route.expensive} takes {formatting.seconds(expensive_s)} and would answer first"
 
 
 def looks_good(sample: Proof, before: Proof, route: Route) -> bool:

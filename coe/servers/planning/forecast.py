@@ -159,8 +159,8 @@ def _used(placed: Iterable[PlacedServers]) -> list[ServerOption]:
 def _of_hosted(routes: ServedRoutes) -> Iterator[str]:
     if others := list(routes.fees_usd_per_hour("now")):
         yield (
-            f"{routes.hosted_s:g} s of the promised {routes.workload.latency_s:g} s are left to {', '.join(others)} "
-            "(traffic.hosted_latency). Fees have no discount for cached prompts."
+            f"{routes.hosted_s:g} s of the {routes.workload.latency_s:g} s latency SLO are reserved for {', '.join(others)} "
+            "(traffic.hosted_latency). API fees assume no discount for cached prompts."
         )
 
 
@@ -169,20 +169,20 @@ def _of_speeds(options: list[ServerOption]) -> Iterator[str]:
     for option in options:
         if (timed := option.timed) and option.speed:
             sentence = f"{timed.model} on {timed.accelerator}: {timed.origin} on {timed.date} ({timed.source})"
-            sentence += f", up to {option.speed.slots} running at once"
+            sentence += f", up to {option.speed.slots} concurrent requests"
             if (error := misfit(option.speed, timed.runs)) > POOR_FIT:
-                sentence += f"; the plan's speed misses one of these runs by {error:.0%}"
+                sentence += f"; the fitted speed is off by {error:.0%} for one of these runs"
             prompts, mean = [run.prompt_tokens for run in timed.runs], option.model.lengths.prompt.mean()
             replies, reply = [run.completion_tokens for run in timed.runs], option.model.lengths.completion.mean()
             if not (min(prompts) / 2 <= mean <= 2 * max(prompts) and min(replies) / 2 <= reply <= 2 * max(replies)):
-                sentence += "; no run had lengths like yours, so it is extrapolated"
+                sentence += "; extrapolated, because no run had request lengths like yours"
             yield f"{sentence}."
     if estimates := [option for option in options if option.origin == "estimated"]:
         slow, fast = ERROR_FACTORS
         untested = [o.offer.accelerator for o in estimates if not o.offer.accelerator.startswith(TESTED)]
         untested += [f"the server of {o.model.name}" for o in estimates if o.model.command.engine is None]
         yield (
-            f"Estimates come from bandwidth, FLOPs and model size; ranges are for servers that take {fast:g} to {slow:g} "
+            f"Estimates are based on memory bandwidth, FLOPs and model size; ranges cover servers that take {fast:g} to {slow:g} "
             "times as long." + f" The estimate is untested on {', '.join(dict.fromkeys(untested))}." * bool(untested)
         )
 
@@ -194,8 +194,8 @@ def _of_fallback(routes: ServedRoutes, saving: PlacedServers) -> Iterator[str]:
         carried = sum(each.count * each.option.carries_per_s(*promise) for each in saving.of(name))
         if 0 < carried < rate:
             yield (
-                f"If a route falls back, {name} gets {significant(rate)} requests a second, and the plan for saving "
-                f"carries {significant(carried)} until you rent more. `traffic: {{reserve: 100%}}` keeps room for all."
+                f"If a route falls back, {name} receives {significant(rate)} requests/s, but the reduced plan handles only "
+                f"{significant(carried)} until you add nodes. `traffic: {{reserve: 100%}}` reserves capacity for the full load."
             )
 
 
@@ -203,24 +203,24 @@ def _of_models(routes: ServedRoutes) -> Iterator[str]:
     for name, model in routes.models.items():
         own = [option for option in routes.options if option.model.name == name]
         if name not in routes.rates_per_s("now"):
-            yield f"No route asks {name} for answers, so its load is unknown: it has its stated replicas."
+            yield f"No route sends requests to {name}, so its load is unknown and it keeps its configured replicas."
         if model.size is None and any(option.gpus for option in own):
-            yield f"Nobody has checked that {name} fits its card: state its size, as in `parameters: 8B`."
+            yield f"It is unknown whether {name} fits on its GPU: specify its size, as in `parameters: 8B`."
         elif (
             model.size
             and model.command.reserves_context
             and not (model.command.context_tokens or model.size.context_tokens)
         ):
-            yield f"{name} starts only if its card holds its whole context, which is unknown: add --max-model-len."
+            yield f"{name} starts only if its full context, whose length is unknown, fits on the GPU: add --max-model-len."
         if advice := shorter_context(model, routes.offers):
-            yield f"{name} needs room for a context of {model.needed_tokens:,} tokens; {advice}, too."
+            yield f"{name} needs memory for a context of {model.needed_tokens:,} tokens; {advice}, too."
         if (context := model.command.context_tokens) and context < model.lengths.longest_tokens:
-            yield f"{name} refuses requests above {context:,} tokens, and the longest has {model.lengths.longest_tokens:,}."
+            yield f"{name} rejects requests above {context:,} tokens, but the longest has {model.lengths.longest_tokens:,}."
         if name not in routes.untimed and (unknown := {option.offer.accelerator for option in own if not option.speed}):
             yield f"{name} is not planned on {', '.join(sorted(unknown))} until it is measured there."
         for timed in model.timed:
             if timed.model == name and timed.key not in {option.key for option in own}:
-                yield f"The runs of {name} on {timed.devices} x {timed.accelerator} are unused: it has no such place."
+                yield f"The timings of {name} on {timed.devices} x {timed.accelerator} are unused: it cannot be placed there."
 
 
 def _to_measure(routes: ServedRoutes, placed: PlacedServers) -> Iterator[str]:
@@ -230,4 +230,4 @@ def _to_measure(routes: ServedRoutes, placed: PlacedServers) -> Iterator[str]:
         if (best := [each for each in ranked(routes, name, placed)[:SHORTLISTED] if each.timed is None])
     ]
     if shortlists:
-        yield f"Measure before you rent the rest: {'; '.join(shortlists)}."
+        yield f"Measure these before you rent more nodes: {'; '.join(shortlists)}."

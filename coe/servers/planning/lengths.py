@@ -26,7 +26,7 @@ def length_classes(
     Raises `InvalidInput` where there is no request, for lengths below 0, and for any above the last edge.
     """
     if len(prompt_tokens) == 0:
-        raise InvalidInput(Problem("requests", "there is none to take lengths from"))
+        raise InvalidInput(Problem("requests", "must contain at least one request"))
     for name, counts, edges in (
         ("prompt_tokens", prompt_tokens, prompt_edges),
         ("completion_tokens", completion_tokens, completion_edges),
@@ -34,7 +34,7 @@ def length_classes(
         if counts.min() < 0 or counts.max() > edges[-1]:
             worst = counts.min() if counts.min() < 0 else counts.max()
             rule = f"must be counts from 0 to {edges[-1]}"
-            raise InvalidInput(Problem(name, rule, str(int(worst)), "give larger edges for longer requests"))
+            raise InvalidInput(Problem(name, rule, str(int(worst)), "use larger bin edges for longer requests"))
     rows = np.searchsorted(prompt_edges, prompt_tokens), np.searchsorted(completion_edges, completion_tokens)
     counted = Counter(zip(*(r.tolist() for r in rows), strict=True))
     total = len(prompt_tokens)

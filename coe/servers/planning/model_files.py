@@ -57,17 +57,20 @@ def _fetched(name: str, revision: str | None, where: str) -> Path | None:
     from huggingface_hub import constants, errors, hf_hub_download  # imported here, since it takes a while
 
     billions = re.search(r"(?<![a-z\d.])\d+(\.\d+)?[bm]\b", name, re.IGNORECASE)
-    without = f"to plan without the hub, state its size: `parameters: {billions[0].upper() if billions else '8B'}`"
+    without = f"to plan without the Hub, specify its size: `parameters: {billions[0].upper() if billions else '8B'}`"
     try:
         config = hf_hub_download(name, CONFIG, revision=revision)
         with suppress(errors.EntryNotFoundError):
             hf_hub_download(name, INDEX, revision=revision)
         return Path(config).parent
     except errors.GatedRepoError:
-        rule = "has a licence that must be accepted first"
-        remedy = f"accept it at {constants.ENDPOINT}/{name}, and set HF_TOKEN here and on the machines"
+        rule = "has a license that must be accepted first"
+        remedy = f"accept it at {constants.ENDPOINT}/{name}, and set HF_TOKEN here and on the nodes"
     except (errors.RepositoryNotFoundError, errors.RevisionNotFoundError, errors.HFValidationError):
-        rule, remedy = "is neither a folder nor on the hub", "check the name, or set HF_TOKEN for a private model"
+        rule, remedy = (
+            "is neither a folder nor a model on the Hugging Face Hub",
+            "check the name, or set HF_TOKEN for a private model",
+        )
     except Exception as error:  # the errors of its HTTP client differ from release to release
         if isinstance(error, errors.EntryNotFoundError) and not isinstance(error, errors.LocalEntryNotFoundError):
             return None

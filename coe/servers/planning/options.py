@@ -78,7 +78,7 @@ class ServerOption:
     @property
     def in_words(self) -> str:
         """Its place: ``g6.xlarge``, ``2 cards of g6.12xlarge``."""
-        return f"{self.gpus:g} cards of " * (self.gpus > 1) + self.offer.node_type
+        return f"{self.gpus:g} GPUs of " * (self.gpus > 1) + self.offer.node_type
 
     @property
     def slowdown(self) -> float:
@@ -105,21 +105,23 @@ def contradictions(where: str, entry: ServedModel, command: ServerCommand) -> It
     """The places where a command would take other cards or more memory than its entry gives it."""
     gpus, share = entry.gpus, command.memory_share
     if share is not None and share > 1:
-        yield Problem(where, "asks for a share above a whole card", f"{share:g}", "write {memory_share} in its place")
+        yield Problem(
+            where, "requests more than the memory of a whole GPU", f"{share:g}", "replace the value with {memory_share}"
+        )
     elif gpus and share is not None and gpus < 1 and share >= gpus:
-        rule = f"has {gpus:g} of a card, and its command must take less of the memory"
-        yield Problem(where, rule, f"{share:g}", "write {memory_share} in its place")
+        rule = f"has {gpus:g} of a GPU, so its command must use a smaller share of the memory"
+        yield Problem(where, rule, f"{share:g}", "replace the value with {memory_share}")
     elif gpus and gpus < 1 and share is None and not command.takes_share and command.engine in ("vllm", "sglang"):
         flag = "--gpu-memory-utilization" if command.engine == "vllm" else "--mem-fraction-static"
         setting = f"{flag} {{memory_share}}" if entry.serve else f"gpu_memory_utilization: {USABLE_MEMORY * gpus:g}"
-        yield Problem(where, f"has {gpus:g} of a card, and would take nearly all its memory", remedy=f"add {setting}")
+        yield Problem(where, f"has {gpus:g} of a GPU, but would use nearly all of its memory", remedy=f"add {setting}")
     if gpus and command.cards not in (None, math.ceil(gpus)):
-        rule = "must be the number of cards that the command uses"
+        rule = "must be the number of GPUs that the command uses"
         yield Problem(f"{where}.gpus", rule, f"{gpus:g}", f"write gpus: {command.cards}")
     is_told = command.cards or command.takes_cards or "--config" in (entry.serve or "")
     if gpus and gpus > 1 and command.engine == "vllm" and not is_told:
         remedy = "add --tensor-parallel-size {gpus}" if entry.serve else f"add tensor_parallel_size: {gpus:g}"
-        yield Problem(where, f"has {gpus:g} cards, and would use one", remedy=remedy)
+        yield Problem(where, f"has {gpus:g} GPUs, but would use only one", remedy=remedy)
 
 
 def options_of(model: OwnModel, offers: Sequence[Offer], where: str) -> list[ServerOption]:
@@ -149,7 +151,7 @@ def _allowed(model: OwnModel, offers: Sequence[Offer], where: str) -> list[Offer
     for name in wanted:
         if not any(name in names(offer) for offer in offers):
             remedy = f"add it to `machines`, or name one of: {', '.join(offer.node_type for offer in offers)}"
-            raise InvalidInput(Problem(where, "must run on one of the project's machines", name, remedy))
+            raise InvalidInput(Problem(where, "must run on one of the project's instance types", name, remedy))
     return [offer for offer in offers if not wanted or names(offer) & set(wanted)]
 
 
@@ -182,10 +184,12 @@ def _unsupported(model: OwnModel, offer: Offer) -> str:
     ):
         return ""
     if command.dtype == "bfloat16":
-        return f"{gpu.name} has no bfloat16"
+        return f"{gpu.name} does not support bfloat16"
     kind = (model.size and model.size.model_type) or command.model or ""
     if command.dtype not in ("float32", "float") and _NO_FLOAT16.search(kind):
-        return f"{gpu.name} has no bfloat16, and vLLM refuses float16 for this model (--dtype float32 takes twice the memory)"
+        return (
+            f"{gpu.name} lacks bfloat16, and vLLM rejects float16 for this model (--dtype float32 doubles the memory)"
+        )
     return ""
 
 
@@ -230,10 +234,10 @@ def _fits_nowhere(model: OwnModel, offers: Sequence[Offer], where: str) -> Probl
     has = ", ".join(
         f"{o.node_type} ({o.accelerators_per_node} x {o.accelerator_memory_gib:.0f} GiB)"
         if o.accelerators_per_node
-        else f"{o.node_type} (no card, {o.vcpus:g} vCPUs, {o.memory_gib:.0f} GiB)"
+        else f"{o.node_type} (no GPU, {o.vcpus:g} vCPUs, {o.memory_gib:.0f} GiB)"
         for o in offers
     )
-    rule = "fits none of the machines"
+    rule = "fits on none of the instance types"
     if model.size is not None:
         cache_gib = model.needed_tokens * model.size.cache_bytes_per_token / GIB
         rule += f" with {model.size.weight_bytes / GIB:.1f} GiB of weights"
@@ -250,6 +254,12 @@ def _fits_nowhere(model: OwnModel, offers: Sequence[Offer], where: str) -> Probl
         offer, gpus = fitting
         how = "" if gpus == stated else f" with gpus: {gpus}" + " and --tensor-parallel-size {gpus}" * (gpus > 1)
         remedies.append(
-            f"{name_of(offer).lstrip('/')} ({offer.accelerator}, ${offer.usd_per_hour:.2f} an hour) would do{how}"
+            f"{name_of(offer).lstrip('/')} ({offer.accelerator}, ${offer.usd_per_hour:.2f} per hour) would fit{how}"
         )
-    return Problem(where, rule, has, "; or ".join(filter(None, remedies)) or "no listed machine holds it: quantise it")
+    return Problem(
+        where,
+        rule,
+        has,
+        "; or ".join(filter(None, remedies))
+        or "no instance type in the price list is large enough: quantize the model",
+    )

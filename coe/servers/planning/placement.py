@@ -298,7 +298,7 @@ def _infeasible(options: Sequence[ServerOption], demands: Mapping[str, Demand], 
     promise = f"p{100 * workload.latency_quantile:g}"
     problem = _problem(options, demands, workload)
     if problem.homeless or least_latency_s(problem) > workload.latency_s:
-        lines = [f"{promise}: {workload.latency_s:g} s for the cheap models and the expensive one in turn"]
+        lines = [f"{promise}: {workload.latency_s:g} s for the cheap models followed by the expensive model"]
         for name, demand in demands.items():
             idle = [
                 (next(o.curve(workload.latency_quantile))[1], o) for o in options if o.model.name == name and o.speed
@@ -310,17 +310,17 @@ def _infeasible(options: Sequence[ServerOption], demands: Mapping[str, Demand], 
                     f"{name}: an idle {best.offer.accelerator} takes {significant(least_s)} s ({best.origin}){left}"
                 )
         return Infeasible(
-            lines, [f"promise a longer {promise}, add a faster card, or state shorter replies in `traffic`"]
+            lines, [f"relax the {promise} SLO, add a faster GPU, or specify shorter replies in `traffic`"]
         )
     unlimited = solve(replace(problem, quota=dict.fromkeys(problem.quota)))
     limits = ", ".join(f"{offer.quota} x {offer.node_type}" for offer in problem.offers if offer.quota is not None)
     if unlimited is not None and limits:
         needed = ", ".join(f"{count} x {node_type}" for node_type, count in unlimited.nodes.items())
         shares = ", ".join(sorted({f"{o.model.name} {o.gpus:g}" for o in options if 0 < (o.model.entry.gpus or 0) < 1}))
-        lines = [f"machines: at most {limits}", f"{', '.join(demands)} at {workload.rate_per_s:g} requests a second"]
-        lines += [f"shares of a card, which hold at most 1 together: {shares}"] if shares else []
-        return Infeasible(lines, [f"have {needed} for the servers"])
+        lines = [f"machines: at most {limits}", f"{', '.join(demands)} at {workload.rate_per_s:g} requests/s"]
+        lines += [f"GPU shares, which must add up to at most 1 per GPU: {shares}"] if shares else []
+        return Infeasible(lines, [f"allow {needed} for the servers"])
     return Infeasible(
-        [f"no region of one provider has machines for all of {', '.join(demands)} that are not spot"],
-        ["add such machines, or allow spot: `promise: {spot: 1}`"],
+        [f"no single provider region has non-spot instance types for all of {', '.join(demands)}"],
+        ["add such instance types, or allow spot instances: `promise: {spot: 1}`"],
     )

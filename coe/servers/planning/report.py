@@ -22,9 +22,9 @@ def verdict_text(found: Forecast) -> str:
 
 def plan_text(found: Forecast) -> str:
     """The same with the servers on their machines, and the cost of their tokens."""
-    parts = [_servers("Servers, once the routes save", found.saving)]
+    parts = [_servers("Servers once cheap models answer", found.saving)]
     if found.now.plan.machines != found.saving.plan.machines or _layout(found.now) != _layout(found.saving):
-        parts.append(_servers("Until then, and so for `coe up` now", found.now))
+        parts.append(_servers("Servers until then (deployed by `coe up` now)", found.now))
     return in_text(list(_verdict(found)), [*parts, *([_tokens(found.tokens)] if found.tokens else []), *_notes(found)])
 
 
@@ -40,37 +40,37 @@ def _layout(month: ForecastMonth) -> set[tuple[str, int, float]]:
 
 def _verdict(found: Forecast) -> Iterator[str]:
     large, cost, saved = " and ".join(found.expensive), dollars(found.saving.usd), found.saved_usd
-    load = f"{significant(found.load_per_s)} requests a second"
+    load = f"{significant(found.load_per_s)} requests/s"
     if found.untimed:
-        yield f"Whether it pays is unknown: the speed of {', '.join(found.untimed)} is neither measured nor estimated."
-        yield f"With the stated replicas it costs {cost} a month, if they carry {load}."
+        yield f"Savings are unknown: the speed of {', '.join(found.untimed)} is neither measured nor estimated."
+        yield f"The configured replicas cost {cost} a month, assuming that they can handle {load}."
         return
     if found.alone is None or saved is None:
-        yield f"About {cost} a month at {load}; {large} alone cannot keep the promise on these machines."
+        yield f"About {cost} a month at {load}; {large} alone cannot meet the latency SLO on these instance types."
         return
     both = f"{cost} instead of {dollars(found.alone.usd)} for {large} alone, at {load}"
     if saved > 0:
         yield f"About {dollars(saved)} a month saved ({saved / found.alone.usd:.0%}): {both}."
     else:
-        yield f"It does not pay: a month costs {both}."
+        yield f"No savings: the monthly cost is {both}."
         if sum(each.count for each in found.alone.plan.machines) == 1:
-            yield f"{large} carries the whole load on {_machines(found.alone.plan)}, which cheap models cannot replace."
+            yield f"{large} handles the whole load on {_machines(found.alone.plan)}, which cheap models cannot replace."
     if found.break_even_per_s is not None:
-        yield f"Below about {significant(found.break_even_per_s, 2)} requests a second, stay with {large} alone."
+        yield f"Below about {significant(found.break_even_per_s, 2)} requests/s, use {large} alone."
         if saved <= 0 and found.break_even_per_s < found.load_per_s:
-            yield "Above that it pays at some loads and not at others, since machines come whole."
+            yield "Above that, savings depend on the load, because nodes are rented whole."
     elif saved <= 0:
-        yield f"No load was found at which it pays on these machines: stay with {large} alone."
+        yield f"No load was found at which cheap models save money on these instance types: use {large} alone."
     if found.saved_usd_range is not None:
         slow, fast = map(_outcome, found.saved_usd_range)
         yield f"Speeds are estimated: at the slow end {slow}, at the fast end {fast}."
     if round(found.now.usd) > round(found.saving.usd):
-        yield f"Until the cheap models are proved, {large} answers in their place: {dollars(found.now.usd)} a month."
+        yield f"Until the cheap models are proved, {large} answers all requests: {dollars(found.now.usd)} a month."
 
 
 def _outcome(saved_usd: float | None) -> str:
     if saved_usd is None:
-        return "no plan keeps the promise"
+        return "no plan meets the latency SLO"
     return f"it saves {dollars(saved_usd)}" if saved_usd > 0 else f"it costs {dollars(abs(saved_usd))} more"
 
 
@@ -79,7 +79,7 @@ def _machines(plan: ServerPlan) -> str:
 
 
 def _notes(found: Forecast) -> Iterator[Section]:
-    prices = f"Prices, without disks and network: {provenance(found.saving.plan.offers)}."
+    prices = f"Prices, excluding disks and network traffic: {provenance(found.saving.plan.offers)}."
     yield Section("basis", "Basis", sentences=(*found.basis, prices))
     if found.warnings:
         yield Section("warnings", "Before you rent", sentences=found.warnings)
@@ -103,8 +103,8 @@ def _servers(title: str, month: ForecastMonth) -> Section:
         rent = dollars(HOURS_PER_MONTH * plan.gateway.count * plan.gateway.offer.usd_per_hour)
         rows.append(("gateway", plan.gateway.offer.node_type, "", "", "", rent))
     rows.append(("total", "", "", "", "", dollars(month.usd)))
-    titles = ("model", "machine", "replicas", "requests/s", "tokens/s of each", "a month")
-    return Section("servers", title, _table(titles, "lllrlr", rows), (f"Machines: {_machines(plan)}.",))
+    titles = ("model", "instance type", "replicas", "requests/s", "tokens/s per replica", "per month")
+    return Section("servers", title, _table(titles, "lllrlr", rows), (f"Nodes: {_machines(plan)}.",))
 
 
 def _speed(placement: ServerPlacement) -> str:
@@ -118,11 +118,11 @@ def _tokens(costs: Sequence[TokenCost]) -> Section:
     def row(cost: TokenCost) -> tuple[str, ...]:
         own = (cost.model, usd(cost.usd_per_million), usd(cost.full_usd_per_million))
         if cost.hosted is None:
-            return (*own, "not stated", "")
-        turns = "never on these" if cost.full_usd_per_million else "unknown"
+            return (*own, "not specified", "")
+        turns = "never on these nodes" if cost.full_usd_per_million else "unknown"
         if cost.break_even_per_s is not None:
             turns = f"{significant(cost.break_even_per_s, 2)} requests/s"
         return (*own, f"{usd(cost.hosted_usd_per_million)} ({cost.hosted})", turns)
 
-    titles = ("model", "with idle time", "at full load", "hosted", "own is cheaper from")
-    return Section("tokens", "A million tokens, in and out", _table(titles, "lrrrr", map(row, costs)))
+    titles = ("model", "with idle time", "at full load", "hosted", "break-even load")
+    return Section("tokens", "Cost per 1M tokens (input and output)", _table(titles, "lrrrr", map(row, costs)))

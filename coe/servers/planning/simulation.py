@@ -23,7 +23,7 @@ from coe.simulator.arrivals import stream
 from coe.types import BoolArray, FloatArray, Workload
 
 MAX_REQUESTS = 3_000_000
-_TITLES = {"now": "now", "saving": "once the routes save", "alone": "without cheap models"}
+_TITLES = {"now": "now", "saving": "once cheap models answer", "alone": "without cheap models"}
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ def check_requests(count: float) -> None:
     """Raise `InvalidInput` for a simulation of no requests, or of too many."""
     if not 1 <= count <= MAX_REQUESTS:
         rule = f"must have from 1 to {MAX_REQUESTS:,} requests"
-        raise InvalidInput(Problem("a simulation", rule, f"{count:,.0f}", "choose other --seconds"))
+        raise InvalidInput(Problem("a simulation", rule, f"{count:,.0f}", "change --seconds"))
 
 
 def run_servers(
@@ -113,13 +113,13 @@ def verdict_of(runs: Sequence[ServerRun], workload: Workload) -> tuple[bool, str
     """Whether the routes keep the promise of latency, and that as a sentence."""
     worst_s = max(run.latency_s for run in runs if run.phase != "alone")
     is_kept = worst_s <= workload.latency_s
-    figures = f"p{100 * workload.latency_quantile:g} is {seconds(worst_s)}, promised {seconds(workload.latency_s)}"
-    return is_kept, f"Simulated: the promise is {'kept' if is_kept else 'missed'}; {figures}."
+    figures = f"p{100 * workload.latency_quantile:g} is {seconds(worst_s)} (SLO: {seconds(workload.latency_s)})"
+    return is_kept, f"Simulated: the latency SLO is {'met' if is_kept else 'missed'}; {figures}."
 
 
 def runs_text(runs: Sequence[ServerRun], workload: Workload, basis: Sequence[str]) -> str:
     """The verdict, and a line for each run."""
-    titles = ("", "escalated", "median", f"p{100 * workload.latency_quantile:g}", "in time", "an hour")
+    titles = ("", "escalated", "median", f"p{100 * workload.latency_quantile:g}", "within SLO", "per hour")
     rows = (
         (
             _TITLES[r.phase],

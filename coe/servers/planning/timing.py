@@ -133,6 +133,6 @@ class ServerTimer:
                     if any(delta.get(key) for key in ("content", "reasoning", "reasoning_content")):
                         first_s, chunks = first_s or time.perf_counter() - began_s, chunks + 1
         except (httpx.HTTPError, ValueError) as error:
-            raise Unavailable(f"{self._url} failed a request of {words} words while it was timed: {error!r}") from None
+            raise Unavailable(f"{self._url} failed on a benchmark request of {words} words: {error!r}") from None
         latency_s = time.perf_counter() - began_s
         return _Reply(usage or TokenUsage(len(prompt.split()), chunks), first_s or latency_s, latency_s)

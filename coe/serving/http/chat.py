@@ -25,7 +25,7 @@ from coe.types.records import Answer
 JsonSchema = dict[str, Any]
 
 MAX_LABEL_CHARS = 512
-NO_ANSWER = "the members gave no answer that is one of the classes"
+NO_ANSWER = "none of the models answered with a valid class"
 
 
 class Unsupported(InvalidInput):
@@ -70,9 +70,7 @@ def _number(low: float, high: float) -> _Ignored:
 
 
 def _count(low: int, high: int) -> _Ignored:
-    return _Ignored(
-        {"type": "integer", "minimum": low, "maximum": high}, f"must be a whole number from {low} to {high}"
-    )
+    return _Ignored({"type": "integer", "minimum": low, "maximum": high}, f"must be an integer from {low} to {high}")
 
 
 _LABEL = _Ignored(
@@ -98,7 +96,7 @@ IGNORED: Mapping[str, _Ignored] = {
     "store": _Ignored({"type": "boolean"}, "must be true or false", usual=(False,)),
     "stop": _Ignored(
         {"anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}}]},
-        "must be a string or a list of them",
+        "must be a string or a list of strings",
         usual=([],),
     ),
     "metadata": _TEXTS,
@@ -106,21 +104,21 @@ IGNORED: Mapping[str, _Ignored] = {
 """Parameters for the sampling, effort and length of one model's output, for its provider and for the user: the answer remains the
 name of a class."""
 
-_NO_TOOLS = "members answer with a class and call nothing"
-_ONE_ANSWER = "a cascade has one answer"
+_NO_TOOLS = "the models answer with a class and do not call tools"
+_ONE_ANSWER = "a cascade returns one answer"
 FIXED: Mapping[str, _Fixed] = {
-    "stream": _Fixed((False,), "the answer is there all at once, when the members agree"),
+    "stream": _Fixed((False,), "the answer is returned in one piece once the models agree"),
     "n": _Fixed((1,), _ONE_ANSWER),
     "tools": _Fixed(([],), _NO_TOOLS),
     "tool_choice": _Fixed(("none", "auto"), _NO_TOOLS),
     "parallel_tool_calls": _Fixed((False, True), _NO_TOOLS),
     "functions": _Fixed(([],), _NO_TOOLS),
     "function_call": _Fixed(("none", "auto"), _NO_TOOLS),
-    "response_format": _Fixed(({"type": "text"},), "the content is the name of a class"),
-    "modalities": _Fixed((["text"],), "the content is the name of a class"),
-    "logprobs": _Fixed((False,), "members vote; the score is in 'coe'"),
-    "top_logprobs": _Fixed((0,), "members vote; the score is in 'coe'"),
-    "logit_bias": _Fixed(({},), "the plan says how members are asked"),
+    "response_format": _Fixed(({"type": "text"},), "the content is a class name"),
+    "modalities": _Fixed((["text"],), "the content is a class name"),
+    "logprobs": _Fixed((False,), "the models vote, and the score is in the field 'coe'"),
+    "top_logprobs": _Fixed((0,), "the models vote, and the score is in the field 'coe'"),
+    "logit_bias": _Fixed(({},), "the plan determines how the models are called"),
 }
 _KNOWN = {"model", "messages", *IGNORED, *FIXED}
 
@@ -138,7 +136,7 @@ def parsed(body: bytes, model: str) -> Chat:
         raise refused("body", "must be an object", type(data).__name__)
     for key in ("model", "messages"):
         if key not in data:
-            raise refused(key, "must be there", ", ".join(data))
+            raise refused(key, "is required", ", ".join(data))
     if not isinstance(data["model"], str):
         raise refused("model", "must be a string", shown(data["model"]))
     if data["model"] != model:
@@ -165,7 +163,7 @@ def _is_ignored(key: str, value: Any) -> bool:
     fixed = FIXED[key]
     if not any(type(value) is type(each) and value == each for each in fixed.values):
         allowed = " or ".join(shown(each) for each in fixed.values)
-        raise _unsupported(key, f"must be {allowed}, or be left out: {fixed.reason}", shown(value))
+        raise _unsupported(key, f"must be {allowed} or omitted: {fixed.reason}", shown(value))
     return False
 
 
@@ -177,15 +175,15 @@ def _text(messages: Any) -> str:
         if not isinstance(message, dict) or not isinstance(message.get("role"), str):
             raise refused(f"messages[{number}]", "must be an object with a 'role'", shown(message))
         if message["role"] != "user":
-            rule = "must be 'user': the members' instructions are part of the plan, and earlier turns have no place in an item"
+            rule = "must be 'user': the plan sets the models' instructions, and earlier turns are not supported"
             raise _unsupported(f"messages[{number}].role", rule, shown(message["role"]))
     if len(messages) > 1:
-        rule = "must be one user message: an item is one text, without earlier turns"
+        rule = "must be a single user message: earlier turns are not supported"
         raise _unsupported("messages", rule, f"{len(messages)} messages")
     (message,) = messages
     for key, value in message.items():
         if key not in ("role", "content") and value is not None:
-            raise _unsupported(f"messages[0].{key}", "is not supported: an item is a text alone", shown(value))
+            raise _unsupported(f"messages[0].{key}", "is not supported: an item consists of text only", shown(value))
     content, where = message.get("content"), "messages[0].content"
     if isinstance(content, list):
         content, where = _of_parts(content), f"{where}[0].text"
@@ -201,7 +199,7 @@ def _of_parts(parts: list[Any]) -> Any:
         if part["type"] != "text":
             raise _unsupported(f"{where}[{number}].type", "must be 'text'", shown(part["type"]))
     if len(parts) != 1:
-        raise _unsupported(where, "must be a text, or a list of one text part", f"{len(parts)} parts")
+        raise _unsupported(where, "must be a string or a list of one text part", f"{len(parts)} parts")
     (part,) = parts
     if set(part) != {"type", "text"}:
         raise refused(f"{where}[0]", "must have the keys 'type' and 'text' and no others", ", ".join(part))

@@ -140,7 +140,7 @@ class DirectRequest:
         """Refuse a body that takes too long."""
         if not self.has_ended:
             arrived = f"{self._head.body_bytes - self.lacking} bytes"
-            self._fail(TooSlow(Problem("body", f"must come within {BODY_S:g} s", arrived)))
+            self._fail(TooSlow(Problem("body", f"must arrive within {BODY_S:g} s", arrived)))
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, InvalidInput):

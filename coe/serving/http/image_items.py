@@ -53,7 +53,7 @@ class PictureReader:
 
 
 def _from_base64(where: str, value: Any) -> bytes:
-    rule = f"{RULE}, within JSON in base64"
+    rule = f"{RULE}, base64-encoded in JSON"
     if not isinstance(value, str):
         raise refused(where, rule, type(value).__name__)
     text = value.partition(",")[2] if value.startswith("data:") else value

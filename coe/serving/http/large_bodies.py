@@ -67,7 +67,7 @@ class BodyParser:
             self._process.kill()
             self._process.wait()
             self._process = None
-            raise RuntimeError("the process that parses large bodies has ended") from error
+            raise RuntimeError("the process that parses large request bodies has exited") from error
         return reply
 
 

@@ -46,16 +46,16 @@ def mount(
     headers = {"content-security-policy": policy, "cache-control": "no-cache", "x-content-type-options": "nosniff"}
 
     async def live_page() -> Response:
-        """The page of figures, for people."""
+        """The live dashboard."""
         return HTMLResponse(html, headers=headers)
 
     async def live_json(request: Request) -> Response:
-        """The figures of the page: the last minute, the last hour and everything so far."""
+        """The dashboard's data for the last minute, the last hour and the time since start."""
         body = (totals().own_view() if is_for_one(request) else totals().view()).model_dump_json()
         return Response(body, media_type="application/json", headers={"cache-control": "no-store"})
 
     async def metrics(request: Request) -> Response:
-        """The metrics for Prometheus: those of all routers, or of the one that is asked at its own port."""
+        """Prometheus metrics of all routers, or of a single router when scraped on its own port."""
         if all_metrics is None or is_for_one(request):
             text = totals().metrics(len(asyncio.all_tasks()), calls())
         else:
@@ -63,7 +63,7 @@ def mount(
         return Response(text, headers={"content-type": CONTENT_TYPE})
 
     async def report(request: Request) -> Response:
-        """The report of everything so far: JSON, or HTML for those who ask for `format=html` or accept it first."""
+        """The cost report since start, as JSON, or as HTML with `format=html` or if `Accept` lists HTML first."""
         default = "html" if _prefers_html(request.headers.get("accept", "")) else "json"
         wanted = request.query_params.get("format", default)
         if wanted not in FORMATS:
@@ -79,7 +79,7 @@ def mount(
 
     api.add_api_route("/", live_page, response_class=HTMLResponse)
     api.add_api_route("/live.json", live_json, response_model=LiveView)
-    api.add_api_route("/metrics", metrics, responses=_text("Prometheus's text format"))
+    api.add_api_route("/metrics", metrics, responses=_text("Prometheus text format"))
     api.add_api_route(
         "/report",
         report,
@@ -87,9 +87,9 @@ def mount(
         responses={
             409: {
                 "model": protocol.Refusal,
-                "description": "Nothing happened so far",
+                "description": "No activity has been recorded yet",
             },
-            422: {"model": protocol.Refusal, "description": "A mistake in the request"},
+            422: {"model": protocol.Refusal, "description": "Invalid request"},
         },
         openapi_extra={
             "parameters": [{"name": "format", "in": "query", "required": False, "schema": {"enum": list(FORMATS)}}]

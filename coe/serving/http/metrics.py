@@ -26,88 +26,92 @@ OF_CALLS = ("tier", "member", "node_type")
 METRICS = {
     # Requests
     "coe_requests_total": counter(
-        "Queries that have come to their end. degraded: answered with a vote missing. fallback: answered by a tier that had"
-        " passed the query on. failed: refused, or not answered.",
+        "Completed queries. degraded: answered with a missing vote. fallback: answered by a tier that had escalated the"
+        " query. failed: rejected or not answered.",
         "status",
     ),
-    "coe_request_latency_promise_seconds": gauge("What the plan promises."),
-    "coe_request_latency_promise_quantile": gauge("The share of queries that it is promised to."),
-    "coe_plan_info": gauge("The plan that is served.", "plan", "fingerprint"),
-    "coe_planned_routers": gauge("Routers that the service should have."),
-    "coe_alarms": gauge("Things that an operator should look into; /live.json says what."),
+    "coe_request_latency_promise_seconds": gauge("The latency SLO of the plan."),
+    "coe_request_latency_promise_quantile": gauge("The quantile to which the latency SLO applies."),
+    "coe_plan_info": gauge("The plan being served.", "plan", "fingerprint"),
+    "coe_planned_routers": gauge("Planned number of routers."),
+    "coe_alarms": gauge("Active alerts. /live.json has the details."),
     # Tiers
-    "coe_tier_arrivals_total": counter("Answered queries that came as far as a tier.", "tier"),
-    "coe_escalations_total": counter("Queries that a tier passed on.", "tier"),
-    "coe_agreement_ratio": gauge(
-        "Share of the queries that arrived at a tier in the last minute that it answered.", "tier"
+    "coe_tier_arrivals_total": counter("Answered queries that reached a tier.", "tier"),
+    "coe_escalations_total": counter("Queries that a tier escalated.", "tier"),
+    "coe_agreement_ratio": gauge("Share of a tier's incoming queries that it answered in the last minute.", "tier"),
+    "coe_agreement_planned_ratio": gauge(
+        "Share of a tier's incoming queries that it answered during calibration.", "tier"
     ),
-    "coe_agreement_planned_ratio": gauge("The same as calibrated.", "tier"),
-    "coe_queue_length": gauge("Queries that wait before a tier.", "tier"),
+    "coe_queue_length": gauge("Queries waiting in a tier's queue.", "tier"),
     # Members
     "coe_votes_total": counter(
-        "Votes that members were asked for. missing: the call was late, failed or cancelled. saved: never asked for, because"
-        " early decisions had settled the query.",
+        "Model votes by outcome. missing: the call was late, failed or was canceled. saved: the call was skipped because"
+        " the query was already decided.",
         *OF_CALLS,
         "status",
     ),
-    "coe_calls_total": counter("Calls of members; each carries a batch.", *OF_CALLS, "status"),
+    "coe_calls_total": counter("Model calls. Each call carries one batch.", *OF_CALLS, "status"),
     "coe_unpriced_requests_total": counter(
-        "Requests to hosted models that timed out or were cut off: their provider may have billed them, and no dollars here"
-        " include them.",
+        "Requests to hosted models that timed out or were interrupted. The provider may have billed them, but they are"
+        " excluded from all cost metrics.",
         *OF_CALLS,
     ),
-    "coe_busy_seconds_total": counter("Busy seconds of replicas.", *OF_CALLS),
-    "coe_member_cost_usd_total": counter("Usage dollars by member: busy time and fees.", *OF_CALLS),
+    "coe_busy_seconds_total": counter("Time that replicas were busy, in seconds.", *OF_CALLS),
+    "coe_member_cost_usd_total": counter("Usage cost in USD by model: busy time and API fees.", *OF_CALLS),
     # Dollars
     "coe_cost_usd_total": counter(
-        "Dollars so far. usage: busy time and fees. allocation: what is rented, busy or not, and fees.", "cost_basis"
+        "Cumulative cost in USD. usage: busy time and API fees. allocation: rented capacity, busy or idle, and API fees.",
+        "cost_basis",
     ),
-    "coe_hourly_cost_usd": gauge("Dollars per hour over the last minute.", "cost_basis"),
-    "coe_planned_hourly_cost_usd": gauge("Dollars per hour as planned, for all routers together.", "cost_basis"),
-    "coe_cost_usd_per_1k": gauge("Dollars per 1,000 queries over the last minute.", "cost_basis"),
+    "coe_hourly_cost_usd": gauge("Cost in USD per hour over the last minute.", "cost_basis"),
+    "coe_planned_hourly_cost_usd": gauge("Planned cost in USD per hour, for all routers together.", "cost_basis"),
+    "coe_cost_usd_per_1k": gauge("Cost in USD per 1,000 queries over the last minute.", "cost_basis"),
     "coe_cost_saved_usd": gauge(
-        "Dollars saved so far against the best single model as planned; falls while the cascade is dearer.",
+        "Cumulative savings in USD against the planned cost of the baseline. Decreases while the cascade is more expensive.",
         "baseline",
         "cost_basis",
     ),
     "coe_cost_saved_usd_total": gauge(
-        "The same as coe_cost_saved_usd, under the name of 0.2, which is that of a counter.", "baseline", "cost_basis"
+        "Alias of coe_cost_saved_usd under its name in release 0.2. A gauge despite its suffix.",
+        "baseline",
+        "cost_basis",
     ),
     # Audits
     "coe_audits_total": counter(
-        "Queries chosen for a shadow audit. same, differs: by the last tier's answer. failed: it did not answer."
-        " skipped: no money or no time.",
+        "Queries sampled for a shadow audit. same, differs: compared with the last tier's answer. failed: the last tier did"
+        " not answer. skipped: no budget or time was left.",
         "outcome",
     ),
-    "coe_audit_cost_usd_total": counter("Dollars spent on audits, part of the usage."),
+    "coe_audit_cost_usd_total": counter("Cost of audits in USD, included in the usage cost."),
     "coe_audit_disagreement_ratio": gauge(
-        "Share of all queries on which the last tier answers differently: seen, and its anytime-valid bounds.", "bound"
+        "Share of all queries that the last tier answers differently: the observed rate and its anytime-valid bounds.",
+        "bound",
     ),
-    "coe_certificate_drift": gauge("1 where audits contradict what was calibrated."),
+    "coe_certificate_drift": gauge("1 if audits detect drift from the calibration data."),
     "coe_certificate_broken": gauge(
-        "1 where audits contradict the certificate itself, which they can where it claims disagreement."
+        "1 if audits contradict the certificate. Applies only to certificates that bound disagreement."
     ),
-    "coe_audit_strictness": gauge("Steps by which early tiers decide more strictly than planned, because of drift."),
+    "coe_audit_strictness": gauge("Number of steps by which drift has tightened the thresholds of early tiers."),
     # The ledger
     "coe_ledger_records_total": counter(
-        "Records of the ledger. lost: they could not be written and did not fit into memory any more.", "status"
+        "Ledger records. lost: could not be written and no longer fit in memory.", "status"
     ),
-    "coe_ledger_bytes_total": counter("Bytes of the ledger."),
-    "coe_ledger_files_total": counter("Files of the ledger, deleted ones included."),
-    "coe_ledger_files_deleted_total": counter("Old files of the folder that were deleted as keep_days says."),
-    "coe_ledger_write_errors_total": counter("Writes that failed; most of what they carried is written later."),
-    "coe_ledger_records_waiting": gauge("Records that wait to be written."),
+    "coe_ledger_bytes_total": counter("Bytes written to the ledger."),
+    "coe_ledger_files_total": counter("Ledger files, including deleted ones."),
+    "coe_ledger_files_deleted_total": counter("Ledger files deleted after keep_days."),
+    "coe_ledger_write_errors_total": counter("Failed ledger writes. Most of their records are written later."),
+    "coe_ledger_records_waiting": gauge("Records waiting to be written."),
     "coe_ledger_last_write_timestamp_seconds": gauge(
-        "When something was last written, in seconds since 1970; absent where nothing was."
+        "Unix time of the last ledger write. Absent before the first write."
     ),
     # The process
-    "coe_router_tasks": gauge("Tasks of the router's event loop, those of requests under way included."),
-    "coe_router_resident_bytes": gauge("Memory of the router's process."),
+    "coe_router_tasks": gauge("Tasks in the router's event loop, including those of requests in flight."),
+    "coe_router_resident_bytes": gauge("Resident memory of the router process."),
     "coe_router_open_files": gauge("Open files and connections."),
     "coe_router_calls_total": counter(
-        "Calls of members: straight to a replica, or through Serve, which takes longer.", "way"
+        "Model calls by transport: directly to a replica, or through Ray Serve, which is slower.", "way"
     ),
-    "coe_router_cpu_seconds_total": counter("Processor time of the router."),
+    "coe_router_cpu_seconds_total": counter("CPU time of the router."),
 }
 """Every metric but the histogram of latencies."""
 
@@ -120,7 +124,7 @@ def exposition(running: RunningTotals, view: LiveView) -> bytes:
 
 def _latencies(running: RunningTotals, router: str) -> Metric:
     histogram = HistogramMetricFamily(
-        "coe_request_latency_seconds", "From a query's arrival at the router to its answer.", labels=("router",)
+        "coe_request_latency_seconds", "Time from a query's arrival at the router to its answer.", labels=("router",)
     )
     bounds = [("+Inf" if bound == float("inf") else repr(bound), float(n)) for bound, n in running.within()]
     histogram.add_metric((router,), bounds, sum_value=running.latency_sum_s)
@@ -225,11 +229,15 @@ def ledger_notes(state: LedgerState | None) -> tuple[str, ...]:
         return ()
     notes = []
     if state.says:
-        notes.append(f"The ledger cannot be written ({state.says}); {state.waiting:,} records wait.")
+        notes.append(f"The ledger cannot be written ({state.says}); {state.waiting:,} records are waiting.")
     if state.lost:
-        notes.append(f"{state.lost:,} records are lost to the ledger; the sums here have them, `coe report` will not.")
+        notes.append(
+            f"{state.lost:,} ledger records were lost; the totals here include them, but `coe report` will not."
+        )
     if state.not_archived:
-        notes.append(f"The ledger cannot be copied to service.ledger.parquet ({state.not_archived}); its files stay.")
+        notes.append(
+            f"The ledger cannot be copied to service.ledger.parquet ({state.not_archived}); its local files are kept."
+        )
     return tuple(notes)
 
 

@@ -45,20 +45,20 @@ class OpenAIApi:
         return self._service.plan.name
 
     async def models(self) -> Response:
-        """The list of models, which has one entry."""
+        """List the models. The cascade is the only entry."""
         entry = chat.model_entry(self._name, self._since_s)
         return self._no_texts() or JSONResponse({"object": "list", "data": [entry]})
 
     async def model(self, request: Request) -> Response:
-        """The cascade, if that is its name."""
+        """Retrieve the cascade by its model name."""
         if (absent := self._no_texts()) is not None:
             return absent
         if (name := request.path_params["name"]) != self._name:
-            return _refused(f"only '{self._name}' is served here; asked for '{name}'", 404, "model", "model_not_found")
+            return _refused(f"only '{self._name}' is served here, got '{name}'", 404, "model", "model_not_found")
         return JSONResponse(chat.model_entry(self._name, self._since_s))
 
     async def complete(self, request: Request) -> Response:
-        """Answer the one user message with the name of a class."""
+        """Classify a single user message, and reply with the class name."""
         if (absent := self._no_texts()) is not None:
             return absent
         plan, context = self._service.plan, context_of(request)
@@ -78,7 +78,7 @@ class OpenAIApi:
         (answer,) = answers
         headers = answer_headers(answers)
         if not isinstance(answer, Answer):
-            return _refused("no member answered", 503, code="unanswered", headers=headers)
+            return _refused("no model answered", 503, code="unanswered", headers=headers)
         content = chat.completion(
             answer,
             chat_request,
@@ -97,9 +97,9 @@ class OpenAIApi:
         pool = self._service.plan.pool
         if pool.is_text:
             return None
-        others = {"record": "rows of a table", "picture": "pictures"}
+        others = {"record": "table rows", "picture": "images"}
         items = others.get(pool.input_dtype, f"numbers of shape {list(pool.input_shape)}")
-        message = f"the items of {self._name} are {items}, and chats are texts; ask at /predict or /v2"
+        message = f"{self._name} takes {items}, but chat completions carry text; use /predict or /v2"
         return _refused(message, 404, code="not_a_text_model")
 
 
@@ -125,7 +125,7 @@ def _mistake(error: InvalidInput) -> JSONResponse:
 
 
 class ErrorText(protocol.JsonObject):
-    """Field and rule, in the form that OpenAI's clients read."""
+    """An error in the format that OpenAI clients expect."""
 
     message: str
     type: str
@@ -134,7 +134,7 @@ class ErrorText(protocol.JsonObject):
 
 
 class ChatError(protocol.JsonObject):
-    """The reason why there is no completion."""
+    """An error response."""
 
     error: ErrorText
 
@@ -144,12 +144,12 @@ class ModelEntry(protocol.JsonObject):
 
     id: str
     object: str
-    created: int = Field(description="Since when it is served, in seconds since 1970.")
+    created: int = Field(description="Unix time at which serving started.")
     owned_by: str
 
 
 class ModelList(protocol.JsonObject):
-    """The list of models, which has one entry."""
+    """The list of models. The cascade is the only entry."""
 
     object: str
     data: list[ModelEntry]
@@ -159,8 +159,8 @@ class Message(protocol.JsonObject):
     """The answer."""
 
     role: str
-    content: str | None = Field(description="Name of the class; null where the members abstained.")
-    refusal: str | None = Field(description="That the members abstained.")
+    content: str | None = Field(description="Class name; null if the models abstained.")
+    refusal: str | None = Field(description="Set if the models abstained.")
 
 
 class Choice(protocol.JsonObject):
@@ -173,7 +173,7 @@ class Choice(protocol.JsonObject):
 
 
 class Usage(protocol.JsonObject):
-    """Tokens of all calls of hosted models that the request caused."""
+    """Total token usage of the request's calls to hosted models."""
 
     prompt_tokens: int
     completion_tokens: int
@@ -183,13 +183,13 @@ class Usage(protocol.JsonObject):
 class Extension(protocol.Cost):
     """Details of the decision."""
 
-    class_: int = Field(alias="class", ge=-2, description="Index of the class; -2 where the members abstained.")
-    tier: int = Field(ge=1, description="Number of the tier that answered, from 1.")
+    class_: int = Field(alias="class", ge=-2, description="Class index; -2 if the models abstained.")
+    tier: int = Field(ge=1, description="The tier that answered, starting at 1.")
     score: float
-    agreed: int = Field(ge=0, description="Members that voted for the answer.")
-    voted: int = Field(ge=0, description="Members that had voted for anything when it was given.")
+    agreed: int = Field(ge=0, description="Number of models that voted for the answer.")
+    voted: int = Field(ge=0, description="Number of models that had voted when the answer was returned.")
     degraded: bool = Field(description="A vote was missing.")
-    ignored: list[str] = Field(description="Parameters of the request that had no effect.")
+    ignored: list[str] = Field(description="Request parameters that had no effect.")
 
 
 class Completion(protocol.JsonObject):
@@ -199,10 +199,10 @@ class Completion(protocol.JsonObject):
     object: str
     created: int
     model: str
-    system_fingerprint: str = Field(description="Start of the plan's fingerprint.")
+    system_fingerprint: str = Field(description="Prefix of the plan's fingerprint.")
     choices: list[Choice]
     usage: Usage | None = Field(
-        None, description="Absent where no hosted model was asked, or not all tokens are known."
+        None, description="Absent if no hosted model was called, or if some token counts are unknown."
     )
     coe: Extension
 
@@ -210,14 +210,14 @@ class Completion(protocol.JsonObject):
 def mount(api: FastAPI, service: Service, clock: Callable[[], float] = time.time) -> None:
     """Add the routes and their part of the OpenAPI document."""
     own = OpenAIApi(service, clock)
-    absent: dict[str, Any] = {"model": ChatError, "description": "Another model, or one whose items are no texts"}
+    absent: dict[str, Any] = {"model": ChatError, "description": "Unknown model, or a model that does not take text"}
     errors: protocol.Responses = {
-        400: {"model": ChatError, "description": "A mistake in the request, or more than a cascade can do"},
+        400: {"model": ChatError, "description": "Invalid or unsupported request"},
         404: absent,
-        408: {"model": ChatError, "description": "The body did not come to its end"},
-        413: {"model": ChatError, "description": "Too many bytes"},
-        415: {"model": ChatError, "description": "A compressed body"},
-        503: {"model": ChatError, "description": "Overloaded, or nobody answered", "headers": protocol.RETRY_AFTER},
+        408: {"model": ChatError, "description": "Timed out reading the request body"},
+        413: {"model": ChatError, "description": "Request body too large"},
+        415: {"model": ChatError, "description": "Compressed bodies are not supported"},
+        503: {"model": ChatError, "description": "Overloaded, or no model answered", "headers": protocol.RETRY_AFTER},
     }
     api.add_api_route("/v1/models", own.models, response_model=ModelList, responses={404: absent})
     api.add_api_route(

@@ -103,7 +103,7 @@ class PredictApi:
         self._fresh_ids = fresh_ids
 
     async def predict(self, request: Request) -> Response:
-        """Answer one or many items."""
+        """Classify one or more items."""
         return await answered(request, self._service, self.form, PredictForm.refusal)
 
     def form(self, request: Request) -> PredictForm:
@@ -115,18 +115,18 @@ class PredictApi:
         return self.predict if path == "/predict" else None
 
     async def healthz(self) -> Response:
-        """200 while the router runs and its queues move, and need no restart. Members may still be starting: see `readyz`."""
+        """Liveness: 200 while the router is processing its queues. Models may still be starting: see `readyz`."""
         is_alive = self._service.is_alive()
         return JSONResponse({"status": "ok" if is_alive else "broken"}, status_code=200 if is_alive else 500)
 
     async def readyz(self) -> Response:
-        """200 while every tier can form its quorum of members that have started and answer, else 503 with the missing ones."""
+        """Readiness: 200 if every tier has enough healthy models for its quorum, otherwise 503 with the missing models."""
         missing = self._service.missing()
         body = {"status": "not ready" if missing else "ready", "missing": missing}
         return JSONResponse(body, status_code=503 if missing else 200)
 
     async def plan(self) -> Response:
-        """The plan in service, without the options of its members, which are private."""
+        """The plan being served, without the models' options, which are private."""
         content = self._service.plan.model_dump_json(exclude={"pool": {"members": {"__all__": {"options"}}}})
         return Response(content, media_type="application/json")
 
@@ -218,7 +218,7 @@ def answer_body(names: Iterable[str], answers: Sequence[Answer | Unanswered], cl
 
 def _answer(name: str, answer: Answer | Unanswered, classes: Sequence[str]) -> dict[str, Any]:
     if isinstance(answer, Unanswered):
-        return {"id": name, "error": "no member answered"}
+        return {"id": name, "error": "no model answered"}
     return {
         "id": name,
         "answer": class_name(answer.answer, classes),
@@ -254,18 +254,18 @@ class Prediction(protocol.Cost):
     """The answer to one item."""
 
     id: str
-    answer: str | None = Field(description="Name of the class; null where the members abstained.")
-    class_: int = Field(alias="class", ge=-2, description="Index of the class; -2 where the members abstained.")
-    tier: int = Field(ge=1, description="Number of the tier that answered, from 1.")
+    answer: str | None = Field(description="Class name; null if the models abstained.")
+    class_: int = Field(alias="class", ge=-2, description="Class index; -2 if the models abstained.")
+    tier: int = Field(ge=1, description="The tier that answered, starting at 1.")
     score: float
     degraded: bool = Field(description="A vote was missing.")
     probabilities: dict[str, float] | None = Field(
-        None, description="Of every class, where that was asked for; null where no tier answered as planned."
+        None, description="Probability of each class, if requested; null if no tier answered as planned."
     )
 
 
 class NoPrediction(protocol.Cost):
-    """An item that no member answered."""
+    """An item that no model answered."""
 
     id: str
     error: str
@@ -284,7 +284,7 @@ class Health(protocol.JsonObject):
 
 
 class Ready(protocol.JsonObject):
-    """The readiness of the service: ready where every tier can form its quorum."""
+    """Readiness of the service: ready if every tier can reach its quorum."""
 
     status: str
     missing: list[str]
@@ -299,13 +299,13 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
         methods=["POST"],
         response_model=Predictions,
         responses={
-            408: {"model": protocol.Refusal, "description": "The body did not come to its end"},
-            413: {"model": protocol.Refusal, "description": "Too many bytes or items"},
-            415: {"model": protocol.Refusal, "description": "A compressed body"},
-            422: {"model": protocol.Refusal, "description": "A mistake in the request"},
+            408: {"model": protocol.Refusal, "description": "Timed out reading the request body"},
+            413: {"model": protocol.Refusal, "description": "Request body too large, or too many items"},
+            415: {"model": protocol.Refusal, "description": "Compressed bodies are not supported"},
+            422: {"model": protocol.Refusal, "description": "Invalid request"},
             503: {
                 "model": protocol.Failure | Predictions,
-                "description": "Overloaded, or not every item answered",
+                "description": "Overloaded, or some items were not answered",
                 "headers": protocol.RETRY_AFTER,
             },
         },
@@ -332,7 +332,7 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
         },
     )
     broken = {"model": Health, "description": "The queues have stopped"}
-    unready = {"model": Ready, "description": "A tier cannot form its quorum"}
+    unready = {"model": Ready, "description": "A tier cannot reach its quorum"}
     api.add_api_route("/healthz", own.healthz, response_model=Health, responses={500: broken})
     api.add_api_route("/readyz", own.readyz, response_model=Ready, responses={503: unready})
     api.add_api_route("/plan", own.plan, response_model=dict[str, Any])

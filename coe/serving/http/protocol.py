@@ -137,7 +137,7 @@ async def body_within(receive: Receive, announced: str | None, max_bytes: int, *
                     raise body_too_large(max_bytes, f"at least {size}")
                 is_read = not message.get("more_body", False)
     except TimeoutError:
-        raise TooSlow(Problem("body", f"must come within {BODY_S:g} s", f"{size} bytes")) from None
+        raise TooSlow(Problem("body", f"must arrive within {BODY_S:g} s", f"{size} bytes")) from None
     return b"".join(parts)
 
 
@@ -256,9 +256,9 @@ def numbers_schema(shape: Sequence[int]) -> JsonSchema:
 
 def numbers(where: str, value: Any) -> np.ndarray:
     """Nested lists of JSON numbers as a float32 array; null and numbers beyond float32 become NaN and infinity."""
-    rule = "must be nested lists of numbers, all of one length"
+    rule = "must be nested lists of numbers with equal lengths"
     if isinstance(value, dict):
-        rule = "must be a list of numbers in the order of the columns, without their names"
+        rule = "must be a list of numbers in column order, without column names"
         raise refused(where, rule, ", ".join(value))
     try:
         array = np.asarray(value)
@@ -274,7 +274,7 @@ def numbers(where: str, value: Any) -> np.ndarray:
 def check_finite(where: str, array: np.ndarray) -> None:
     """Raise `InvalidInput` for an array with NaN or infinities."""
     if not np.isfinite(array).all():
-        raise refused(where, "must not hold NaN, infinities or null")
+        raise refused(where, "must not contain NaN, infinity or null")
 
 
 MAX_TEXT_CHARS = 1_000_000
@@ -294,11 +294,11 @@ def checked_text(where: str, text: Any) -> str:
     Raises `TooLarge` above `MAX_TEXT_CHARS`: in the array of a batch every text takes the space of the longest.
     """
     if not isinstance(text, str) or not text:
-        raise refused(where, "must be a text that is not empty", shown(text))
+        raise refused(where, "must be a non-empty string", shown(text))
     if len(text) > MAX_TEXT_CHARS:
         raise TooLarge(Problem(where, f"must be at most {MAX_TEXT_CHARS} characters", f"{len(text)} characters"))
     if "\0" in text or not _is_whole(text):
-        raise refused(where, "must hold no NUL and no half of a surrogate pair")
+        raise refused(where, "must not contain NUL or unpaired surrogates")
     return text
 
 
@@ -327,7 +327,7 @@ def record_schema(columns: Sequence[Column], ignored: Sequence[str] = ()) -> Jso
         if column.has_gaps:
             schema["type"] = [schema["type"], "null"]
         properties[column.name] = schema | {"examples": [column.example]}
-    properties |= {name: {"description": "No model reads it."} for name in ignored}
+    properties |= {name: {"description": "Ignored by all models."} for name in ignored}
     required = [column.name for column in columns if not column.has_gaps]
     schema = {"type": "object", "properties": properties, "additionalProperties": False}
     return {**schema, "required": required} if required else schema
@@ -342,7 +342,7 @@ def _is_whole(text: str) -> bool:
     return True
 
 
-TIMEOUT_MS: JsonSchema = {"type": "number", "minimum": 0.001, "description": "Milliseconds that the client waits."}
+TIMEOUT_MS: JsonSchema = {"type": "number", "minimum": 0.001, "description": "Client timeout in milliseconds."}
 
 
 def asked_timeout_s(header: str | None) -> float:
@@ -360,12 +360,12 @@ def asked_timeout_s(header: str | None) -> float:
 
 YES_NO = {"1": True, "true": True, "0": False, "false": False}
 """The accepted spellings of yes and no, in any case."""
-DETAILS: JsonSchema = {"enum": [*YES_NO], "description": "1 or true: say what each item cost."}
+DETAILS: JsonSchema = {"enum": [*YES_NO], "description": "1 or true: include the cost of each item."}
 
 
 PROBABILITIES: JsonSchema = {
     "enum": [*YES_NO],
-    "description": "1 or true: give calibrated probabilities of all classes.",
+    "description": "1 or true: include calibrated probabilities for all classes.",
 }
 
 
@@ -473,8 +473,8 @@ def tokens(spent: QueryCost) -> dict[str, int] | None:
 Responses = dict[int | str, dict[str, Any]]
 RETRY_AFTER: dict[str, Any] = {
     "Retry-After": {
-        "description": "Seconds after which the queues have room, or the first member that rests is tried again. Absent where "
-        "a member does not rest: the next request may be answered.",
+        "description": "Seconds until the queues have room, or until the first open circuit breaker allows a retry. Absent if "
+        "a model is still available, so that the next request may succeed.",
         "schema": {"type": "integer", "minimum": 1},
     }
 }
@@ -488,21 +488,23 @@ class JsonObject(BaseModel):
 
 
 class Cost(JsonObject):
-    """The cost of one item, where that was asked for."""
+    """The cost of one item, if requested."""
 
-    usd: float | None = Field(None, ge=0, description="Its part of the member calls that have ended.")
-    calls_under_way: int | None = Field(None, ge=0, description="Calls that have not ended; they are not in `usd`.")
+    usd: float | None = Field(None, ge=0, description="The item's share of the cost of completed model calls.")
+    calls_under_way: int | None = Field(None, ge=0, description="Calls still in flight; not included in `usd`.")
     unpriced_requests: int | None = Field(
         None,
         ge=1,
-        description="Requests to hosted models that may have been billed, at an unknown price; not in `usd`.",
+        description="Requests to hosted models that may have been billed at an unknown price; not included in `usd`.",
     )
-    prompt_tokens: int | None = Field(None, ge=0, description="Of hosted models, where all are known.")
+    prompt_tokens: int | None = Field(
+        None, ge=0, description="Prompt tokens of hosted models, if all counts are known."
+    )
     completion_tokens: int | None = Field(None, ge=0)
 
 
 class FieldError(JsonObject):
-    """One mistake in a request."""
+    """One validation error."""
 
     field: str
     rule: str
@@ -510,7 +512,7 @@ class FieldError(JsonObject):
 
 
 class Refusal(JsonObject):
-    """Every mistake found."""
+    """All validation errors in the request."""
 
     errors: list[FieldError]
 

@@ -14,7 +14,7 @@ from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http.protocol import Service, answer_headers, body_of, context_of, retry_after
 from coe.types.records import Answer
 
-FAULT = "a fault in the service; its log says more"
+FAULT = "internal error; see the service log"
 JSON = "content-type: application/json\r\n"
 
 Reply = tuple[int, str, bytes]

@@ -103,7 +103,7 @@ function say(text, kind) {
 async function ask(where) {
   const response = await fetch(where, {headers: headers(), cache: "no-store"});
   $("ask").hidden = response.status !== 401;
-  if (response.status === 401) say("token needed", "lost");
+  if (response.status === 401) say("token required", "lost");
   else if (!response.ok) throw new Error(`HTTP ${response.status}`);
   else return response.text();
 }
@@ -118,7 +118,7 @@ async function keepAsking(where, take) {
     }
   } catch (error) {
     if (!(error instanceof TypeError || /^HTTP/.test(error.message))) throw error;
-    say(answeredAt ? `no answer for ${span((Date.now() - answeredAt) / 1000)}` : "no answer", "lost");
+    say(answeredAt ? `no response for ${span((Date.now() - answeredAt) / 1000)}` : "no response", "lost");
   } finally {
     clearTimeout(waits);
     waits = setTimeout(() => keepAsking(where, take), document.hidden ? HIDDEN_MS : EVERY_MS);

@@ -175,7 +175,7 @@ def test_where_the_same_words_mean_nothing_the_page_says_so() -> None:
     """Replies that agree are worse as often as all others: the usual case with prose."""
     world = World(RouteState(route()), wrong=0.3)
     world.send(2_000)
-    assert "words say nothing here" in world.changes[0].why
+    assert "word overlap does not predict quality" in world.changes[0].why
 
 
 def test_long_replies_are_never_compared() -> None:
@@ -207,9 +207,9 @@ def test_with_three_cheap_models_the_first_one_answers_if_any_other_agrees() -> 
 @pytest.mark.parametrize(
     ("form", "rule"),
     [
-        ({"judge": None}, "judge: must compare replies for `answers: facts`"),
-        ({"judge": "outcomes"}, "judge: must compare replies for `answers: facts`"),
-        ({"ask": ["mini"]}, "ask: must list two cheap models or more"),
+        ({"judge": None}, "judge: must be able to compare replies for `answers: facts`"),
+        ({"judge": "outcomes"}, "judge: must be able to compare replies for `answers: facts`"),
+        ({"ask": ["mini"]}, "ask: must list at least two cheap models"),
     ],
 )
 def test_facts_need_a_judge_and_two_models(form: dict[str, Any], rule: str) -> None:

@@ -69,13 +69,13 @@ def test_facts_in_a_log_are_judged_for_one_request_in_five() -> None:
     check = survey.check(replies, None, {"person": person})
     assert 50 < len(asked) <= 205
     assert check.month.saved == pytest.approx(0.89, abs=0.01)
-    assert survey.check(replies).sentence.startswith("Stay with gpt-4o alone: ")
+    assert survey.check(replies).sentence.startswith("Keep using gpt-4o alone: ")
 
 
 def test_the_answer_is_dollars_per_month() -> None:
     survey = Survey(ROUTE, read_log(log(1_500)), PRICES)
     assert str(survey) == (
-        "Replies to 1,500 of 1,500 requests can be compared. Asking mini and llama about 1,000 of them will cost about $0.32."
+        "Replies to 1,500 of 1,500 requests can be compared. Running mini and llama on 1,000 of them will cost about $0.32."
     )
     check = survey.check(answered(survey, lambda _: False))
     alone, cheap, hours = 0.0035, 0.00021 + 0.00011, 730
@@ -89,7 +89,7 @@ def test_what_is_not_proved_is_not_promised() -> None:
     check = survey.check(answered(survey, lambda n: n == 3))
     assert check.month.saved == 0.0
     assert check.sentence.startswith(
-        "About $2.27 a month could be saved (89%), but that is not proved yet: it takes about "
+        "About $2.27 a month could be saved (89%), but the guarantee is not proved yet: that takes about "
     )
 
 
@@ -97,7 +97,7 @@ def test_what_is_not_proved_is_not_promised() -> None:
 def test_cheap_models_that_agree_on_other_answers_are_refused_unless_a_judge_likes_them() -> None:
     survey = Survey(ROUTE, read_log(log(600)), PRICES)
     replies = answered(survey, lambda n: n % 10 == 0)
-    assert survey.check(replies).sentence.startswith("Stay with gpt-4o alone: ")
+    assert survey.check(replies).sentence.startswith("Keep using gpt-4o alone: ")
     judged = survey.check(replies, judge=lambda _, cheap, dear: "worse" if cheap == dear else "same")
     assert judged.month.saved == pytest.approx(0.89, abs=0.01)
 
@@ -110,8 +110,8 @@ def test_where_a_price_is_unknown_nothing_is_promised(changed: dict[str, Any]) -
     survey = Survey(ROUTE, read_log(log(600)), PRICES)
     replies = [said | changed for said in answered(survey, lambda _: False)]
     assert survey.check(replies).sentence == (
-        "Stay with gpt-4o alone: the price of 600 of 600 replies of llama and 600 of 600 replies of mini is unknown: "
-        "no token counts, or another service tier."
+        "Keep using gpt-4o alone: the price of 600 of 600 replies from llama and 600 of 600 replies from mini is unknown: "
+        "token counts are missing, or the service tier differs."
     )
 
 
@@ -126,7 +126,9 @@ def test_a_few_calls_without_tokens_change_no_verdict() -> None:
     check = survey.check(replies)
     assert check.month.single_usd == pytest.approx(730 * 0.0035)
     assert check.month.usd == pytest.approx(730 * (0.00021 + 0.00011 + 0.02 * 0.0035))
-    assert "The price of 4 of 1,000 logged calls is unknown: it is taken for the mean of the others." in str(check)
+    assert "The price of 4 of 1,000 logged calls is unknown: the mean price of the other calls is assumed." in str(
+        check
+    )
 
 
 def test_many_calls_without_tokens_are_left_out_and_counted() -> None:
@@ -136,7 +138,7 @@ def test_many_calls_without_tokens_are_left_out_and_counted() -> None:
     survey = Survey(ROUTE, read_log(entries), PRICES, requests_per_month=1_000)
     check = survey.check(answered(survey, lambda _: False))
     assert check.month.saved_usd == pytest.approx(600 * (0.0035 * 0.98 - 0.00021 - 0.00011))
-    assert "The price of 300 of 1,000 logged calls is unknown: they are left out." in str(check)
+    assert "The price of 300 of 1,000 logged calls is unknown: they are excluded." in str(check)
 
 
 def test_logged_calls_of_another_service_tier_cost_what_the_log_says() -> None:
@@ -151,7 +153,7 @@ def test_prose_is_not_asked_about() -> None:
     survey = Survey(ROUTE, read_log(log(20, "Write a poem.")), PRICES)
     assert survey.to_ask == []
     assert "free text" in str(survey)
-    assert survey.check([]).sentence.startswith("Stay with gpt-4o alone")
+    assert survey.check([]).sentence.startswith("Keep using gpt-4o alone")
 
 
 def test_a_logged_reply_that_was_cut_off_is_compared_with_nothing() -> None:
@@ -169,7 +171,7 @@ def test_a_server_of_ones_own_costs_its_hours() -> None:
     survey = Survey(ROUTE, read_log(log(600)), own, {"llama": 0.80})
     check = survey.check(answered(survey, lambda _: False))
     assert check.month.saved == 0
-    assert check.sentence == "Stay with gpt-4o alone: asking the cheap models first would save nothing."
+    assert check.sentence == "Keep using gpt-4o alone: calling the cheap models first would save nothing."
     busy = Survey(ROUTE, read_log(log(600)), own, {"llama": 0.80}, requests_per_month=1_000_000)
     month = busy.check(answered(busy, lambda _: False)).month
     assert month.usd == pytest.approx(730 * 0.8 + 1e6 * (0.00021 + 0.02 * 0.0035))
@@ -182,10 +184,10 @@ def test_a_server_of_ones_own_costs_its_hours() -> None:
         pytest.param(lambda: Survey(ROUTE, read_log(log(5)), {}), "models: dear: needs a price", id="no price"),
         pytest.param(
             lambda: Survey(ROUTE.model_copy(update={"name": "o3"}), read_log(log(5)), PRICES),
-            "must hold calls of 'o3', got gpt-4o (5)",
+            "must contain calls to 'o3', got gpt-4o (5)",
             id="another model",
         ),
-        pytest.param(lambda: Survey(ROUTE, read_log(log(1)), PRICES), "must say when calls were made", id="no times"),
+        pytest.param(lambda: Survey(ROUTE, read_log(log(1)), PRICES), "must have timestamps", id="no times"),
     ],
 )
 def test_what_a_log_lacks_is_named(make: Callable[[], object], message: str) -> None:
@@ -218,7 +220,9 @@ def test_a_log_is_as_long_in_every_unit_of_time(unit: int, write: Callable[[int]
 def test_a_log_in_which_a_few_calls_decide_about_its_length_is_refused() -> None:
     """A trial, and the day on which the application went live four weeks later: nobody knows what a month has."""
     trial, live = log(5), [{**entry, "created": 28 * DAY_S + n} for n, entry in enumerate(log(1_000))]
-    with pytest.raises(InvalidInput, match=r"98% of them within 0.011 of its 28 days; say how many requests a month"):
+    with pytest.raises(
+        InvalidInput, match=r"98% of the calls within 0.011 of its 28 days; pass the number of requests"
+    ):
         Survey(ROUTE, read_log(trial + live), PRICES)
 
 

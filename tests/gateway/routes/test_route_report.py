@@ -40,7 +40,7 @@ def test_every_dollar_is_somebodys_or_was_spent_to_learn() -> None:
     assert month.total.alone is not None
     assert month.total.alone.usd == pytest.approx(7.0)
     assert found.sentences == (
-        "Nothing saved yet in January: $7.10 instead of $7.00, since comparing models costs, too.",
+        "Nothing saved yet in January: $7.10 instead of $7.00, because comparing models adds cost.",
     )
 
 
@@ -69,7 +69,7 @@ def test_calls_of_unknown_price_are_no_savings() -> None:
     report = routes_report([RouteState(ROUTE, bill=found)], [])
     assert report.months[0].total.saved is None
     (sentence,) = report.sentences
-    assert sentence.endswith(" paid in January. Nobody knows the price of 102 calls, so the savings are unknown.")
+    assert sentence.endswith(" paid in January. The price of 102 calls is unknown, so savings cannot be estimated.")
 
 
 def test_a_servers_rent_belongs_to_the_months_in_which_it_ran() -> None:
@@ -86,7 +86,7 @@ def test_the_sum_has_what_was_paid_outside_the_routes_and_no_unknown_price_is_no
         BatchRun(1, "odd", "odd", 1.0, 1, 0.0, 0.0, "ok", unpriced=1),
     ]
     found = routes_report([RouteState(ROUTE, bill=bill())], calls)
-    assert found.sentences[1:] == ("$9.10 paid in all in 1970-01, with other models and idle servers.",)
+    assert found.sentences[1:] == ("$9.10 paid in total in 1970-01, including other models and idle servers.",)
     (odd,) = [line for line in in_text(["routes"], sections(found)).splitlines() if "odd" in line]
     assert odd.split()[-1] == "unknown"
     assert len(routes_report([RouteState(ROUTE, bill=bill())], calls[:1]).sentences) == 1
@@ -96,5 +96,5 @@ def test_it_is_read_in_a_terminal_and_as_a_page() -> None:
     found = routes_report([RouteState(ROUTE, bill=bill())], [])
     text = in_text(["routes"], sections(found))
     assert "anna · shop: gpt-4o" in text
-    assert "$0.900 of what gpt-4o cost were spent to learn" in text
+    assert "$0.900 of the cost of gpt-4o went to shadow mode" in text
     assert "anna · shop: gpt-4o" in page("Routes", "", "", sections(found), "")

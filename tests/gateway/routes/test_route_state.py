@@ -94,7 +94,7 @@ def test_a_route_saves_once_that_is_proved_and_goes_back_when_the_promise_breaks
     back, *_ = serve(state, 5_000, worse=0.15, seed=2)
     assert back.status == "alarm"
     assert back.at_s < 2_000
-    assert "checks got a worse reply" in back.why
+    assert "audited replies were worse" in back.why
 
 
 @pytest.mark.parametrize("first", [0.0, 0.005, 0.01, 0.05])
@@ -199,7 +199,7 @@ def test_without_prices_nobody_can_say_that_it_saves() -> None:
     state = RouteState(route())
     (change,) = serve(state, 3_000, worse=0.0, usd=(0.1, None, 1.0))
     assert (change.status, change.at_s) == ("stopped", 499)
-    assert "the price of 500 of 500 replies of llama is unknown" in change.why
+    assert "the price of 500 of 500 replies from llama is unknown" in change.why
     again = RouteState.load(state.dump(), state.route, 0.0)
     assert [change.status for change in serve(again, 500, worse=0.0, seed=1)] == ["saving"]
 
@@ -241,7 +241,7 @@ def test_a_person_can_have_the_last_word() -> None:
         (proved,) = serve(state, 1_000, worse=0.0)
         assert proved.status == "proved"
         assert state.routing_for(NUMBER, 0.0, 0.9).action == "forward"
-        said = r"large only watches. Cheap models may answer 1 kind of requests, which cost \$.*, for \d\d% less: agree"
+        said = r"large is in shadow mode .* could answer 1 task \(\$.* so far\) for \d\d% less: approve"
         assert re.match(said, waits_for_consent(state))
         without = RouteState.load(state.dump(), route(), 0.0)
         (change,) = state.confirm(proved.task, 0.0)
@@ -417,9 +417,7 @@ def test_another_route_needs_another_proof(form: dict[str, Any], is_new: bool) -
     serve(state, 50, worse=0.0)
     proof = only(RouteState.load(state.dump(), route(**form), 0.0))
     assert (proof.seen, proof.attempt) == ((0, 2) if is_new else (50, 1))
-    assert proof.why == (
-        f"the comparison began anew, since `{next(iter(form))}` has changed in coe.yaml" if is_new else ""
-    )
+    assert proof.why == (f"the comparison restarted because `{next(iter(form))}` changed in coe.yaml" if is_new else "")
 
 
 @pytest.mark.slow
@@ -433,7 +431,7 @@ def test_evidence_counts_for_another_promise_too() -> None:
     seen = only(state).seen
     stronger = RouteState.load(state.dump(), route(worse="at most 1%"), 0.0)
     assert (only(stronger).status, only(stronger).seen) == ("watching", seen)
-    assert only(stronger).why == f"at most 1% are promised now; the {seen:,} requests compared so far count"
+    assert only(stronger).why == f"the guarantee now allows 1%; the {seen:,} requests compared so far still count"
     assert [change.status for change in serve(stronger, 4_000, worse=0.002, seed=1)][:1] == ["saving"]
 
 
@@ -484,11 +482,11 @@ def test_one_cheap_model_alone_answers_unless_it_abstains() -> None:
     [
         pytest.param({"els": "dear"}, "routes: large.els: is not a known key", id="unknown key"),
         pytest.param(
-            {"else": "large"}, 'large.else: must name the expensive model, one of `models`, got "large"', id="else"
+            {"else": "large"}, 'large.else: must name the expensive model, an entry of `models`, got "large"', id="else"
         ),
         pytest.param({"ask": "mini"}, "large.ask: must list cheap models", id="ask"),
         pytest.param(
-            {"ask": ["mini", "mimi"]}, "large.ask: must name models of `models`, got 'mimi'", id="a typing error"
+            {"ask": ["mini", "mimi"]}, "large.ask: must name entries of `models`, got 'mimi'", id="a typing error"
         ),
         pytest.param({"ask": ["mini", "dear"]}, "must not name the expensive model", id="the expensive one"),
         pytest.param({"ask": ["mini", "mini"]}, "must name each model once", id="twice"),
@@ -499,9 +497,9 @@ def test_one_cheap_model_alone_answers_unless_it_abstains() -> None:
         pytest.param(
             {"ask": [["mini", "llama"], ["mini"]], "judge": "llama"}, "must not judge its own", id="judge in a list"
         ),
-        pytest.param({"judge": "nobody"}, "must say who judges", id="unknown judge"),
-        pytest.param({"usd_per_day": 0}, "must be dollars, more than 0", id="budget"),
-        pytest.param({"answers": [True, False]}, "write them in quotes", id="yes and no without quotes"),
+        pytest.param({"judge": "nobody"}, "must name a judge", id="unknown judge"),
+        pytest.param({"usd_per_day": 0}, "must be a positive amount in USD", id="budget"),
+        pytest.param({"answers": [True, False]}, "quote the choices", id="yes and no without quotes"),
     ],
 )
 def test_mistakes_are_named_with_their_remedy(form: dict[str, Any], message: str) -> None:

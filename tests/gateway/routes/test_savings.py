@@ -30,12 +30,15 @@ def cost(usd: float, alone: Estimate | float | None, *, unknown_calls: int = 0, 
             "About $428 saved in December: $212 instead of about $640 (67%).",
         ),
         ([cost(1.0, 2.0), cost(2.0, 8.0)], "$7.00 saved in December: $3.00 instead of $10.00 (70%)."),
-        ([cost(2.0, 2.0)], "Nothing saved yet in December: $2.00 paid, as the expensive model alone would cost."),
-        ([cost(2.1, 2.0)], "Nothing saved yet in December: $2.10 instead of $2.00, since comparing models costs, too."),
-        ([cost(2.0, None)], "$2.00 paid in December. What it would have cost without cheap models is not known yet."),
+        ([cost(2.0, 2.0)], "Nothing saved yet in December: $2.00 paid, the same as for the expensive model alone."),
+        (
+            [cost(2.1, 2.0)],
+            "Nothing saved yet in December: $2.10 instead of $2.00, because comparing models adds cost.",
+        ),
+        ([cost(2.0, None)], "$2.00 paid in December. The cost without cheap models is not known yet."),
         (
             [cost(0.0, 0.0, unknown_calls=100)],
-            "Unknown cost in December. Nobody knows the price of 100 calls, so the savings are unknown.",
+            "Unknown cost in December. The price of 100 calls is unknown, so savings cannot be estimated.",
         ),
         (
             [cost(1.0, 2.0), cost(3.0, None, name="claude")],
@@ -50,7 +53,7 @@ def test_the_headline_says_what_is_known(costs: list[Cost], said: str) -> None:
 
 def test_what_cheap_models_answer_stands_beside_what_was_checked() -> None:
     proof = Proof([Tally()], 0.03, 0.05, status="saving", checks=75)
-    said = "Cheap models answered 57% of 100 requests. 0 of 75 checked replies were worse; at most 3% are promised."
+    said = "Cheap models answered 57% of 100 requests. 0 of 75 audited replies were worse; the guarantee allows 3%."
     assert safety(added_up([cost(1.0, 2.0)]), [proof]) == said
 
 

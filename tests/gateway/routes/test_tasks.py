@@ -176,12 +176,12 @@ def test_evidence_of_a_system_prompt_stays_when_it_is_named(worse: str) -> None:
 @pytest.mark.parametrize(
     ("tasks", "message"),
     [
-        (["a"], "large.tasks: must name tasks"),
-        ({True: {"answers": "number"}}, "tasks: must name tasks by text, got true; put it in quotes"),
-        ({"a": {}}, "tasks.a: must say what is different"),
-        ({"a": {"ask": ["mini"]}}, "tasks.a.ask: is not a key of a task; known: answers, judge, worse, watch_only"),
+        (["a"], "large.tasks: must map task names"),
+        ({True: {"answers": "number"}}, "tasks: must have strings as task names, got true; put it in quotes"),
+        ({"a": {}}, "tasks.a: must override at least one"),
+        ({"a": {"ask": ["mini"]}}, "tasks.a.ask: is not a known task key; known: answers, judge, worse, watch_only"),
         ({"a": {"worse": "2"}}, 'tasks.a.worse: must be a share of requests, got "2"'),
-        ({"a": {"answers": ["one"]}}, "tasks.a.answers: must be what the replies' texts hold"),
+        ({"a": {"answers": ["one"]}}, "tasks.a.answers: must be a known answer format"),
     ],
 )
 def test_mistakes_in_tasks_are_named(tasks: Any, message: str) -> None:
@@ -266,7 +266,7 @@ def test_a_bad_afternoon_does_not_end_the_saving_for_ever() -> None:
     assert stream(state, 400, "7") == ["saving"]
     assert stream(state, 400, "8")[:2] == ["alarm", "stopped"]
     (task,) = state.proofs
-    assert "One request in 20 is still compared; if 10 look good" in state.how_it_resumes(task)
+    assert "One request in 20 is still compared; shadow mode resumes if 10 look good" in state.how_it_resumes(task)
     assert stream(state, 5_000, "8") == []
     assert stream(RouteState.load(state.dump(), state.route, 0.0), 900, "7") == ["watching", "saving"]
 
@@ -275,7 +275,7 @@ def test_cheap_models_that_are_slower_than_the_expensive_one_save_nothing_and_th
     state = state_of()
     assert stream(state, 400, "7", (1.5, 1.4, 0.2)) == ["stopped"]
     (proof,) = state.proofs.values()
-    assert proof.why == "mini and llama take 1.50 s and 1.40 s, and dear 200 ms, so it would answer first"
+    assert proof.why == "mini and llama take 1.50 s and 1.40 s, but dear takes 200 ms and would answer first"
     assert stream(state, 900, "7", (0.4, 0.4, 0.2)) == ["watching", "saving"]
 
 

@@ -31,7 +31,7 @@ def test_classes_cover_every_request_and_add_up(requests: list[tuple[int, int]])
 
 @pytest.mark.parametrize(
     ("prompt", "completion", "message"),
-    [([], [], "there is none"), ([-1], [1], "counts from 0"), ([10], [99999], "give larger edges")],
+    [([], [], "at least one request"), ([-1], [1], "counts from 0"), ([10], [99999], "use larger bin edges")],
 )
 def test_lengths_that_cannot_be(prompt: list[int], completion: list[int], message: str) -> None:
     with pytest.raises(InvalidInput, match=message):

@@ -69,8 +69,8 @@ def test_one_model_is_never_dearer_than_with_melange(all_own: ServedRoutes) -> N
 def test_nothing_is_saved_beside_a_large_model_on_one_machine(all_own: ServedRoutes) -> None:
     found = forecast(all_own.at_load(2))
     text = " ".join(verdict_text(found).split())
-    assert text.startswith("It does not pay")
-    assert "dear carries the whole load on 1 x p5.4xlarge" in text
+    assert text.startswith("No savings")
+    assert "dear handles the whole load on 1 x p5.4xlarge" in text
     assert found.break_even_per_s is not None
     for factor, pays in ((0.98, False), (1, True)):
         routes = all_own.at_load(factor * found.break_even_per_s)
@@ -124,15 +124,15 @@ def test_spot_and_the_loss_of_a_machine(tmp_path: Path, promise: dict[str, Any],
     [
         # vllm-project/vllm issue 6689: this model runs on an L4 only with a shorter context
         (vllm("8b", ""), "131,072 tokens.*with --max-model-len 4096 it fits on L4; or aws/g6e.xlarge", vllm("8b")),
-        (vllm("70b"), r"131.4 GiB of weights.*aws/\S+ .* would do with gpus: \d", None),
-        (vllm("8b", SHARED, gpus=0.5), "would do with gpus: 1", vllm("8b", SHARED, gpus=1)),
+        (vllm("70b"), r"131.4 GiB of weights.*aws/\S+ .* would fit with gpus: \d", None),
+        (vllm("8b", SHARED, gpus=0.5), "would fit with gpus: 1", vllm("8b", SHARED, gpus=1)),
         (vllm("4b", gpus=0.5), "add --gpu-memory-utilization {memory_share}", vllm("4b", SHARED, gpus=0.5)),
         (vllm("4b", gpus=1.5), "above a whole card", None),
-        (vllm("4b", "--gpu-memory-utilization 90"), "above a whole card", None),
-        (vllm("4b", "--gpu-memory-utilization=0.6", gpus=0.5), "must take less", None),
+        (vllm("4b", "--gpu-memory-utilization 90"), "more than the memory of a whole GPU", None),
+        (vllm("4b", "--gpu-memory-utilization=0.6", gpus=0.5), "must use a smaller share", None),
         (vllm("4b", "-tp 2", gpus=1), "write gpus: 2", None),
-        (vllm("4b", gpus=2), "would use one", None),
-        (vllm("4b", machines="H200"), "one of the project's machines", vllm("4b", machines="L4")),
+        (vllm("4b", gpus=2), "would use only one", None),
+        (vllm("4b", machines="H200"), "one of the project's instance types", vllm("4b", machines="L4")),
         (vllm("4b", parameters=8), "such as 8B", vllm("4b", parameters="8B")),
     ],
 )

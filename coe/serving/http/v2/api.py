@@ -75,31 +75,31 @@ class V2Api:
         return self._served.now
 
     async def server(self) -> Response:
-        """The server's name, version, and extensions of the protocol."""
+        """Server metadata: name, version and protocol extensions."""
         return JSONResponse({"name": "coe", "version": coe.__version__, "extensions": ["binary_tensor_data"]})
 
     async def live(self) -> Response:
-        """200 while the router runs."""
+        """Liveness: 200 while the router is running."""
         is_alive = self._service.is_alive()
         return JSONResponse({"live": is_alive}, status_code=200 if is_alive else 400)
 
     async def ready(self) -> Response:
-        """200 while every tier can form its quorum."""
+        """Readiness: 200 if every tier can reach its quorum."""
         missing = self._service.missing()
         return JSONResponse({"ready": not missing, "missing": missing}, status_code=400 if missing else 200)
 
     async def model(self, request: Request) -> Response:
-        """Inputs and outputs of the cascade."""
+        """Model metadata: the inputs and outputs of the cascade."""
         return self._unknown(request) or JSONResponse(self._model.metadata)
 
     async def model_ready(self, request: Request) -> Response:
-        """200 while every tier of the cascade can form its quorum."""
+        """Model readiness: 200 if every tier of the cascade can reach its quorum."""
         missing = self._service.missing()
         body = {"name": self._model.name, "ready": not missing, "missing": missing}
         return self._unknown(request) or JSONResponse(body, status_code=400 if missing else 200)
 
     async def infer(self, request: Request) -> Response:
-        """Answer the items of one tensor."""
+        """Run inference on the items in the input tensors."""
         return self._unknown(request) or await self._inferred(request)
 
     def fast_route(self, path: str) -> Handler | None:
@@ -125,7 +125,7 @@ class V2Api:
 
 
 class V2Refusal(protocol.JsonObject):
-    """The protocol's text, and every mistake by field."""
+    """The protocol's error message, with the validation errors by field."""
 
     error: str
     errors: list[protocol.FieldError] = Field(default_factory=list)
@@ -138,14 +138,14 @@ class V2Live(protocol.JsonObject):
 
 
 class V2Ready(protocol.JsonObject):
-    """The readiness of the service: ready where every tier can form its quorum."""
+    """Readiness of the service: ready if every tier can reach its quorum."""
 
     ready: bool
     missing: list[str]
 
 
 class V2ModelReady(V2Ready):
-    """The readiness of the cascade: ready where every tier can form its quorum."""
+    """Readiness of the cascade: ready if every tier can reach its quorum."""
 
     name: str
 
@@ -177,13 +177,13 @@ class V2Model(protocol.JsonObject):
 
 
 class V2OutputParameters(protocol.JsonObject):
-    """Parameters of an output that follows the JSON in binary."""
+    """Parameters of an output that is sent as binary data after the JSON."""
 
     binary_data_size: int
 
 
 class V2Output(protocol.JsonObject):
-    """One output, an element per item; `data` is absent where it follows in binary."""
+    """An output tensor with one element per item. `data` is absent if the output is sent as binary data."""
 
     name: str
     datatype: str
@@ -205,18 +205,18 @@ def mount(api: FastAPI, service: Service) -> V2Api:
     """Add the routes and their part of the OpenAPI document."""
     own = V2Api(service, FreshIds())
     mistake: protocol.Responses = {
-        400: {"model": V2Refusal, "description": "A mistake in the request"},
-        404: {"model": protocol.Failure, "description": "Another model or version than the one served"},
+        400: {"model": V2Refusal, "description": "Invalid request"},
+        404: {"model": protocol.Failure, "description": "Unknown model or version"},
     }
     inference: protocol.Responses = {
         **mistake,
         200: {"content": {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}},
-        408: {"model": V2Refusal, "description": "The body did not come to its end"},
-        413: {"model": V2Refusal, "description": "Too many bytes or items"},
-        415: {"model": V2Refusal, "description": "A compressed body"},
+        408: {"model": V2Refusal, "description": "Timed out reading the request body"},
+        413: {"model": V2Refusal, "description": "Request body too large, or too many items"},
+        415: {"model": V2Refusal, "description": "Compressed bodies are not supported"},
         503: {
             "model": protocol.Failure,
-            "description": "Overloaded, or not every item answered",
+            "description": "Overloaded, or some items were not answered",
             "headers": protocol.RETRY_AFTER,
         },
     }
@@ -226,10 +226,10 @@ def mount(api: FastAPI, service: Service) -> V2Api:
     framing = [protocol.header(binary.HEADER, {"type": "integer", "minimum": 1})]
     timeout = [protocol.header("X-Request-Timeout-Ms", protocol.TIMEOUT_MS)]
     down: protocol.Responses = {400: {"model": V2Live, "description": "The queues have stopped"}}
-    unready: protocol.Responses = {400: {"model": V2Ready, "description": "A tier cannot form its quorum"}}
+    unready: protocol.Responses = {400: {"model": V2Ready, "description": "A tier cannot reach its quorum"}}
     not_ready: protocol.Responses = {
         **mistake,
-        400: {"model": V2ModelReady, "description": "A tier cannot form its quorum"},
+        400: {"model": V2ModelReady, "description": "A tier cannot reach its quorum"},
     }
     api.add_api_route("/v2", own.server, response_model=V2Server)
     api.add_api_route("/v2/health/live", own.live, response_model=V2Live, responses=down)

@@ -19,7 +19,7 @@ def split(body: bytes, header: str | None) -> tuple[bytes, bytes]:
         return body, b""
     is_count = header.isascii() and header.isdigit() and len(header) <= 19
     if not is_count or not 0 < int(header) <= len(body):
-        raise refused(HEADER, f"must be a number of bytes from 1 to the body's {len(body)}", header[:40])
+        raise refused(HEADER, f"must be a byte count from 1 to the body length, {len(body)}", header[:40])
     return body[: int(header)], body[int(header) :]
 
 
@@ -31,7 +31,7 @@ def numbers(where: str, data: bytes, datatype: str, count: int) -> np.ndarray:
         found = np.empty(0)
     if len(found) != count:
         size = len(tensor_bytes.encoded([0], datatype))
-        raise refused(where, f"must hold {count} {datatype} values in {size * count} bytes", f"{len(data)} bytes")
+        raise refused(where, f"must contain {count} {datatype} values in {size * count} bytes", f"{len(data)} bytes")
     return found
 
 
@@ -40,7 +40,7 @@ def texts(where: str, data: bytes) -> list[str]:
     try:
         return [element.decode() for element in elements(where, data)]
     except UnicodeDecodeError as error:
-        raise refused(where, "must hold texts in UTF-8", str(error)) from None
+        raise refused(where, "must contain UTF-8 strings", str(error)) from None
 
 
 def elements(where: str, data: bytes) -> list[bytes]:
@@ -48,4 +48,4 @@ def elements(where: str, data: bytes) -> list[bytes]:
     try:
         return tensor_bytes.elements(data)
     except ValueError:
-        raise refused(where, "must hold each element's length in four bytes and then as many bytes") from None
+        raise refused(where, "must prefix each element with its length in four bytes") from None

@@ -39,7 +39,7 @@ def rows_of(
     for number, (tensor, part) in enumerate(zip(tensors, parts, strict=True)):
         where, name = f"inputs[{number}]", tensor["name"]
         if not isinstance(name, str) or name in columns:
-            raise refused(f"{where}.name", "must be the name of a column, once", shown(name))
+            raise refused(f"{where}.name", "must be a unique column name", shown(name))
         rows = _rows(f"{where}.shape", tensor["shape"], max_items)
         columns[name] = _values(where, tensor, part, rows)
         if rows != len(next(iter(columns.values()))):
@@ -61,17 +61,17 @@ def _parts(tensors: list[dict[str, Any]], binary: bytes, is_framed: bool) -> Ite
         if not is_framed:
             raise refused(field, f"needs the header {v2_binary.HEADER}")
         if type(size) is not int or not 0 <= size <= len(binary) - at:
-            raise refused(field, f"must be among the {len(binary) - at} bytes that follow", shown(size))
+            raise refused(field, f"must not exceed the remaining {len(binary) - at} bytes", shown(size))
         yield binary[at : at + size]
         at += size
     if at != len(binary):
-        raise refused("body", "must end where its tensors end", f"{len(binary) - at} bytes more")
+        raise refused("body", "must end where its tensors end", f"{len(binary) - at} extra bytes")
 
 
 def _rows(where: str, shape: Any, max_items: int) -> int:
     is_column = isinstance(shape, list) and len(shape) in (1, 2) and all(type(n) is int for n in shape)
     if not is_column or shape[0] < 1 or shape[1:] not in ([], [1]):
-        raise refused(where, "must be [rows, 1], at least one row", shown(shape))
+        raise refused(where, "must be [rows, 1] with at least one row", shown(shape))
     check_count(where, shape[0], max_items)
     return int(shape[0])
 
@@ -91,11 +91,11 @@ def _values(where: str, tensor: dict[str, Any], part: bytes | None, rows: int) -
         data = data.tolist() if isinstance(data, np.ndarray) else data
     if not isinstance(data, list) or len(data) != rows:
         found = f"{len(data)} values" if isinstance(data, list) else type(data).__name__
-        raise refused(f"{where}.data", f"must hold a value for each of {rows} rows", found)
+        raise refused(f"{where}.data", f"must contain a value for each of {rows} rows", found)
     cells = [cell[0] if isinstance(cell, list) and len(cell) == 1 else cell for cell in data]
     if (tensor.get("parameters") or {}).get("content_type") != ENCODED:
         return cells
     try:
         return [parsed_json(cell) for cell in cells]
     except (InvalidInput, TypeError):
-        raise InvalidInput(Problem(f"{where}.data", f"must hold texts of JSON, as {ENCODED} says")) from None
+        raise InvalidInput(Problem(f"{where}.data", f"must contain JSON strings, as declared by {ENCODED}")) from None

@@ -135,8 +135,8 @@ class V2Rpc:
         except Failed:
             raise
         except Exception:
-            log.exception("a fault while answering %s", method)
-            raise Failed(500, "a fault in the service; its log says more") from None
+            log.exception("internal error in %s", method)
+            raise Failed(500, "internal error; see the service log") from None
 
     def _told(self, method: str, request: Message) -> Message:
         """Information about the service and its model."""
@@ -217,7 +217,7 @@ def _tensor(tensor: Message, are_files: bool) -> dict[str, Any]:
         kind = CONTENTS.get(tensor.datatype, "fp32_contents")
         for field, _ in tensor.contents.ListFields():
             if field.name != kind:
-                raise refused("inputs[0].contents", f"may only have the {kind}", field.name)
+                raise refused("inputs[0].contents", f"may only use the field {kind}", field.name)
         values = getattr(tensor.contents, kind)
         if tensor.datatype == "BYTES":
             found["data"] = list(values) if are_files else _decoded(values)
@@ -232,7 +232,7 @@ def _decoded(values: Iterable[bytes]) -> list[str]:
     try:
         return [value.decode() for value in values]
     except UnicodeDecodeError as error:
-        raise refused("inputs[0].contents", "must hold texts in UTF-8", str(error)) from None
+        raise refused("inputs[0].contents", "must contain UTF-8 strings", str(error)) from None
 
 
 def _raw(request: Message, are_files: bool) -> list[np.ndarray | list[str] | list[bytes]]:
@@ -240,7 +240,9 @@ def _raw(request: Message, are_files: bool) -> list[np.ndarray | list[str] | lis
     raws, inputs = request.raw_input_contents, request.inputs
     if len(raws) != len(inputs) or any(tensor.HasField("contents") for tensor in inputs):
         found = f"{len(raws)} for {len(inputs)} inputs"
-        raise refused("raw_input_contents", "must hold the bytes of every input, which then have no contents", found)
+        raise refused(
+            "raw_input_contents", "must contain the bytes of every input, and the inputs must not have contents", found
+        )
     return [
         _raw_values(f"raw_input_contents[{number}]", raw, tensor.datatype, are_files)
         for number, (raw, tensor) in enumerate(zip(raws, inputs, strict=True))

@@ -182,7 +182,7 @@ def understood(
     all_binary = _flag("parameters.binary_data_output", parameters.get("binary_data_output", False))
     priority = parameters.get("priority", 0)
     if type(priority) is not int or priority < 0:
-        raise refused("parameters.priority", "must be a whole number from 0", shown(priority))
+        raise refused("parameters.priority", "must be a non-negative integer", shown(priority))
     batch = _batch(data["inputs"], binary, is_framed, model, max_items)
     names = [next(fresh_ids) for _ in batch] if request_id is None else _ids(request_id, len(batch))
     return Inference(
@@ -217,13 +217,13 @@ def _batch(
         return _of_columns(inputs, binary, is_framed, model.records, max_items)
     if not isinstance(inputs, list) or len(inputs) != 1:
         found = f"{len(inputs)} tensors" if isinstance(inputs, list) else type(inputs).__name__
-        raise refused("inputs", f"must be a list of the one tensor '{INPUT}'", found)
+        raise refused("inputs", f"must be a list with the single tensor '{INPUT}'", found)
     where = "inputs[0]"
     tensor = TENSOR.check(where, inputs[0])
     if not isinstance(tensor["name"], str):
         raise refused(f"{where}.name", "must be a string", shown(tensor["name"]))
     if tensor["datatype"] not in model.datatypes:
-        others = "" if model.takes_bytes else ", or another type of numbers"
+        others = "" if model.takes_bytes else " or another numeric type"
         raise refused(f"{where}.datatype", f"must be {model.datatypes[0]}{others}", shown(tensor["datatype"]))
     shape = _shape(f"{where}.shape", tensor["shape"], model, max_items)
     content_types = (*CONTENT_TYPES, ENCODED) if model.is_picture else CONTENT_TYPES
@@ -264,7 +264,7 @@ def _shape(where: str, shape: Any, model: ServedModel, max_items: int) -> tuple[
         shape[1:] == expected[1:] or (model.takes_bytes and len(shape) == 1)
     )  # many write texts as [items]
     if not fits or not shape or shape[0] < 1:
-        raise refused(where, f"must be {expected}, at least one item", shown(shape))
+        raise refused(where, f"must be {expected} with at least one item", shown(shape))
     check_count(where, shape[0], max_items)
     return tuple(shape)
 
@@ -273,7 +273,7 @@ def _bytes_items(where: str, data: Any, count: int, model: ServedModel) -> list[
     """The texts or pictures of `data`, flat or nested as the shape."""
     if not isinstance(data, list) or len(data) != count:
         found = f"{len(data)} values" if isinstance(data, list) else type(data).__name__
-        raise refused(f"{where}.data", f"must hold values for shape [{count}, 1], flat or nested", found)
+        raise refused(f"{where}.data", f"must contain values for shape [{count}, 1], flat or nested", found)
     item = PictureReader().item if model.is_picture else text_item
     return [item(f"{where}.data[{row}]", value) for row, value in enumerate(data)]
 
@@ -284,9 +284,9 @@ def _binary_field(where: str, tensor: dict[str, Any], size: Any, binary: bytes, 
     if not is_framed:
         raise refused(field, f"needs the header {v2_binary.HEADER}")
     if "data" in tensor:
-        raise refused(f"{where}.data", "must not stand beside binary_data_size")
+        raise refused(f"{where}.data", "must not be combined with binary_data_size")
     if type(size) is not int or size != len(binary):
-        raise refused(field, f"must be the {len(binary)} bytes that follow the JSON", shown(size))
+        raise refused(field, f"must equal the {len(binary)} bytes that follow the JSON", shown(size))
     return field
 
 
@@ -295,7 +295,7 @@ def _json_data(where: str, tensor: dict[str, Any], binary: bytes) -> Any:
     if "data" not in tensor:
         raise refused(where, "must have the key 'data', or the parameter 'binary_data_size' with binary data")
     if binary:
-        raise refused("body", "must end where the JSON ends, as no tensor is binary", f"{len(binary)} bytes more")
+        raise refused("body", "must end after the JSON, because no tensor is binary", f"{len(binary)} extra bytes")
     return tensor["data"]
 
 
@@ -303,7 +303,7 @@ def _json_values(where: str, data: Any, shape: tuple[int, ...]) -> np.ndarray:
     """float32 from `data`, flat or nested as the shape."""
     array = numbers(f"{where}.data", data)
     if array.shape not in (shape, (math.prod(shape),)):
-        raise refused(f"{where}.data", f"must hold values for shape {list(shape)}, flat or nested", str(array.shape))
+        raise refused(f"{where}.data", f"must contain values for shape {list(shape)}, flat or nested", str(array.shape))
     return array
 
 
@@ -311,7 +311,7 @@ def _timeout_s(timeout: Any) -> float:
     if timeout is None:
         return math.inf
     if type(timeout) is not int or not 0 < timeout < 2**63:
-        raise refused("parameters.timeout", "must be a positive whole number of microseconds", shown(timeout))
+        raise refused("parameters.timeout", "must be a positive integer, in microseconds", shown(timeout))
     return timeout / 1e6
 
 
@@ -329,7 +329,7 @@ def _wanted(outputs: Any, all_binary: bool) -> dict[str, bool]:
         if not isinstance(name, str) or name not in (*OUTPUTS, PROBABILITIES):
             raise refused(f"{where}.name", f"must be one of {', '.join((*OUTPUTS, PROBABILITIES))}", shown(name))
         if name in wanted:
-            raise refused(f"{where}.name", "must be named once", shown(name))
+            raise refused(f"{where}.name", "must be unique", shown(name))
         parameters = _parameters(OUTPUT_PARAMETERS, f"{where}.parameters", entry)
         wanted[name] = _flag(f"{where}.parameters.binary_data", parameters.get("binary_data", all_binary))
     return wanted
@@ -344,10 +344,10 @@ def _flag(where: str, value: Any) -> bool:
 def request_schema(model: ServedModel, max_items: int) -> JsonSchema:
     """JSON schema of a request; `data` has as many values as `shape` says, flat or nested."""
     most, tensors = 1 + len(model.item_shape), len(model.inputs)
-    name: JsonSchema = {"const": INPUT, "description": "Any other name will do."}
-    datatype: JsonSchema = {"const": model.datatypes[0], "description": "Numbers may be of any type."}
+    name: JsonSchema = {"const": INPUT, "description": "Any other name is also accepted."}
+    datatype: JsonSchema = {"const": model.datatypes[0], "description": "Any numeric type is accepted."}
     if model.records is not None:
-        name = {"enum": [column["name"] for column in model.inputs], "description": "Each column once."}
+        name = {"enum": [column["name"] for column in model.inputs], "description": "One tensor per column."}
         datatype = {"enum": sorted({column["datatype"] for column in model.inputs})}
     shape: JsonSchema = {
         "type": "array",
@@ -367,7 +367,10 @@ def request_schema(model: ServedModel, max_items: int) -> JsonSchema:
             "parameters": TENSOR_PARAMETERS.schema(
                 {"binary_data_size": {"type": "integer", "minimum": 1}, "content_type": content_type}
             ),
-            "data": {"type": "array", "description": "Values, flat in row-major order or nested as the shape."},
+            "data": {
+                "type": "array",
+                "description": "Values, either flat in row-major order or nested according to the shape.",
+            },
         }
     )
     output_parameters = OUTPUT_PARAMETERS.schema({"binary_data": {"type": "boolean"}, "content_type": content_type})
@@ -426,13 +429,13 @@ def inference_body(
 
 def unknown(model: ServedModel, name: str, version: str) -> str:
     """The error message for a request for another model or version."""
-    return f"only model {model.name}, version {model.version}, is served here; asked for {name}, version {version}"
+    return f"only model {model.name}, version {model.version}, is served here; got {name}, version {version}"
 
 
 def unanswered(answers: Sequence[object]) -> str:
     """The error message for a request with an item that got no answer."""
     rows = [str(row) for row, a in enumerate(answers) if not isinstance(a, Answer)]
-    return f"no member answered {len(rows)} of {len(answers)} items: rows {', '.join(rows)}"
+    return f"{len(rows)} of {len(answers)} items were not answered by any model: rows {', '.join(rows)}"
 
 
 def v2_error_body(error: InvalidInput) -> dict[str, Any]:

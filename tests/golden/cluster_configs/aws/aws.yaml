@@ -1,14 +1,14 @@
-# Written by coe from plan 88025effd28d (example): a cluster for Ray's launcher, ray up
-# Rents 1 x m7i.xlarge, 1 x g4dn.xlarge, 2 x g5.xlarge: $2.740 per hour, without disks and traffic.
+# Written by coe from plan 88025effd28d (example): Ray cluster launcher config for ray up
+# Rents 1 x m7i.xlarge, 1 x g4dn.xlarge, 2 x g5.xlarge: $2.740 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Use it in its own folder, which is copied to every node:
-#   ray get-auth-token --generate > /dev/null    # once: the token without which nobody runs code there
+# Run these commands in this folder, which is copied to every node:
+#   ray get-auth-token --generate > /dev/null    # once: creates the token required to run code on the cluster
 #   aws cloudformation deploy --region us-east-1 --stack-name example --template-file aws-access.yaml \
-#     --capabilities CAPABILITY_IAM --parameter-overrides From=ADDRESS/32    # once: network and rights; SSH is open to your ADDRESS alone
+#     --capabilities CAPABILITY_IAM --parameter-overrides From=ADDRESS/32    # once: network and permissions; only ADDRESS can use SSH
 #   ray up aws.yaml
 #   ray exec aws.yaml 'serve deploy /home/ray/deploy/serve.yaml'
 #   ray exec aws.yaml 'serve status'
-#   ray attach aws.yaml -p 8000    # while it is open, the service is at 127.0.0.1:8000
+#   ray attach aws.yaml -p 8000    # while attached, the service is at 127.0.0.1:8000
 #   ray down aws.yaml
 cluster_name: example
 max_workers: 3

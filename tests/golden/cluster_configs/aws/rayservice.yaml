@@ -1,11 +1,11 @@
 # Written by coe from plan 88025effd28d (example): a RayService for KubeRay 1.5.1 or newer
-# Rents 1 x m7i.xlarge, 1 x g4dn.xlarge, 2 x g5.xlarge: $2.740 per hour, without disks and traffic.
+# Rents 1 x m7i.xlarge, 1 x g4dn.xlarge, 2 x g5.xlarge: $2.740 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Use it with this, which also makes the Secret example-tokens and a budget for disruptions:
+# Deploy it with this command, which also creates the Secret example-tokens and a disruption budget:
 #   kubectl apply -k .
-# Ray runs code only for those who have the token that KubeRay makes, in a Secret with the name of the Ray cluster.
-# Node pools must hold the nodes above; one pod fills one node.
-# Nodes with GPUs need NVIDIA's driver 580 or newer, and its device plugin.
+# Running code on the cluster requires the token that KubeRay stores in a Secret named after the Ray cluster.
+# Your node pools must provide the nodes above. Each pod fills one node.
+# GPU nodes need NVIDIA driver 580 or newer and the NVIDIA device plugin.
 apiVersion: ray.io/v1
 kind: RayService
 metadata:

@@ -1,14 +1,14 @@
-# Written by coe from plan 88025effd28d (example): the service, for serve run and serve deploy
+# Written by coe from plan 88025effd28d (example): Ray Serve config for serve run and serve deploy
 # middle + other + small, then large: $2.740 per hour at 100 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Plan: 88025effd28d3c22d11c309885f9646b164d7ed64423bce49443a612b57f6959
 # Run it with: serve run serve.yaml
-# That ends every application on the cluster that came with another file, whoever deployed it; `coe up` ends none.
-# The cluster needs these nodes, known by their GPUs and CPUs, or by the label coe.dev/node-type=<node type>:
+# This stops all applications deployed from another config file, including other users'. `coe up` does not.
+# The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
 #   1 x m7i.xlarge
 #   1 x g4dn.xlarge
 #   2 x g5.xlarge
-# For the planned throughput, set these in the environment of every node before Ray starts:
+# To reach the planned throughput, set these environment variables on every node before Ray starts:
 #   RAY_SERVE_THROUGHPUT_OPTIMIZED=1
 #   RAY_SERVE_ENABLE_HA_PROXY=1
 #   RAY_SERVE_REPLICA_GRPC_MAX_MESSAGE_LENGTH=536870912

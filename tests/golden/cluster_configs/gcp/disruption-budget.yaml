@@ -1,4 +1,4 @@
-# Written by coe from plan 95f0cc8869ea (example): Kubernetes drains one node at a time
+# Written by coe from plan 95f0cc8869ea (example): disruption budget that lets Kubernetes drain one node at a time
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# Written by coe from plan 95f0cc8869ea (example): the network and the rights of its machines
+# Written by coe from plan 95f0cc8869ea (example): network and permissions for the cluster's nodes
 set -eu
 project=$1 from=$2
 run() { gcloud --quiet --project="$project" "$@"; }

@@ -1,4 +1,4 @@
-# Written by coe from plan 95f0cc8869ea (example): kubectl apply -k . takes it
+# Written by coe from plan 95f0cc8869ea (example): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
