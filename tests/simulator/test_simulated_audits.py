@@ -159,7 +159,7 @@ def test_drift_closes_gates_as_in_the_service() -> None:
     told = [what for _, what in run.events]
     assert told == [
         "drift detected",
-        "tier 1 passes on everything (its 3 voters cannot be asked for more than 3 votes)",
+        "tier 1 escalates all queries (its 3 models cannot give more than 3 votes)",
     ]
     at_s = run.events[0][0]
     assert figures(run).strictness == 1

@@ -156,7 +156,7 @@ def test_a_checkpoint_without_its_tokenizer_is_refused_until_the_remedy_has_run(
     copied(folder, "text", above / "checkpoint-5", "tokenizer", "vocab")
     with pytest.raises(InvalidInput, match="has no tokenizer; copy it from the parent folder: cp ") as refused:
         answers(above, "checkpoint-5", TEXTS, (1,))
-    subprocess.run(str(refused.value).partition("above: ")[2], shell=True, check=True)
+    subprocess.run(str(refused.value).partition("parent folder: ")[2], shell=True, check=True)
     assert answers(above, "checkpoint-5", TEXTS, (1,)) == pytest.approx(answers(folder, "text", TEXTS, (1,)))
 
 
