@@ -1,9 +1,9 @@
-# Written by coe from plan ec9f8e1c64c1 (digits): the network and the rights of its machines
+# Written by coe from plan ef6c71ebac1b (digits): network and permissions for the cluster's nodes
 Parameters:
   From:
     Type: String
     AllowedPattern: '[0-9.]+/[0-9]+'
-    Description: 'Who may use SSH: 203.0.113.7/32'
+    Description: CIDR allowed to use SSH, such as 203.0.113.7/32
   Image:
     Type: AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>
     Default: /aws/service/deeplearning/ami/x86_64/base-oss-nvidia-driver-gpu-ubuntu-22.04/latest/ami-id

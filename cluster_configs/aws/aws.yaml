@@ -1,14 +1,14 @@
-# Written by coe from plan ec9f8e1c64c1 (digits): a cluster for Ray's launcher, ray up
-# Rents 1 x g4dn.xlarge, 1 x g6.xlarge, 1 x c6a.large: $1.407 per hour, without disks and traffic.
+# Written by coe from plan ef6c71ebac1b (digits): Ray cluster launcher config for ray up
+# Rents 1 x g4dn.xlarge, 1 x g6.xlarge, 1 x c6a.large: $1.407 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Use it in its own folder, which is copied to every node:
-#   ray get-auth-token --generate > /dev/null    # once: the token without which nobody runs code there
+# Run these commands in this folder, which is copied to every node:
+#   ray get-auth-token --generate > /dev/null    # once: creates the token required to run code on the cluster
 #   aws cloudformation deploy --region us-east-1 --stack-name digits --template-file aws-access.yaml \
-#     --capabilities CAPABILITY_IAM --parameter-overrides From=ADDRESS/32    # once: network and rights; SSH is open to your ADDRESS alone
+#     --capabilities CAPABILITY_IAM --parameter-overrides From=ADDRESS/32    # once: network and permissions; only ADDRESS can use SSH
 #   ray up aws.yaml
 #   ray exec aws.yaml 'serve deploy /home/ray/deploy/serve.yaml'
 #   ray exec aws.yaml 'serve status'
-#   ray attach aws.yaml -p 8000    # while it is open, the service is at 127.0.0.1:8000
+#   ray attach aws.yaml -p 8000    # while attached, the service is at 127.0.0.1:8000
 #   ray down aws.yaml
 cluster_name: digits
 max_workers: 2

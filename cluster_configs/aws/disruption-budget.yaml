@@ -1,4 +1,4 @@
-# Written by coe from plan ec9f8e1c64c1 (digits): Kubernetes drains one node at a time
+# Written by coe from plan ef6c71ebac1b (digits): disruption budget that lets Kubernetes drain one node at a time
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

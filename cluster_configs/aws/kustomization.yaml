@@ -1,4 +1,4 @@
-# Written by coe from plan ec9f8e1c64c1 (digits): kubectl apply -k . takes it
+# Written by coe from plan ef6c71ebac1b (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

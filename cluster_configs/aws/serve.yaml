@@ -1,23 +1,23 @@
-# Written by coe from plan ec9f8e1c64c1 (digits): the service, for serve run and serve deploy
+# Written by coe from plan ef6c71ebac1b (digits): Ray Serve config for serve run and serve deploy
 # conv + recurrent + dense, then large: $1.407 per hour at 50 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: ec9f8e1c64c188eda7297e4b0a4c41791afbc4b70c919b2c21136de66d4c25df
+# Plan: ef6c71ebac1bdc87100000bd7ac0f48490c84e095d578a4c5cb16c4ca212c30d
 # Run it with: serve run serve.yaml
-# That ends every application on the cluster that came with another file, whoever deployed it; `coe up` ends none.
-# The cluster needs these nodes, known by their GPUs and CPUs, or by the label coe.dev/node-type=<node type>:
+# This stops all applications deployed from another config file, including other users'. `coe up` does not.
+# The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
 #   1 x g4dn.xlarge
 #   1 x g6.xlarge
 #   1 x c6a.large
-# For the planned throughput, set these in the environment of every node before Ray starts:
+# To reach the planned throughput, set these environment variables on every node before Ray starts:
 #   RAY_SERVE_THROUGHPUT_OPTIMIZED=1
 #   RAY_SERVE_ENABLE_HA_PROXY=1
 #   RAY_SERVE_REPLICA_GRPC_MAX_MESSAGE_LENGTH=536870912
 #   RAY_SERVE_USE_PACK_SCHEDULING_STRATEGY=1
 #   RAY_SERVE_HAPROXY_RETRY_ON='conn-failure empty-response'
 #   RAY_SERVE_HAPROXY_TIMEOUT_CLIENT_S=30
-# It runs on clusters of `ray start`, `ray up` and KubeRay that have coe installed on every node.
-# The head needs this folder: at args.folder, at /home/ray/deploy, or where `serve run` is started.
-# Routers on other nodes need tokens.yaml at the same path as the head.
+# This file works on `ray start`, `ray up` and KubeRay clusters that have coe installed on every node.
+# The head node needs this folder at args.folder, at /home/ray/deploy, or in the working directory of `serve run`.
+# Routers on other nodes need tokens.yaml at the same path as on the head node.
 proxy_location: HeadOnly
 http_options:
   host: 127.0.0.1
@@ -59,21 +59,21 @@ applications:
           delta: 0.05
           level: 0.034999999999999996
           items: 640
-          losses: 6
+          losses: 5
           gains: 1
-          upper_bound: 0.01754902892063508
+          upper_bound: 0.015414208184992405
           method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
           split: certification
-          data_fingerprint: cdca7ccccb41908de8a198923619c90cbe594266b52f85d844a3202fedced009
+          data_fingerprint: 28d04977ca19c579b14009d8039a183d4fc083c15634ec9d0317f68d17de3a4d
           cascade_fingerprint: b5a2f33b15db4e22486d815a39deac699a3e19998b99c0be1239a441ab315b8b
           looks:
             kind: looks
             version: 1
-            questions: [a5b41a967654fa78]
+            questions: [5f8296495e86ff31]
         compared:
           reference: large
           accuracy: 0.984375
-          reference_accuracy: 0.9921875
+          reference_accuracy: 0.990625
           answered_early: 0.8625
           cost_per_1k: 1.074444094215969e-05
           reference_cost_per_1k: 4.665814814814814e-05
@@ -109,10 +109,10 @@ applications:
           dense: 1.0
           large: 0.1375
       scales:
-      - slope: 2.430449797500156
-        shifts: [0.5547951538562242, 0.8454820168154448, 0.15568194979030853, -0.27421617750357224, -0.5496169422859417,
-          0.62727413570273, -0.3652621995246001, -0.14451895895535827, -0.5104294112430953, -0.33918956665214034]
-      - slope: 2.148464301262666
+      - slope: 2.430450044781798
+        shifts: [0.5547948675836405, 0.8454820082905927, 0.15568134374943496, -0.2742163918856806, -0.5496167908679831,
+          0.6272734325091657, -0.3652613337918198, -0.14451876556431772, -0.5104293112387484, -0.3391890587842832]
+      - slope: 2.1524025454836426
         shifts: []
       pool:
         kind: pool
@@ -128,28 +128,28 @@ applications:
           weights: conv.safetensors
           options: {}
           description: ''
-          sha256: 71b9ce6e8acf38b2618d83ba653ce27597f616195ac7616f041be51289300f63
+          sha256: 083fea8106e1b98c6ea86c70f5ce29f7e3ff5f13e343941161dfe7cb39df8b08
         - name: recurrent
           runner: torch
           model: models:recurrent
           weights: recurrent.safetensors
           options: {}
           description: ''
-          sha256: f6d625aa7768e386251bda42021449be1bd5b48faa0442e95e8b079cc931280b
+          sha256: f8f5f9f7409ca8fccce859453e6c18442d1b40a982c4790d9378de5101cf3126
         - name: dense
           runner: torch
           model: models:dense
           weights: dense.safetensors
           options: {}
           description: ''
-          sha256: eafd68a9b1adbf29aa114b712593fc66e839924ae5e9b6d8fe489223cbd83059
+          sha256: 90e0705f862ada5d5e769d1509a94731f02340d1bfec7575c41719cdd2ecfa35
         - name: large
           runner: torch
           model: models:large
           weights: large.safetensors
           options: {}
           description: ''
-          sha256: ac335e1b4a674bc4c1e2a0bc9fa14f5edbd14e0f4e5560fc25070c3c0bfd4740
+          sha256: 80a76b5c4cda4340cd4182024eeb4332de7073aea5d5e2c265fd39e0b49edb50
       placements:
       - member: conv
         node_type: g4dn.xlarge
@@ -310,21 +310,21 @@ applications:
         bound_usd_per_hour: 1.4073
         candidates: 1
         message: 'Only what `placement` allows was considered. A SINGLE MODEL IS CHEAPER at this load: large, $0.603
-          per hour rented ($0.044 used).'
+          per hour (usage cost $0.044).'
       baseline:
         member: large
         node_type: g4dn.xlarge
         nodes: 1
-        accuracy: 0.9921875
+        accuracy: 0.990625
         cost:
           usd_per_hour_usage: 0.04449959999999999
           usd_per_hour_allocation: 0.6025
           usd_per_1k_usage: 0.00024722
           usd_per_1k_allocation: 0.0033472222222222224
-          usd_per_1k_correct_usage: 0.0002491666141732283
-          usd_per_1k_correct_allocation: 0.0033735783027121612
-        note: large alone costs $0.603 per hour rented, $0.044 used. The cascade costs 133.6% MORE rented and costs
-          209.4% MORE used.
+          usd_per_1k_correct_usage: 0.00024955962145110406
+          usd_per_1k_correct_allocation: 0.0033788994041359975
+        note: large alone costs $0.603 per hour (usage cost $0.044). By allocation cost, the cascade costs 133.6%
+          MORE; by usage cost, it costs 209.4% MORE.
       python_path: ''
       rejected: []
       sensitivities: []
@@ -385,13 +385,13 @@ applications:
           as 50 such cores and 2 ms per call (2026-12-26)
         large@g6.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one L4 counts
           as 93.6 such cores and 2 ms per call (2026-12-26)
-      simulated: 'simulated, the plan keeps its latency promise of 0.7 s: 0.0402 s at worst, the busiest deployment
-        34% busy'
+      simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0402 s at worst, with the busiest deployment
+        at 34% utilization'
       inputs:
         models: a5f5ed64d0437039b0cbca9fa078ae91d175282264593d74633b2fdc6cee0bf0
-        cascades: cfa62163db899db7bbc10116c27958ff539018cbc0a1fa49446c670044b523b4
-        profiles.yaml: 41406e44716a24cbd6ea5fd0563d41936c69346df8e7fc355b1a7d56d71d5605
-        predictions.npz: 73f088bda07738c4306a9f2955698a8f9c043510081c1bab8883690091a1265b
+        cascades: 3ac30dcec2ea088fb5210a87e2337824b7326b394e883cb4c872fe8e7dbc5d58
+        profiles.yaml: 741405c705200379b1fbcbf50b55c96cdb94e1d2e11a46ee4034feb0ea78f17a
+        predictions.npz: 5b96bfdfb6aaa66b91af5b5983c224d4d5186bd288ea1d0d5d5208ee50f21e8d
         prices: 763f57a88f5f5b36cd82a567cddf20c7a4e6dd492ae0880497a7b03707271d89
         promise: 9fe9dd1beb098acf2c6206007017dfee4b61f0912eae79d7661b8864807240da
         placement: 143e4b41daf7bde913c25748b39d07b58fe9d38b2058f764a914f1aa0b5fe38a

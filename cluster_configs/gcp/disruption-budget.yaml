@@ -1,4 +1,4 @@
-# Written by coe from plan 93c985cd8b84 (digits): Kubernetes drains one node at a time
+# Written by coe from plan e2a2ffbb23cb (digits): disruption budget that lets Kubernetes drain one node at a time
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

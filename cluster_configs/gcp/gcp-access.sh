@@ -1,4 +1,4 @@
-# Written by coe from plan 93c985cd8b84 (digits): the network and the rights of its machines
+# Written by coe from plan e2a2ffbb23cb (digits): network and permissions for the cluster's nodes
 set -eu
 project=$1 from=$2
 run() { gcloud --quiet --project="$project" "$@"; }

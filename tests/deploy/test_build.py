@@ -91,10 +91,10 @@ def test_a_model_that_changed_after_its_certificate_is_refused_by_build_and_by_r
     loaded(found.pool, placement, str(tmp_path)).close()
 
     (tmp_path / "changing.py").write_text(source.replace("[0]", "[1]"))
-    with pytest.raises(Stale, match=f"member '{placement.member}': code or weights have changed"):
+    with pytest.raises(Stale, match=f"model '{placement.member}': its code or weights have changed"):
         serve_config(found, ledger_dir=None)
     with pytest.raises(
-        Stale, match=f"member '{placement.member}': code or weights have changed.*changing.py; put back what was"
+        Stale, match=f"model '{placement.member}': its code or weights have changed.*changing.py; restore the"
     ):
         loaded(found.pool, placement, str(tmp_path))
 

@@ -246,7 +246,7 @@ def test_a_gate_beside_the_pool_is_found_from_anywhere(tmp_path: Path, monkeypat
     monkeypatch.chdir(tmp_path)
     plan = gated(rule, python_path=str(tmp_path / "project"))
     assert gate_paths(plan) == {"one.safetensors": tmp_path / "project/one.safetensors"}
-    with pytest.raises(InvalidInput, match="gate 'one.safetensors': is not in the working directory"):
+    with pytest.raises(InvalidInput, match="gate 'one.safetensors': is neither in the working directory"):
         gate_paths(gated(rule))
 
 
@@ -255,7 +255,7 @@ def test_a_gate_that_has_changed_or_cannot_travel_is_refused(tmp_path: Path, mon
     rule = saved_gate(tmp_path, "one.safetensors", monkeypatch)
     with pytest.raises(Stale, match="must be the file whose SHA-256 starts with 0000"):
         build(gated("gate:one.safetensors#0000"), tmp_path / "out")
-    with pytest.raises(InvalidInput, match="must be named with its digest"):
+    with pytest.raises(InvalidInput, match="must be referenced with its digest"):
         build(gated("gate:one.safetensors"), tmp_path / "out")
     for name in (str(tmp_path / "one.safetensors"), "../one.safetensors", "~/one.safetensors"):
         with pytest.raises(InvalidInput, match="must be a relative path inside the working directory"):

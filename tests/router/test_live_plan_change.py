@@ -26,8 +26,8 @@ def test_thresholds_change_live_and_placements_do_not() -> None:
     assert reasons_to_redeploy(with_threshold(0.9), PLAN) == []
     bigger = planned(rate_per_s=2000.0)
     told = "; ".join(reasons_to_redeploy(bigger, PLAN))
-    assert "other replicas or shares" in told or "is not deployed" in told
-    assert "rents other nodes" in told
+    assert "a different replica count or resource share" in told or "is not deployed" in told
+    assert "rents different nodes" in told
     fewer = PLAN.pool.model_copy(update={"classes": PLAN.pool.classes[:-1]})
     assert "classes or inputs differ" in reasons_to_redeploy(PLAN.model_copy(update={"pool": fewer}), PLAN)
 

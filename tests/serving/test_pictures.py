@@ -69,7 +69,7 @@ def test_every_way_to_send_a_file_gives_its_picture(kind: str) -> None:
 def test_models_of_pixels_get_the_same_from_a_file_as_from_numbers() -> None:
     pixels = np.asarray(Image.open(io.BytesIO(file("PNG")))).transpose(2, 0, 1) / 255
     assert item(file("PNG"), (3, 8, 12)) == pytest.approx(item(in_json(pixels.tolist()), (3, 8, 12)))
-    with pytest.raises(InvalidInput, match="12 x 8 pixels, and the models take 8 x 12"):
+    with pytest.raises(InvalidInput, match="12 x 8 pixels, but the models take 8 x 12"):
         item(file("PNG"), (3, 12, 8))
 
 

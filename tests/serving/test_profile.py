@@ -96,9 +96,9 @@ def test_profiles_show_the_declared_speeds(measured: Measured) -> None:
 def test_a_broken_member_is_named(ray_session: str, test_fleet: Fleet, folder: Path) -> None:
     broken = pool(Member(name="nan", runner="callable", model="profiled_members:broken"))
     one = Prices(offers=(test_fleet.prices.offer("a100"),))
-    with pytest.raises(InvalidInput, match="member 'nan': must not return NaN") as caught:
+    with pytest.raises(InvalidInput, match="model 'nan': must not return NaN") as caught:
         profile_members(broken, folder, one, ray_session, batch_sizes=(1,), max_s=0.1, today=DAY)
-    assert caught.value.problems[0].where == "member 'nan'"
+    assert caught.value.problems[0].where == "model 'nan'"
 
 
 def test_a_cluster_without_the_node_types_is_refused(ray_session: str, test_fleet: Fleet, folder: Path) -> None:

@@ -106,8 +106,8 @@ def test_a_mistake_reaches_no_member(service: Served) -> None:
     before = service.router.asked
     for change, field, rule in (
         ({"city": 8}, "city", "must be a text"),
-        ({"is_new": None}, "is_new", "must have a value, as in all rows of the data"),
-        ({"citty": "Rome"}, "citty", "is no column of the data"),
+        ({"is_new": None}, "is_new", "must have a value, because this column has no missing values in the data"),
+        ({"citty": "Rome"}, "citty", "is not a column of the data"),
     ):
         response = httpx.post(f"{service.url}/predict", json={"items": [{"input": RECORDS[0] | change}]})
         (error,) = response.json()["errors"]

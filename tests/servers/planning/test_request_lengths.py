@@ -51,7 +51,7 @@ def test_a_workload_gets_the_lengths_of_a_trace(tmp_path: Path, capsys: pytest.C
     assert "prompt_tokens: 256" in capsys.readouterr().out
     trace.write_text("t_s,context_tokens,generated_tokens\n0,1.5,10\n")
     assert run(["import", "lengths", str(trace)]) == 2
-    assert "must be a whole number" in capsys.readouterr().err
+    assert "must be an integer" in capsys.readouterr().err
     assert run(["import", "lengths", str(trace), "--prompt-column", "context_token"]) == 2
 
 
