@@ -271,7 +271,7 @@ def test_who_gets_the_prompts_is_said_before_the_first_request(
     told = (
         "every comparable request is also sent to: mini at 127.0.0.1:9, nano at 127.0.0.1:9. If the responses differ, "
     )
-    assert f"{told}their judge: strong at judge:1." in capsys.readouterr().out
+    assert f"{told}it is also sent to the judge: strong at judge:1." in capsys.readouterr().out
 
 
 def test_the_gateways_files_are_kept_as_long_as_the_project_says(tmp_path: Path) -> None:

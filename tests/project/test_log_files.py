@@ -111,4 +111,4 @@ def test_half_of_a_batch_says_what_is_missing(
     monkeypatch.chdir(tmp_path)
     (tmp_path / "said.jsonl").write_bytes(halves()[1])
     assert run(["check", "said.jsonl"]) == 2
-    assert "name both" in capsys.readouterr().err
+    assert "pass both" in capsys.readouterr().err

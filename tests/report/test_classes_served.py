@@ -44,7 +44,7 @@ def test_without_labels_audits_tell_it_by_the_last_tier() -> None:
     ]
     report = summarise(case.plan(), records)
     assert found(report) == {"class-0": (3, 2, 3), "class-1": (1, 1, 1), "class-2": (1, 1, 1)}
-    assert "so the answer of large" in in_text([], sections(report))
+    assert "the answer of large is used as the true class" in " ".join(in_text([], sections(report)).split())
 
 
 def test_what_nobody_knows_is_called_unknown() -> None:

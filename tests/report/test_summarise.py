@@ -248,7 +248,7 @@ def test_node_time_that_the_ledger_lacks_is_billed_as_planned() -> None:
     assert result.cost("allocation").usd == pytest.approx(0.013)
     node = next(n for n in result.nodes if n.node_type == "a100-node")
     assert node.unmetered_node_hours == pytest.approx(4 / 3600)
-    assert any("40.0% of the time of a100-node is not in the ledger" in note for note in result.notes)
+    assert any("40.0% of the node time of a100-node is missing from the ledger" in note for note in result.notes)
 
 
 def test_more_nodes_than_planned_are_billed_and_noted() -> None:
