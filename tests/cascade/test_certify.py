@@ -159,7 +159,7 @@ def test_a_calibration_split_of_one_class_is_refused() -> None:
 
 def test_an_empty_split_is_refused() -> None:
     table = factories.table()
-    with pytest.raises(InvalidInput, match="'calibration' has no items; splits there"):
+    with pytest.raises(InvalidInput, match="'calibration' has no items; available splits"):
         calibrate(factories.cascade(), table.rows(table.splits != "calibration"), "large", EPSILON, DELTA, "loss")
 
 
