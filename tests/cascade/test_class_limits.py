@@ -51,7 +51,7 @@ def test_the_search_finds_a_cascade_that_keeps_the_limit_of_a_class() -> None:
     (fraud,) = certificate.classes
     assert fraud.upper_bound is not None
     assert fraud.upper_bound <= 0.05
-    assert "and finds at most 5 points less of 'fraud', with 95% confidence" in str(certificate)
+    assert "and recall of 'fraud' at most 5 points lower, with 95% confidence" in str(certificate)
 
 
 def test_a_forged_count_of_a_class_is_found_out() -> None:
@@ -103,8 +103,9 @@ def test_too_few_rows_are_refused_with_the_right_number_and_use_up_no_confidence
     assert alone.certificate.looks.questions == ()
     assert alone.compared is not None
     (scarce,) = alone.compared.scarce
-    assert f"{fraud} rows of class 'fraud' prove nothing about 5 points; {scarce.enough} without a loss would" in str(
-        alone
+    assert (
+        f"has {fraud} certification rows, too few to certify its recall within 5 points. That takes {scarce.enough} rows"
+        in str(alone)
     )
     level = 0.05 * 0.7 * (0.7 if len(front.candidates) > 1 else 1)
     assert 0.95**scarce.enough <= level < 0.95 ** (scarce.enough - 1), "the binomial tail of no loss"

@@ -107,7 +107,7 @@ def test_a_last_tier_without_any_vote_gives_no_answer() -> None:
 
 
 def test_unknown_members_are_named() -> None:
-    with pytest.raises(InvalidInput, match="no predictions of giant.*the table has: small, middle"):
+    with pytest.raises(InvalidInput, match="no predictions for giant.*the table has: small, middle"):
         evaluate(factories.cascade(last=("giant",)), factories.table())
 
 

@@ -143,7 +143,7 @@ def test_a_class_in_few_groups_is_not_certified_by_the_groups_of_another() -> No
     predictions = replace(predictions, labels=labels, answers=np.stack([labels, labels], axis=1))
     assert certified(predictions).members == ("small",)
     assert certified(replace(predictions, groups=None), max_class_loss=0.1).members == ("small",)
-    assert "about 10 points of recall of class 'yes'" in certified(predictions, max_class_loss=0.1).explain()
+    assert "a limit of 10 points for the recall of class 'yes'" in certified(predictions, max_class_loss=0.1).explain()
 
 
 def test_the_number_of_groups_that_is_asked_for_is_just_enough() -> None:
@@ -152,10 +152,13 @@ def test_the_number_of_groups_that_is_asked_for_is_just_enough() -> None:
     assert compared.few_groups is not None
     enough = compared.few_groups.enough
     assert enough == math.ceil(math.log(0.7 * 0.05) / math.log(0.98))
-    assert f"20 groups prove nothing about 2 points; {enough} without a loss would: some 332 in" in compared.why_alone
+    assert (
+        f"(20) to certify a limit of 2 points. That takes {enough} groups with no losses, or about 332 in"
+        in compared.why_alone
+    )
     assert certified(table([6] * enough)).members == ("small",)
     assert certified(table([6] * (enough - 1))).members == ("large",)
-    assert "Unequal sizes" in certified(table([30, *[3] * 200])).explain()
+    assert "Unequal group sizes" in certified(table([30, *[3] * 200])).explain()
 
 
 def test_a_failed_test_says_how_many_new_groups_would_be_enough() -> None:
@@ -178,7 +181,9 @@ def test_gains_make_up_for_few_groups() -> None:
 
 def test_a_group_is_not_certified_on_where_it_was_searched() -> None:
     predictions = table([4] * 300)
-    with pytest.raises(InvalidInput, match="each must lie in one split, got '0' in calibration and in certification"):
+    with pytest.raises(
+        InvalidInput, match="each group must be in one split, got '0' in calibration and in certification"
+    ):
         replace(predictions, splits=np.roll(predictions.splits, 1))
     front = coe.search(predictions, COSTS, "large", 0.02)
     other_rows = replace(predictions, items=np.char.add("new", predictions.items), splits=predictions.splits[::-1])

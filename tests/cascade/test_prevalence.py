@@ -31,7 +31,7 @@ def test_shares_are_given_with_the_answers() -> None:
     labels = ["fraud", "none"] * 50
     made = coe.predictions({"a": labels, "b": ["none"] * 100}, labels, np.arange(100), prevalence={"fraud": 0.1})
     assert [made.mean(made.answers[:, column] == made.labels) for column in (0, 1)] == pytest.approx([1, 0.9])
-    with pytest.raises(InvalidInput, match="prevalence: names no class of the data, got 'froud'"):
+    with pytest.raises(InvalidInput, match="prevalence: is not a class in the data, got 'froud'"):
         coe.predictions({"a": labels}, labels, np.arange(100), prevalence={"froud": 0.1})
 
 
@@ -109,8 +109,8 @@ def _counts(shares: tuple[float, ...], rows: tuple[int, ...], lost: tuple[int, .
 @pytest.mark.parametrize(
     ("prevalence", "rule"),
     [
-        ({"froud": 0.1}, "names no class"),
-        ({"fraud": 1.5}, "must lie between 0 and 1"),
+        ({"froud": 0.1}, "is not a class"),
+        ({"fraud": 1.5}, "must be above 0 and below 1"),
         ({"fraud": 0.1, "fine": 0.5}, "must add up to 1"),
     ],
 )

@@ -38,7 +38,7 @@ def test_a_model_that_finds_no_fraud_is_passed_over_for_the_cheapest_that_does()
     predictions = table(60)
     front = coe.search(predictions, COSTS, reference="large", max_loss=0.02)
     assert "never" not in front.chosen.cascade.members
-    assert "Passed over: never. Its calls cost less, but it finds 0 of the " in str(front)
+    assert "Rejected: never. It is cheaper per call, but correctly classifies only 0 of the " in str(front)
     cascades = certify_all(front, predictions)
     assert [cascade.members for cascade in cascades if cascade.members == ("never",)] == []
     assert cascades[0].members == ("sure",)
@@ -48,14 +48,14 @@ def test_a_model_that_finds_no_fraud_is_passed_over_for_the_cheapest_that_does()
     fraud = int((predictions.split("certification").labels == 1).sum())
     missed = compared.passed_over.missed
     assert (missed.name, missed.rows, missed.found, missed.by_reference) == ("fraud", fraud, 0, fraud)
-    assert f"finds 0 of the {fraud} rows of class 'fraud', where large finds {fraud}." in cascades[0].explain()
+    assert f"only 0 of the {fraud} rows of class 'fraud' (large: {fraud})." in cascades[0].explain()
 
 
 def test_where_only_the_reference_finds_the_class_it_stays_alone() -> None:
     predictions = table(60).only(["never", "large"])
     cascade = coe.certify(coe.search(predictions, COSTS, reference="large", max_loss=0.02), predictions)
     assert cascade.members == ("large",)
-    assert "nothing cheaper that finds every class could be certified" in cascade.explain()
+    assert "nothing cheaper that preserves the recall of every class could be certified" in cascade.explain()
 
 
 def test_a_front_that_was_searched_without_enough_rows_to_tell_is_judged_by_the_certificates_rows() -> None:
@@ -75,7 +75,7 @@ def test_other_models_are_proposed_as_before(rare: int, found: float) -> None:
     predictions = table(rare, found)
     cascade = coe.certify(coe.search(predictions, COSTS, reference="large", max_loss=0.03), predictions)
     assert cascade.members == ("never",)
-    assert "Passed over" not in cascade.explain()
+    assert "Rejected" not in cascade.explain()
 
 
 @pytest.mark.parametrize(

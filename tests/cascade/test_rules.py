@@ -216,6 +216,6 @@ def test_somebody_elses_similarity_by_dotted_path() -> None:
 
 
 def test_a_tier_of_rule_both_keeps_its_quorum() -> None:
-    with pytest.raises(ValueError, match="takes a quorum"):
+    with pytest.raises(ValueError, match="needs a quorum"):
         Tier(members=("a", "b"), rule="both", threshold=0.4)
     assert rule_of(Tier(members=("a", "b"), rule="both", quorum=2, threshold=0.4)) is not RULES["both"]

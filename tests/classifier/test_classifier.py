@@ -135,7 +135,8 @@ def test_an_estimator_that_never_finds_a_rare_class_is_not_chosen() -> None:
     pairs = [("always", DummyClassifier()), ("neighbours", KNeighborsClassifier())]
     fitted = CascadeClassifier(pairs, max_loss=0.05, costs={"always": 0.00001, "neighbours": 0.001}, random_state=0)
     with pytest.warns(
-        UserWarning, match="Passed over: always. Its calls cost less, but it finds 0 of the .* rows of class '1'"
+        UserWarning,
+        match="Rejected: always. It is cheaper per call, but correctly classifies only 0 of the .* rows of class '1'",
     ):
         fitted.fit(x, y)
     assert fitted.predict(x[y == 1]).mean() > 0.5

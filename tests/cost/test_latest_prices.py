@@ -92,7 +92,7 @@ def test_what_is_no_such_list_changes_nothing(published: Path, capsys: pytest.Ca
     assert "contains no instance prices" in capsys.readouterr().err
     (published / "mine.csv").write_text("a,b")
     assert renew(published / "mine.csv") == InvalidInput.exit_code
-    assert "keep their names: model_prices_and_context_window.json" in capsys.readouterr().err
+    assert "keep the original file names: model_prices_and_context_window.json" in capsys.readouterr().err
     assert not (published / "data").exists()
 
 

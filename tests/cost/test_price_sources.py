@@ -458,7 +458,7 @@ def test_prices_of_hosted_models_have_an_age_and_are_found_by_name() -> None:
     prices = Prices(apis=(API,))
     assert provenance([API], "2026-11-20") == "s (2026-11-01, 19 days old)"
     assert provenance([API], "2026-10-20") == "s (2026-11-01, in the future)"
-    with pytest.raises(InvalidInput, match="no hosted model is called 'n'"):
+    with pytest.raises(InvalidInput, match="no hosted model is named 'n'"):
         prices.api("n")
 
 

@@ -200,7 +200,7 @@ def test_above_a_length_all_tokens_of_a_call_cost_more(prompt: int, expected: fl
 
 
 def test_prices_for_long_prompts_rise_with_their_length_and_leave_old_files_as_they_are() -> None:
-    with pytest.raises(ValidationError, match="rising above_prompt_tokens"):
+    with pytest.raises(ValidationError, match="increasing above_prompt_tokens"):
         TokenPrice(usd_for_long_prompts=LONG.usd_for_long_prompts * 2)
     with pytest.raises(ValidationError, match="usd_per_million_completion_tokens"):  # it would be free
         LongPromptPrice(above_prompt_tokens=5, usd_per_million_prompt_tokens=2)  # type: ignore[call-arg]

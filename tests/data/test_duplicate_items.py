@@ -61,7 +61,7 @@ def test_a_table_of_distinct_contents_has_no_copies(tmp_path: Path) -> None:
     (tmp_path / "signs.py").write_text(CODE)
     traffic = predict(POOL, tmp_path, data(2, "traffic"))
     with pytest.raises(
-        InvalidInput, match="'i60' is a copy of 'i0', and 59 more are copies; make the predictions again"
+        InvalidInput, match="'i60' duplicates 'i0', with 59 more duplicates; regenerate the predictions"
     ):
         replace(traffic, sample="distinct")
     assert traffic.distinct().items.tolist() == [f"i{n}" for n in range(60)]

@@ -307,7 +307,7 @@ def test_an_unknown_format_lists_the_known(tmp_path: Path) -> None:
         read_data(written(tmp_path / "d.ods", "f,label"))
     with pytest.raises(InvalidInput, match="did you mean .*d.ods"):
         read_data(tmp_path / "d.od")
-    with pytest.raises(InvalidInput, match="is not an NPZ file; is its ending right?"):
+    with pytest.raises(InvalidInput, match="is not an NPZ file; check the file extension"):
         read_data(csv_file(tmp_path / "d.npz"))
 
 
@@ -451,9 +451,9 @@ def test_any_yaml_is_read_or_refused(tmp_path: Path, name: str, parts: list[str]
         (
             "a: &a [x,x,x,x,x,x,x,x,x]\n"
             + "".join(f"{b}: &{b} [{','.join([f'*{a}'] * 9)}]\n" for a, b in zip("abcdefgh", "bcdefghi", strict=True)),
-            "repeats so much by anchors",
+            "that expand to more data than allowed",
         ),
-        ("kind: scaling\nversion: 1\nmin_replicas: 0x" + "f" * 5000, "holds a value that is none of ours"),
+        ("kind: scaling\nversion: 1\nmin_replicas: 0x" + "f" * 5000, "contains an unsupported value"),
         ("kind: scaling\nversion: 1\nmin_replicas: 1" + "0" * 29, r"min_replicas: must be <= 9\.0072e\+15"),
         ("kind: scaling\nversion: 1\nmin_replicas: " + "[" * 20000, "more than 50 levels deep"),
     ],

@@ -85,7 +85,7 @@ def test_float16_is_suggested_and_then_certified_against_float32(
     as_large_as_resnet(monkeypatch)
     net = {"torch": "gpu_nets:Fine"}
     before = project(tmp_path, net, "2000/s").check()
-    assert "write `precision: [float32, float16]` beside net" in " ".join(str(before).split())
+    assert "add `precision: [float32, float16]` to net" in " ".join(str(before).split())
     opened = project(tmp_path, net | {"precision": ["float32", "float16", "bfloat16"]}, "2000/s")
     table, plan = opened.predictions(), opened.plan()
     right = dict(zip(table.members, (table.answers == table.labels[:, None]).mean(axis=0), strict=True))
@@ -115,7 +115,7 @@ def test_imported_times_count_only_for_their_precision(tmp_path: Path) -> None:
     (tmp_path / "timm.csv").write_text(f"{columns}\nnet,T4,amp,224,64,1165,54.94,25.56,4.11,11.11\n")
     imported, _ = import_profiles("timm", [tmp_path / "timm.csv"], ProfileOptions(day="2021-03-01", p99_factor=1.1))
     files.write(tmp_path / "known.yaml", imported)
-    with pytest.raises(InvalidInput, match="are of float16 with torch, and it runs in float32"):
+    with pytest.raises(InvalidInput, match="were measured in float16 with torch, but the model runs in float32"):
         project(tmp_path, SIGN, timings="known.yaml").profiles()
     profiles = project(tmp_path, SIGN | {"precision": ["float32", "float16"]}, timings="known.yaml").profiles()
     assert [profiles.find(name, "T4").origin for name in ("net", "net.float16")] == ["estimated", "imported"]

@@ -129,7 +129,10 @@ def test_most_probable_classes_become_a_table(tmp_path: Path) -> None:
     ("changed", "said"),
     [
         ({"prob": np.full((2, 2, 2), 0.7, dtype=np.float16)}, "sum to at most 1"),
-        ({"prob": np.array([[[0.1, 0.7], [0.5, 0.3]], [[0.9, 0.05], [0.6, 0.2]]])}, "must fall in probability"),
+        (
+            {"prob": np.array([[[0.1, 0.7], [0.5, 0.3]], [[0.9, 0.05], [0.6, 0.2]]])},
+            "must be in descending order of probability",
+        ),
         ({"prob": np.zeros((2, 2, 3))}, "prob must have the shape of cls"),
         ({"cls": np.zeros((3, 2, 2), dtype=np.int16)}, "items must be those of labels.npz"),
         ({"cls": np.array([[[1, 1], [0, 2]], [[2, 0], [2, 1]]])}, "a class must be listed once"),

@@ -155,7 +155,7 @@ def test_a_wrong_form_is_refused_with_the_remedy(form: Any, message: str, folder
     [
         ({"openai": "gpt-4o", "key": "sk-hidden"}, "must name the environment variable"),
         ({"openai": "gpt-4o", "api_key": "sk-hidden"}, "m.api_key: is not a valid key for this model"),
-        ({"openai": "gpt-4o", "at": "https://me:hidden@host/v1"}, "base_url holds a secret"),
+        ({"openai": "gpt-4o", "at": "https://me:hidden@host/v1"}, "base_url contains a secret"),
         ({"runner": "openai", "key": "sk-hidden"}, "m.key: extra inputs are not permitted"),
     ],
 )

@@ -215,12 +215,12 @@ def _only(problem: PlacementProblem, promises: list[str]) -> PlacementProblem:
 def test_the_explanation_shows_bill_promises_and_sources() -> None:
     text = planned(table=factories.table(n=4000), reasons=True).explain(factories.profiles())
     for part in (
-        "proved cheapest among 1 candidate cascade.",
+        "Proven optimal among 1 candidate cascade.",
         "router: cpu-node",
         "large alone costs $",
         "accuracy: NOT CERTIFIED",
         "of 10 t4-node",
-        "allowed are 60%",
+        "the limit is 60%",
         "a price list for tests (2026-11-01)",
         "Profiles: measured 2026-11-01",
     ):
@@ -230,7 +230,7 @@ def test_the_explanation_shows_bill_promises_and_sources() -> None:
 @pytest.mark.slow
 def test_what_is_rented_is_used_router_and_idle() -> None:
     found = planned(table=factories.table(n=4000), reasons=True)
-    line = next(line for line in found.explain().splitlines() if line.strip().startswith("rented $"))
+    line = next(line for line in found.explain().splitlines() if line.strip().startswith("allocation $"))
     rented, used, router, idle = (float(x) for x in re.findall(r"\$(-?[0-9.]+)", line))
     assert rented == pytest.approx(used + router + idle, abs=2e-4)
     assert router == pytest.approx(0.1)

@@ -214,7 +214,7 @@ def test_a_cascade_that_is_too_slow_is_not_called_too_dear() -> None:
         return Check("example", found.model_copy(update={"cascade": cascade}), None).accuracy()
 
     assert "large: needs a latency SLO of at least 0.0458 s instead of 0.04 s" in verdict(0.04)
-    assert "A cascade is certified, too, but costs no less at this load." in verdict(0.0458)
+    assert "A cascade was also certified, but is not cheaper at this load." in verdict(0.0458)
 
 
 def test_a_small_model_that_answers_alone_is_compared_with_the_reference() -> None:
@@ -333,7 +333,7 @@ def test_where_no_candidate_has_a_plan_each_says_why() -> None:
 
 
 def test_a_reference_without_predictions_is_named() -> None:
-    with pytest.raises(InvalidInput, match="no predictions of oracle"):
+    with pytest.raises(InvalidInput, match="no predictions for oracle"):
         planned(workload=factories.workload(reference="oracle"), uncertified=True)
 
 

@@ -31,7 +31,7 @@ def test_what_giving_way_would_save_is_what_such_a_plan_costs() -> None:
         there = planned(**{**TIGHT, "latency_s": TIGHT["latency_s"] + more})
         assert s.usd_per_hour == pytest.approx(there.cost.usd_per_hour_allocation, abs=1e-5)
         saved = found.cost.usd_per_hour_allocation - there.cost.usd_per_hour_allocation
-        assert f"{s.change} would save ${saved:.3f}/h (latency binds)" in found.explain()
+        assert f"{s.change} would save ${saved:.3f}/h (binding constraint: latency)" in found.explain()
 
 
 @pytest.mark.slow
@@ -49,9 +49,9 @@ def test_other_loads_are_other_plans() -> None:
     ("loads", "words"),
     [
         ([(1, 2.0, 1.0), (10, 2.0, 3.0)], "Break-even is between 1/s and 10/s"),
-        ([(1, 2.0, 1.0), (10, 3.0, 3.0)], "At none of these loads"),
-        ([(1, 1.0, 2.0), (10, 2.0, None)], "At all of these loads"),
-        ([(1, 1.0, 2.0), (10, 3.0, 2.5)], "cheaper at 1/s, and not at every higher load"),
+        ([(1, 2.0, 1.0), (10, 3.0, 3.0)], "The cascade is not cheaper than a single model at any of these loads"),
+        ([(1, 1.0, 2.0), (10, 2.0, None)], "is cheaper than a single model at all of these loads"),
+        ([(1, 1.0, 2.0), (10, 3.0, 2.5)], "cheaper at 1/s, but not at every higher load"),
     ],
 )
 def test_break_even_in_words(loads: list[tuple[float, float, float | None]], words: str) -> None:

@@ -45,7 +45,7 @@ def test_routers_are_planned_by_load_and_billed() -> None:
 
 @pytest.mark.parametrize(
     ("given", "first"),
-    [({"router_s_per_query": 0.1, "rate_per_s": 5.0}, "the router is full"), ({"rate_per_s": 400.0}, "@")],
+    [({"router_s_per_query": 0.1, "rate_per_s": 5.0}, "the router is saturated"), ({"rate_per_s": 400.0}, "@")],
 )
 def test_the_next_limit_is_the_load_that_a_swamped_simulation_carries(given: dict[str, float], first: str) -> None:
     plan = planned(**given)
@@ -55,14 +55,14 @@ def test_the_next_limit_is_the_load_that_a_swamped_simulation_carries(given: dic
     arrival_s = np.arange(20_000) / (1.3 * limit.rate_per_s)
     figures = run_compiled(plan, factories.profiles(), TABLE, arrival_s).figures
     assert figures.queries / figures.duration_s == pytest.approx(limit.rate_per_s, rel=0.15)
-    assert "hold all 2 connections" in load_limits(plan, connections=2)[0].what
+    assert "occupy all 2 connections" in load_limits(plan, connections=2)[0].what
 
 
 @pytest.mark.slow
 def test_a_load_that_is_too_much_for_the_proxy_is_told() -> None:
     """It takes 0.08 ms of a core for each query, and a machine with one or two has one for it."""
     assert "PROXY" not in str(planned(rate_per_s=10_000.0))
-    assert "that of one cpu-node, which carries some 12,000/s" in str(planned(rate_per_s=40_000.0))
+    assert "the proxy on one cpu-node handles about 12,000/s" in str(planned(rate_per_s=40_000.0))
 
 
 def test_a_single_model_gets_the_routers_that_its_own_load_needs() -> None:

@@ -519,7 +519,7 @@ def test_routers_come_with_the_load_and_go_after_it() -> None:
     [
         (lambda: run_routers(PLAN, PROFILES, SAMPLE, np.empty(0)), "arrivals: there are none"),
         (lambda: served(warm_up_s=99.0), "warm-up: must end before the last"),
-        (lambda: run_routers(PLAN, PROFILES, SAMPLE.only(["large"]), arrivals()), "no predictions of"),
+        (lambda: run_routers(PLAN, PROFILES, SAMPLE.only(["large"]), arrivals()), "no predictions for"),
         (lambda: run_routers(PLAN, factories.profiles({"large": 0.1}), SAMPLE, arrivals()), "has no profile on"),
         (
             lambda: served(

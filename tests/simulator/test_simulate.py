@@ -269,7 +269,7 @@ def test_burstiness_is_the_variation_of_gaps() -> None:
         (lambda: gamma(stream(0, "a"), 1.0, 1.0, 0.0), "burstiness: must be above 0"),
         (lambda: run_compiled(PLAN, PROFILES, SAMPLE, np.empty(0)), "arrivals: there are none"),
         (lambda: run_compiled(PLAN, PROFILES, SAMPLE, arrivals(), warm_up_s=99.0), "warm-up: must end before the last"),
-        (lambda: run_compiled(PLAN, PROFILES, SAMPLE.only(["large"]), arrivals()), "no predictions of"),
+        (lambda: run_compiled(PLAN, PROFILES, SAMPLE.only(["large"]), arrivals()), "no predictions for"),
         (lambda: run_compiled(PLAN, factories.profiles({"large": 0.1}), SAMPLE, arrivals()), "has no profile on"),
     ],
 )
@@ -329,7 +329,7 @@ def test_a_log_of_requests_is_read_as_a_trace(tmp_path: Path, capsys: pytest.Cap
     [
         ("t_s\n5\n1\n", [], "is earlier than the previous request"),
         ("t_s\nsoon\n", [], "must be a number"),
-        ("t_s\nsoon\n", ["--time-unit", "iso"], "must be a date with a time"),
+        ("t_s\nsoon\n", ["--time-unit", "iso"], "must be an ISO timestamp"),
         ("t_s\n1\n", [], "must contain at least two requests at different times"),
         ("when\n1\n", [], "t_s"),
     ],

@@ -119,10 +119,10 @@ def test_all_output_says_differs_and_claims_no_accuracy(folder, capsys, monkeypa
     page = re.sub(r"<style.*?</style>|<[^>]*>", " ", render_html(report), flags=re.DOTALL)
     said = "\n".join([capsys.readouterr().out, str(project.front()), str(plan.cascade), render_text(report), page])
     assert re.search(
-        r"Differs from large on \d\.\d% of the held-out rows\. Certified: on at most 2% of the queries", said
+        r"Differs from large on \d\.\d% of the held-out rows\. Certified: at most 2% of queries differ", said
     )
-    assert re.search(r"Answers of large that are kept, by class: .*'alarm' \d+\.\d% of \d+", said)
-    assert re.search(r"More rows certify more\..* \d+% with 2,000 rows, \d+% with 4,000", said)
+    assert re.search(r"Agreement with large, by the class that it predicts: .*'alarm' \d+\.\d% of \d+", said)
+    assert re.search(r"More rows would certify larger savings\..* \d+% with 2,000 rows, \d+% with 4,000", said)
     assert not re.findall(r".*(?:[Aa]ccura|\bright\b).*", said)
     facts = project.check().as_dict()
     assert (facts["accuracy"], facts["differs"] <= 0.02) == (None, True)
@@ -135,7 +135,7 @@ def test_true_accuracy_is_shown_where_some_rows_have_labels(folder):
     check = coe.open(folder).check()
     assert 300 < check.on_labels.rows < 400
     assert check.on_labels.reference_accuracy < 0.05, "the labels are the opposite of the truth"
-    assert f"Accuracy on the {check.on_labels.rows} held-out rows with labels" in str(check)
+    assert f"Accuracy on the {check.on_labels.rows} labeled held-out rows" in str(check)
     assert check.as_dict()["differs"] <= 0.02, "labels have no part in the certificate"
 
 
@@ -209,7 +209,7 @@ def test_a_project_with_labels_opts_in(folder):
     [
         ("differs: at most 2%", "accuracy: within 2% of large", "no label column; .*write `differs: at most 1%`"),
         ("differs:", "accuracy: within 2% of large, differs:", "has both accuracy and differs"),
-        ("at most 2%", "at most 2% from lage", "no model is called 'lage'; did you mean 'large'"),
+        ("at most 2%", "at most 2% from lage", "no model is named 'lage'; did you mean 'large'"),
         (
             "data:",
             "students: [ngrams]\ndata:",
@@ -239,10 +239,10 @@ def test_a_hosted_reference_is_quoted_first_and_never_paid_twice(tmp_path):
         rest = "machines: [aws/c7i.large]\npromise: {differs: at most 5%, p99: 5 s, load: 5/s}\n"
         write(300)
         (tmp_path / "coe.yaml").write_text(f"{model}data: log.csv\n{rest}")
-        with pytest.raises(InvalidInput, match=r"must name the classes.*classes: \[first, second\]"):
+        with pytest.raises(InvalidInput, match=r"must list the classes.*classes: \[first, second\]"):
             coe.open(tmp_path).check()
         (tmp_path / "coe.yaml").write_text(f"{model}data: {{file: log.csv, classes: [billing, technical]}}\n{rest}")
-        with pytest.raises(InvalidInput, match="real requests would be sent"):
+        with pytest.raises(InvalidInput, match="would send real requests"):
             coe.open(tmp_path).check()
         assert not provider.seen
         assert (

@@ -214,7 +214,7 @@ def test_the_key_comes_from_the_environment_alone(monkeypatch: pytest.MonkeyPatc
     monkeypatch.delenv("KEY_OF_TESTS")
     with pytest.raises(InvalidInput, match=r"member 'm': options: api_key_env: KEY_OF_TESTS is not set; set it where"):
         endpoint.runner(api_key_env="KEY_OF_TESTS")
-    with pytest.raises(ValidationError, match="api_key holds a secret, which does not belong into a file"):
+    with pytest.raises(ValidationError, match="api_key contains a secret, which must not be stored in a file"):
         endpoint.runner(api_key="sesame")
 
 
@@ -508,5 +508,5 @@ def test_texts_and_numbers_are_not_mixed_up(tmp_path: Path) -> None:
     np.savez(tmp_path / "bytes.npz", x=np.array([b"red", b"green"]), **common)
     with pytest.raises(InvalidInput, match="x: must contain numbers, or text with NumPy's str"):
         read_data(tmp_path / "bytes.npz")
-    with pytest.raises(ValueError, match=r"an item of text has the shape \[1\], got \[2\]"):
+    with pytest.raises(ValueError, match=r"a text item has the shape \[1\], got \[2\]"):
         Pool(classes=("a", "b"), input_shape=(2,), input_dtype="text", members=(member(),))
