@@ -78,8 +78,8 @@ def test_audits_that_cannot_be_are_refused(audits: Audits, why: str) -> None:
         (LIMITS + "keep: 3\n", r":5: keep: is not a known key; did you mean 'keep_days'\?"),
         (LIMITS.replace("64", "0"), ":3: max_part_mib: must be >= 1, got 0"),
         (LIMITS.replace("30", "-1"), ":4: keep_days: must be > 0, got -1"),
-        (TRACING.replace("http://collector:4318/v1/traces", "collector:4317"), "must be the URL of OTLP over HTTP"),
-        (TRACING.replace("/v1/traces", ""), "must name the path too, got 'http://collector:4318'"),
+        (TRACING.replace("http://collector:4318/v1/traces", "collector:4317"), "must be an OTLP/HTTP URL"),
+        (TRACING.replace("/v1/traces", ""), "must include the path, got 'http://collector:4318'"),
         (TRACING.replace("0.01", "1.5"), ":4: sample: must be <= 1, got 1.5"),
     ],
 )

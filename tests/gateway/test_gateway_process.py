@@ -64,7 +64,7 @@ def gateway(tmp_path: Path, provider: tuple[Provider, str]) -> Iterator[tuple[su
         )
     client = OpenAI(base_url=f"http://127.0.0.1:{port}/v1", api_key="unused", max_retries=0)
     try:
-        wait_until(lambda: "answers: give it" in (tmp_path / "said.txt").read_text() or process.poll() is not None)
+        wait_until(lambda: "is ready: use it" in (tmp_path / "said.txt").read_text() or process.poll() is not None)
         yield process, client
     finally:
         process.kill()

@@ -208,7 +208,7 @@ def counted(records: list[Record], cascade: Cascade = CASCADE) -> Audited:
 
 def test_no_settings_no_audits() -> None:
     assert audited(CASCADE, stream(np.random.default_rng(0), 10, 0.5, 0.5), 0.0) is None
-    assert counted([SETTINGS]).says == "No early answer has been compared with the last tier's so far"
+    assert counted([SETTINGS]).says == "No early answers have been audited yet"
 
 
 def test_counts_are_the_records() -> None:

@@ -51,7 +51,7 @@ def test_ray_serve_llm_gets_an_application_that_only_this_machine_reaches(tmp_pa
     assert llama["args"] == {"llm_configs": [LLM_CONFIG | placed]}
     asked = {each["endpoint"]["url"] for each in gateway["deployments"][0]["user_config"]["rental"]["fixed"]}
     assert asked == {f"http://127.0.0.1:8000{llama['route_prefix']}/v1"}
-    with pytest.raises(InvalidInput, match="would answer anybody at 0.0.0.0"):
+    with pytest.raises(InvalidInput, match="would accept unauthenticated requests at 0.0.0.0"):
         written(tmp_path, host="0.0.0.0", access={"tokens": "tokens.yaml"})
 
 

@@ -72,7 +72,7 @@ def test_drift_raises_an_alarm_and_changes_nothing_unless_it_may(tmp_path: Path)
     assert view.audits.verdict == "drift"
     assert view.audits.observed == view.audits.differing == 160
     assert view.audits.usd == pytest.approx(view.window("all").calls[-1].usd)
-    assert view.alarms[0].startswith("Drift: The last tier answers at least")
+    assert view.alarms[0].startswith("Drift: The last tier disagrees on at least")
     assert view.window("all").tiers[1].answers == 0
     metrics = service.totals.metrics().decode()
     assert 'coe_certificate_drift{router="replica-1"} 1.0' in metrics
@@ -113,7 +113,7 @@ def test_the_report_of_the_ledger_says_what_the_page_says(tmp_path: Path, tighte
     text = render_text(report)
     assert "Shadow audits" in text
     assert '<section id="audits"' in render_html(report)
-    assert report.audits.says.split(" with ")[0] in text
+    assert report.audits.says.split(" with ")[0] in " ".join(text.split())
     usage = sum(line.usd for line in report.usage_lines if "large" in line.name)
     assert report.audits.usd <= usage
 
@@ -222,7 +222,7 @@ def test_the_exception_of_a_model_is_shown_where_its_calls_fail() -> None:
         return "\n".join(alarms), "\n".join(later)
 
     alarms, later = run_virtually(run())
-    assert "calls of small on t4-node failed or were late; the last exception: KeyError: 'age'." in alarms
+    assert "calls to small on t4-node failed or were late; last exception: KeyError: 'age'." in alarms
     assert "KeyError" not in later
 
 
@@ -232,7 +232,7 @@ def test_without_audits_there_is_nothing_of_them(tmp_path: Path) -> None:
     assert "audit" not in service.totals.metrics().decode()
     report = summarise(quick(case.plan()), read_ledger(tmp_path).records)
     assert report.audits is None
-    assert "none was audited" in render_text(report)
+    assert "none were audited" in render_text(report)
 
 
 def test_audits_without_an_alarm_are_refused_before_anything_starts() -> None:

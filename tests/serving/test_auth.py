@@ -110,7 +110,7 @@ def test_the_last_token_can_be_revoked(tmp_path: Path) -> None:
         (f"kind: tokens\nversion: 1\ntokens: [{{name: a, sha256: {'0' * 64}}}]\n", "valid string"),
         (
             f"kind: tokens\nversion: 1\ntokens: [{{name: a, sha256: {'a' * 64}}}, {{name: b, sha256: {'a' * 64}}}]\n",
-            "needs one owner",
+            "must belong to one client",
         ),
     ],
 )
@@ -171,7 +171,7 @@ def test_the_bench_client_takes_a_token(tmp_path: Path) -> None:
     with served(access) as service:
         known = drive(service.url, data, rate_per_s=500.0, token="secret-a")
         with pytest.raises(
-            Unavailable, match="none of 20 queries was answered: 20 with status 401 .*bearer token is required"
+            Unavailable, match="none of the 20 queries were answered: 20 with status 401 .*bearer token is required"
         ):
             drive(service.url, data, rate_per_s=500.0)
     assert [a.answer for a in known.answers] == route(planned().cascade, TABLE).answer[:20].tolist()
@@ -370,7 +370,7 @@ def test_the_plan_is_told_without_the_options_of_members() -> None:
     ids=str,
 )
 def test_secrets_are_refused_in_pools_and_plans(options: dict[str, Any], where: str) -> None:
-    with pytest.raises(ValueError, match=f"{re.escape(where)} holds a secret, which does not belong into a file"):
+    with pytest.raises(ValueError, match=f"{re.escape(where)} contains a secret, which must not be stored in a file"):
         Member(name="m", runner="openai", options=options)
     harmless = {"api_key_env": "KEY", "base_url": "https://example.com/v1?version=2", "max_tokens": 3, "token": "[CLS]"}
     assert Member(name="m", options=harmless).options == harmless

@@ -137,7 +137,7 @@ def test_hosted_calls_that_are_cut_off_are_neither_free_nor_saved(tmp_path: Path
     assert (calls.usd_fees, calls.unpriced, calls.saved_items) == (pytest.approx(0.01), 2, 0)
     (seen,) = (row for row in service.totals.view().window("all").calls if row.member == "large")
     assert (seen.usd, seen.unpriced, seen.saved_items) == (pytest.approx(0.01), 2, 0)
-    unknown = "2 requests to large timed out or were cut off. Their provider may have billed them"
+    unknown = "2 requests to large timed out or were interrupted. The provider may have billed them"
     assert unknown in " ".join(render_text(report).split())
     assert any(unknown in alarm for alarm in service.totals.view().alarms)
     assert "fees of large + 2 requests of unknown price" in report.model_dump_json()

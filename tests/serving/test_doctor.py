@@ -124,10 +124,10 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     printed = capsys.readouterr().out
     for line in (
         "service   http://127.0.0.1:8000, 1 of 2 models are ready, waiting for large; deployed by coe 0.2.0 or earlier",
-        f"hint      the service still runs coe 0.2.0 or earlier, and {release_id()} is installed here; to deploy it",
+        f"hint      the service still runs coe 0.2.0 or earlier, but {release_id()} is installed here; to deploy it",
         "problem   large is missing replicas; check Ray's logs, fix the cause, then run: coe up",
         "problem   http://127.0.0.1:8000 is not ready: tier 1 needs 1 of 1 models; down: large; check",
-        "problem   Likely cause: calls failed; see",
+        "problem   Likely cause: calls failed; check",
     ):
         assert line in printed
     assert "no worker nodes" not in printed, "the service has the nodes that it needs"
@@ -143,7 +143,9 @@ def test_the_next_limit_is_told_and_a_load_near_it_is_a_finding(
 ) -> None:
     plan = plan_case.planned()
     files.write(tmp_path / "plan.yaml", plan)
-    assert "limit     on the nodes of the latest plan, at some" in doctor.examine(plan_file=tmp_path / "plan.yaml").text
+    assert (
+        "limit     on the nodes of the latest plan, at about" in doctor.examine(plan_file=tmp_path / "plan.yaml").text
+    )
     assert not doctor.examine(plan_file=tmp_path / "none.yaml").next_limit
     limit = doctor._limit_in_service(plan.model_dump(), (node(node_type=plan.router.node_type, connections=5),))
     assert limit is not None

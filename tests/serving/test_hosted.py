@@ -46,7 +46,7 @@ def test_the_plan_carries_the_prices_of_the_models_it_calls(tmp_path: Path) -> N
     assert found.api("big-1") == PER_CALL
     write(tmp_path / "plan.yaml", found)
     assert read(tmp_path / "plan.yaml", Plan) == found
-    with pytest.raises(InvalidInput, match="no hosted model is called 'other'"):
+    with pytest.raises(InvalidInput, match="no hosted model is named 'other'"):
         found.api("other")
 
 

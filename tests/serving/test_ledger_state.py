@@ -75,9 +75,9 @@ def test_the_report_says_what_is_missing_from_a_ledger_of_several_files(tmp_path
     gathered = gather(case.plan(), read)
     report = summarised(case.plan(), gathered, unaccounted=read.unaccounted, ledger_notes=read.notes)
     said = " ".join(render_text(report).split())
-    assert f"run: run_00002.jsonl is missing; {third} records are not there." in said
+    assert f"run: run_00002.jsonl is missing; {third} records are missing." in said
     assert f"{third} answers or records are missing from the ledger" in said
-    assert "The ledger is not closed: the router still runs" in said
+    assert "The ledger is not closed: the router is still running" in said
 
 
 def test_what_the_router_takes_is_told_as_far_as_the_system_tells(tmp_path: Path) -> None:

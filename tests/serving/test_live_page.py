@@ -85,7 +85,7 @@ def test_the_report_so_far(query: str, accept: str, is_html: bool) -> None:
 
 def test_reports_that_cannot_be_made_say_why() -> None:
     two = case.plan().model_copy(update={"router": RouterPlacement(node_type="cpu-node", replicas=2)})
-    for seen, why in ((watch(up_s=0), "nothing has happened so far"), (watch(two, up_s=9), "all 2 routers")):
+    for seen, why in ((watch(up_s=0), "there are none yet"), (watch(two, up_s=9), "all 2 routers")):
         with served(seen) as (url, _):
             response = httpx.get(f"{url}/report")
         assert response.status_code == 409
@@ -208,9 +208,9 @@ def test_a_browser_shows_what_is_wrong(look: Look) -> None:
     assert shown.complaints == ()
     assert re.fullmatch(r"\(\d\) tiny", shown.title)
     assert "Drift: the last tier answers 12.0%" in shown.found["alarms"]
-    assert "6 of 600 queries of the last hour got no answer (1.0%), since 2026-" in shown.found["alarms"]
+    assert "6 of 600 queries in the last hour failed (1.0%), since 2026-" in shown.found["alarms"]
     assert (
-        "Likely cause: 100% of the calls of large on a100-node failed or were late. Next: coe doctor"
+        "Likely cause: 100% of the calls to large on a100-node failed or were late. Next: coe doctor"
         in shown.found["alarms"]
     )
 

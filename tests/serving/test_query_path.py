@@ -37,7 +37,7 @@ RAY_ONLY = ("coe/serving/router.py",)
 def design() -> list[tuple[str, str]]:
     """File and function of every step, in order."""
     text = (ROOT / "DESIGN.md").read_text(encoding="utf-8")
-    section = text.partition("## The way of a query")[2].partition("\n## ")[0]
+    section = text.partition("## Query path")[2].partition("\n## ")[0]
     return re.findall(r"─► (coe/\S+\.py) +(\w+\.\w+)", section)
 
 

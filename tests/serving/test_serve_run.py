@@ -161,7 +161,7 @@ def test_without_a_cluster_the_builder_starts_ray_and_leaves_the_home_alone(star
         alone = StockCluster({"PATH": os.environ["PATH"], "HOME": str(home), "RAY_TMPDIR": sockets})
         done = alone.run("serve", "run", "--non-blocking", "coe.serve:app", cwd=project)
         assert done.returncode == 0, done.stderr[-3000:]
-        assert "Every model runs on this machine" in done.stderr
+        assert "All models run on this machine" in done.stderr
         assert not list(Path(sockets).rglob("dashboard.log")), "its usage module would contact other hosts"
     assert not (home / ".ray").exists()
 

@@ -105,7 +105,7 @@ def test_a_replica_gives_its_model_the_same_rows(tmp_path: Path) -> None:
 def test_a_mistake_reaches_no_member(service: Served) -> None:
     before = service.router.asked
     for change, field, rule in (
-        ({"city": 8}, "city", "must be a text"),
+        ({"city": 8}, "city", "must be a string"),
         ({"is_new": None}, "is_new", "must have a value, because this column has no missing values in the data"),
         ({"citty": "Rome"}, "citty", "is not a column of the data"),
     ):
