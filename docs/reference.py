@@ -9,7 +9,7 @@ import ast
 import inspect
 import re
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
@@ -52,7 +52,7 @@ def reference() -> str:
         "Every command accepts `--help`, `--quiet` and `--no-color`.\n",
         *map(_command_section, VERBS),
         "### Exit codes\n",
-        _table(("Code", "Meaning"), EXIT_CODES.items()),
+        _list(EXIT_CODES.items()),
         "## Keys of coe.yaml\n",
         *_keys(ProjectFile, ""),
         "### models\n\n```yaml\n" + _indented(shorthand.__doc__ or "") + "```\n",
@@ -67,9 +67,7 @@ def reference() -> str:
         "### routes.NAME\n",
         _fields(Route),
         "## Python\n\nUse `help(coe.NAME)` for arguments and examples.\n",
-        _table(
-            ("Name", "Description"), ((f"`coe.{name}`", _first(getattr(coe, name).__doc__)) for name in coe.__all__)
-        ),
+        _list((f"`coe.{name}`", _first(getattr(coe, name).__doc__)) for name in coe.__all__),
     ]
     return "\n".join(parts)
 
@@ -100,9 +98,7 @@ def _command_section(name: str) -> str:
         if p.name not in ("help", "quiet", "no_color")
     ]
     shown = f"```sh\n{textwrap.dedent(example).strip()}\n```\n"
-    return f"{title}\n{_one_line(told)}\n\n{shown}" + (
-        f"\n{_table(('Option', 'Description'), options)}" if options else ""
-    )
+    return f"{title}\n{_one_line(told)}\n\n{shown}" + (f"\n{_list(options)}" if options else "")
 
 
 # --- Keys ---------------------------------------------------------------------------------------------------------------
@@ -180,6 +176,10 @@ def _indented(text: str) -> str:
     """The indented lines of a docstring, which are its example."""
     lines = [line[4:] for line in text.splitlines() if line.startswith("    ")]
     return "\n".join(lines) + "\n"
+
+
+def _list(entries: Iterable[tuple[str, str]]) -> str:
+    return "".join(f"- {name}: {description}\n" for name, description in entries)
 
 
 def _table(head: tuple[str, ...], rows: Any) -> str:

@@ -115,7 +115,7 @@ def test_a_cluster_that_is_not_there_is_noticed_at_once(capsys: pytest.CaptureFi
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))  # bound, but nobody listens
         assert run(["doctor", "--address", f"127.0.0.1:{taken.getsockname()[1]}"]) == 1
-    assert "no Ray cluster answers at 127.0.0.1:" in capsys.readouterr().err
+    assert "cannot connect to a Ray cluster at 127.0.0.1:" in capsys.readouterr().err
 
 
 # --- One small project ------------------------------------------------------------------------------------------------

@@ -73,11 +73,11 @@ def test_a_folder_is_asked_about_once_and_again_when_its_code_changes(folder: Pa
     assert "runs own_models:answer, own_models:other.\r\nThis code runs with your permissions." in said
     assert "nothing was run or sent" in said
     assert marks(folder) == 0
-    assert "Go on?" in on_terminal(folder, "y\n")
+    assert "Continue?" in on_terminal(folder, "y\n")
     assert marks(folder) == 1
-    assert "Go on?" not in on_terminal(folder, "")
+    assert "Continue?" not in on_terminal(folder, "")
     (folder / "beside.py").write_text("")
-    assert "Go on?" in on_terminal(folder, "n\n", "plan")
+    assert "Continue?" in on_terminal(folder, "n\n", "plan")
     assert marks(folder) == 2
 
 
@@ -92,12 +92,12 @@ def test_in_a_folder_of_ones_own_nothing_is_asked_whatever_changes(folder: Path,
         subprocess.run([PROGRAM, "init", folder], check=True, capture_output=True)
         (folder / "coe.yaml").write_text(text)
     (folder / "own_models.py").write_text((folder / "own_models.py").read_text() + "# changed")
-    assert "Go on?" not in on_terminal(folder, "")
+    assert "Continue?" not in on_terminal(folder, "")
     folder.rename(folder.with_name("mine"))
     folder.mkdir()
     (folder / "coe.yaml").write_text(TEMPLATE.format(second='"own_models:other"'))
     (folder / "own_models.py").write_text("# somebody else's, in its place")
-    assert "Go on?" in on_terminal(folder, "n\n")
+    assert "Continue?" in on_terminal(folder, "n\n")
 
 
 @pytest.mark.slow
@@ -139,7 +139,7 @@ def test_nobody_waits_for_an_answer_that_was_given_or_cannot_come(
     else:
         monkeypatch.setenv("COE_AGREE", "1")
         said = on_terminal(folder, "")
-    assert "Go on?" not in said
+    assert "Continue?" not in said
     assert marks(folder) == 1
 
 

@@ -58,7 +58,7 @@ def taken() -> Iterator[int]:
 
 
 def test_a_port_that_another_program_has_is_refused(tmp_path: Path, taken: int) -> None:
-    told = rf"service.port: port {taken} is taken \(by this or another program\); set `service: \{{port: \d+\}}` in coe.yaml"
+    told = rf"service.port: port {taken} is already in use; set `service: \{{port: \d+\}}` in coe.yaml"
     with pytest.raises(InvalidInput, match=told):
         kind_of(project(tmp_path / "routes", "http://127.0.0.1:9", taken)).up(local=True)
     (tmp_path / "classifier").mkdir()
@@ -75,7 +75,7 @@ def test_the_projects_own_service_keeps_its_port(tmp_path: Path, taken: int, mon
     monkeypatch.setattr(rollout, "running", lambda _: state)
     rollout.refuse_taken_ports(found)
     monkeypatch.setattr(rollout, "running", lambda _: state.model_copy(update={"url": "http://127.0.0.1:1"}))
-    with pytest.raises(InvalidInput, match="is taken"):
+    with pytest.raises(InvalidInput, match="is already in use"):
         rollout.refuse_taken_ports(found)
 
 
@@ -108,12 +108,14 @@ def test_missing_keys_tokens_and_judges_are_named_at_once(tmp_path: Path) -> Non
     with pytest.raises(InvalidInput) as raised:
         kind_of(changed(tmp_path, *changes)).up(local=True)
     told = str(raised.value)
-    assert all(name in told for name in ("models.mini.key: NO_SUCH_KEY holds no key", "no_such_module", "none.yaml"))
+    assert all(
+        name in told for name in ("models.mini.key: NO_SUCH_KEY does not contain a key", "no_such_module", "none.yaml")
+    )
 
 
 @pytest.mark.parametrize(
     ("service", "why"),
-    [("access: {tokens: none.yaml}", "none.yaml"), ("host: 0.0.0.0", "can be reached from other machines")],
+    [("access: {tokens: none.yaml}", "none.yaml"), ("host: 0.0.0.0", "is reachable from other hosts")],
 )
 def test_the_settings_of_a_classifier_are_checked_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, service: str, why: str
@@ -159,12 +161,16 @@ def test_a_service_is_open_where_a_router_may_be_beside_the_head_and_only_with_t
 
     assert addresses() == ("127.0.0.1", "http://127.0.0.1:8000")
     nodes.append({**head, "NodeID": "other", "NodeManagerAddress": "10.0.0.2", "Resources": {}})
-    with pytest.raises(InvalidInput, match="where anyone could ask at your expense; write `service: {access: {tokens"):
+    with pytest.raises(
+        InvalidInput, match="so anyone could send queries at your expense; set `service: {access: {tokens"
+    ):
         addresses()
     with (tmp_path / "coe.yaml").open("a") as file:
         file.write("\nservice: {access: {tokens: tokens.yaml}}\n")
     assert addresses() == ("0.0.0.0", "http://10.0.0.1:8000")
-    with pytest.raises(InvalidInput, match="service.host: must reach routers on other machines.*got 127.0.0.1"):
+    with pytest.raises(
+        InvalidInput, match="service.host: must be an address that routers on worker nodes.*got 127.0.0.1"
+    ):
         kind_of(changed(tmp_path, ("service: {", "service: {host: 127.0.0.1, "))).up(address="10.0.0.1:6379")
 
 
@@ -189,7 +195,7 @@ def test_missing_machines_are_named_beside_those_that_the_cluster_has(
     monkeypatch.setattr(deployment, "connected", nullcontext)
     monkeypatch.setattr(coe.Project, "plan", lambda _: plan)
     with pytest.raises(
-        Unavailable, match=r"2 x g5.xlarge \(1 A10G\).*1 V100 and 8 CPUs, like nothing under `machines`"
+        Unavailable, match=r"2 x g5.xlarge \(1 A10G\).*1 V100 and 8 CPUs, which matches nothing under `machines`"
     ):
         kind_of(coe.open(tmp_path)).up(address="10.0.0.1:6379")
     told = missing_machines(plan, {n.node_type: n.count for n in plan.nodes}, service.unlabelled_nodes())

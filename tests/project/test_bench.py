@@ -57,7 +57,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.server.starts -= 1
         if self.server.starts >= 0:
-            self._say(503, {"status": "not ready", "missing": ["tier 1 needs 1 of 1 members; down: small"]})
+            self._say(503, {"status": "not ready", "missing": ["tier 1 needs 1 of 1 models; down: small"]})
         else:
             self._say(200, {"status": "ready", "pool": {"classes": ["a", "b"]}})
 

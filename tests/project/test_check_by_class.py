@@ -55,12 +55,12 @@ def test_a_model_that_misses_the_fraud_is_passed_over_and_named(folder: Path) ->
         in str(check)
     )
     assert "To serve it anyway, write `accuracy: within 3% of never`." in str(check)
-    assert f"Class 'fraud', {rows} rows: large finds 100% ({rows})." in str(check)
-    assert "Class 'fine'" not in str(check)
+    assert f"Recall of class 'fraud' ({rows} rows): 100% ({rows}) for large." in str(check)
+    assert "Recall of class 'fine'" not in str(check)
     assert check.plan.baseline is not None
     assert check.plan.baseline.member == "large", "a model that misses a class is no opponent either"
-    assert "Passed over: never" in in_a_line(check.plan, None), "coe up says it, too"
-    assert "Passed over: never" in check.plan.explain()
+    assert "Rejected: never" in in_a_line(check.plan, None), "coe up says it, too"
+    assert "Rejected: never" in check.plan.explain()
 
 
 @pytest.mark.slow

@@ -52,10 +52,10 @@ def test_a_class_is_promised_certified_and_shown(tmp_path: Path) -> None:
     (tmp_path / "coe.yaml").write_text(text.replace("of large", "of large, each_class: {no: within 5 points}"))
     check = coe.open(tmp_path).check()
     assert check.plan.cascade.members == ("fair", "large")
-    assert "Of classes: at most 5 points less of 'no'." in str(check)
-    assert "  class 'no': at most 5.00% less found: " in str(check.plan)
+    assert "Also certified: recall of 'no' at most 5 points lower." in str(check)
+    assert "  recall of class 'no': at most 5.00% lower; " in str(check.plan)
     (tmp_path / "coe.yaml").write_text(text.replace("of large", "of large, each_class: within 1 point"))
     check = coe.open(tmp_path).check()
     assert check.plan.cascade.members == ("large",)
-    assert "rows of class 'no' prove nothing about 1 point; " in str(check)
+    assert "certification rows, too few to certify its recall within 1 point. " in str(check).split("Class 'no' has")[1]
     assert check.plan.baseline is not None

@@ -103,8 +103,8 @@ def test_the_services_limits_and_tokens_are_the_gateways(tmp_path: Path) -> None
         ("[{openai: gpt-4o-mini, key: KEY}]", "mini: must be a file name, or a mapping"),
         ("{openai: gpt-4o-mini, key: KEY}", "mini.key: must be the name of an environment variable"),
         ("{openai: gpt-4o-mini, key: [KEY]}", "mini.key: must be the name of an environment variable"),
-        ("{openai: gpt-4o-mini, at: 'https://user:KEY@host/v1'}", r"mini.at\[0\]: must be an address such as"),
-        ("{openai: gpt-4o-mini, at: {url: 'https://host/KEY'}}", r"mini.at\[0\]: must be an address such as"),
+        ("{openai: gpt-4o-mini, at: 'https://user:KEY@host/v1'}", r"mini.at\[0\]: must be a base URL such as"),
+        ("{openai: gpt-4o-mini, at: {url: 'https://host/KEY'}}", r"mini.at\[0\]: must be a base URL such as"),
     ],
 )
 def test_a_key_in_the_file_is_refused_and_not_repeated(tmp_path: Path, entry: str, told: str) -> None:

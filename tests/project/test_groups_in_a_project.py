@@ -49,7 +49,7 @@ def test_the_key_that_the_warning_names_works_when_copied(tmp_path: Path) -> Non
 @pytest.mark.slow
 def test_the_certificate_names_its_groups_also_from_stored_results(tmp_path: Path) -> None:
     said = project(tmp_path, 250, "{file: visits.csv, group: patient_id}").check().accuracy()
-    assert re.search(r"from \d+ rows in \d+ groups \(patient_id\), for new groups", said)
+    assert re.search(r"based on \d+ rows in \d+ groups \(patient_id\), for new groups", said)
     assert coe.open(tmp_path).check().accuracy() == said
     assert coe.open(tmp_path).predictions().group_count == 250
 

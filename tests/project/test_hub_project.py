@@ -96,7 +96,7 @@ def test_a_sample_comes_first_and_its_answers_are_kept(tmp_path: Path, monkeypat
     table = project(tmp_path, "m: m, guess: guess", told := []).predictions()
     assert table.probs[:, 0] == pytest.approx(probs, abs=1e-4)
     early = "\n".join(told[: told.index("running the models")])
-    assert "has 100% of" in early
+    assert "has 100% accuracy on" in early
     assert "Savings are unlikely" in early
 
 

@@ -73,7 +73,7 @@ def test_a_project_reads_its_predictions_once(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr(files, "read_predictions", read.append)
     assert project.predictions() is project.predictions()
     assert not read
-    assert told[0] == "read points.csv", "a large file takes a while"
+    assert told[0] == "reading points.csv", "a large file takes a while"
     table, path = project.predictions(), tmp_path / ".coe/predictions.npz"
     files.write_predictions(path, table)  # as another process may do
     project.predictions()

@@ -57,4 +57,4 @@ def test_mistakes_are_on_the_bill_weighted_as_in_service(tmp_path: Path) -> None
     assert check.plan.cascade.members != ("large",), "a rare class may lose more than 3 of 100"
     assert "This includes $" in str(check)
     assert "Misclassification cost per hour" in str(check.plan)
-    assert "in service 0.01 of the queries are 'no'" in str(check.plan)
+    assert "stratum 'no' (prevalence 0.01)" in str(check.plan)

@@ -28,7 +28,7 @@ def steps_of(folder: Path) -> list[str]:
     """The steps that take time when the project is checked, but for reading the data."""
     steps: list[str] = []
     coe.open(folder, lambda step, _done, _total: steps.append(step)).check()
-    return list(dict.fromkeys(step for step in steps if not step.startswith("read ")))
+    return list(dict.fromkeys(step for step in steps if not step.startswith("reading ")))
 
 
 def edit(folder: Path, old: str, new: str) -> None:
@@ -186,7 +186,7 @@ def test_own_packages_are_installed_wherever_the_code_is(folder: Path, tmp_path:
     assert not (tmp_path / "cluster/project").exists(), "the models are in the shared folder"
     edit(folder, f"{tmp_path}/shared", "local:///home/ray/models")
     notes = write_cluster_files(coe.open(folder), tmp_path / "cluster")
-    assert any("image must hold /home/ray/models" in note for note in notes)
+    assert any("image must contain /home/ray/models" in note for note in notes)
 
 
 def test_a_lock_with_hashes_takes_the_place_of_the_packages_unless_it_is_old(folder: Path, tmp_path: Path) -> None:
@@ -201,7 +201,9 @@ def test_a_lock_with_hashes_takes_the_place_of_the_packages_unless_it_is_old(fol
     assert (tmp_path / "cluster/requirements.txt").read_text().endswith(lock)
     assert not any("coe.lock" in note for note in notes)
     (folder / "coe.lock").write_text(lock.replace("einops==0.8.1", "einops==0.7.0").replace("numpy", "other"))
-    with pytest.raises(InvalidInput, match=r"coe.lock: lacks packages of the plan: numpy==[\d.]+, Einops>=0.8; renew"):
+    with pytest.raises(
+        InvalidInput, match=r"coe.lock: is missing packages that the plan needs: numpy==[\d.]+, Einops>=0.8; regenerate"
+    ):
         write_cluster_files(coe.open(folder), tmp_path / "cluster")
 
 
@@ -259,9 +261,9 @@ def test_one_model_is_served_alone_where_a_cascade_costs_as_much(folder: Path) -
         (
             lambda made: (made / "served-plan.yaml").write_text("a: b"),
             coe.Project.report,
-            "what was served; run: coe up",
+            "the deployed plan is unknown; run: coe up",
         ),
-        (lambda made: (made / "cluster.json").write_text("{"), coe.Project.down, "says which processes are ours"),
+        (lambda made: (made / "cluster.json").write_text("{"), coe.Project.down, "processes cannot be identified"),
     ],
     ids=["no folder", "looks", "served plan", "cluster"],
 )

@@ -86,7 +86,7 @@ def test_dollars_worked_out_by_hand(tmp_path: Path, capsys: Capture) -> None:
     assert [simulated[phase] for phase in ("alone", "now", "saving")] == pytest.approx(hours, rel=0.03)
     assert "missed" in coe(capsys, "simulate --load 100/s --seconds 60", 4)
     assert coe(capsys, "check").startswith("About $6,701 a month saved (51%)")
-    assert "It does not pay" in coe(capsys, "plan --what-if escalated=90% aws/g6e.xlarge=3")
+    assert "No savings" in coe(capsys, "plan --what-if escalated=90% aws/g6e.xlarge=3")
     Path("old.json").write_text(text)
     project(tmp_path, machines="aws/p5.4xlarge", traffic=traffic, promise={"load": 5, "p99": "20 s"})
     assert "more than the allowed 10%" in coe(capsys, "plan --against old.json --at-most 10%", 4)
@@ -115,7 +115,7 @@ def test_a_server_is_measured_and_a_changed_command_is_not(
     }
     hosted = {"openai": "b", "at": "http://b.invalid/v1", "usd_per_hour": 1}
     folder = project(tmp_path, {"a": entry, "b": hosted}, **keys)
-    assert coe(capsys, "check").startswith("Whether it pays is unknown")
+    assert coe(capsys, "check").startswith("Savings are unknown")
     assert "coe plan --measure here" in coe(capsys, "simulate", 2)
     assert "measured" in coe(capsys, "plan --measure here")
     (option,) = served_routes(folder).options
@@ -168,7 +168,7 @@ def test_the_hubs_refusals_come_before_any_plan(tmp_path: Path) -> None:
     assert done.returncode == 2
     for words in (
         f"accept it at {url}/org/GatedRepo",
-        "neither a folder nor on the hub",
+        "neither a folder nor a model on the Hugging Face Hub",
         "cannot be fetched",
         "parameters: 7B",
     ):

@@ -122,7 +122,7 @@ def test_a_cascade_that_misses_the_guarantee_gets_its_bound_and_is_not_served(fo
     assert run(["check", str(folder)]) == CannotCertify.exit_code
     text = " ".join(capsys.readouterr().out.split())
     assert "a month" in text
-    assert lost < float(re.search(r"at most ([\d.]+) points less with 95% confidence", text)[1]) < lost + 2.5
+    assert lost < float(re.search(r"at most ([\d.]+) points lower with 95% confidence", text)[1]) < lost + 2.5
     with pytest.raises(CannotCertify, match="a is not certified"):
         up(found, local=True)
     remedy = re.search(r"Write `accuracy: (.*?)`", text)[1]
