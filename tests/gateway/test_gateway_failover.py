@@ -44,7 +44,7 @@ def gateway(folder: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def is_ready(folder: Path) -> bool:
-    return b"answers: give it" in (folder / "said.txt").read_bytes()
+    return b"is ready: use it" in (folder / "said.txt").read_bytes()
 
 
 def write(folder: Path, provider: str, more: str = "") -> str:
