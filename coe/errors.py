@@ -50,7 +50,7 @@ class CoeError(Exception):
     ...     coe.open("no-such-folder")
     ... except coe.CoeError as error:
     ...     print(error)
-    no-such-folder: does not exist; pass a folder with a coe.yaml
+    no-such-folder: does not exist; name a folder with a coe.yaml
     """
 
     exit_code = 1

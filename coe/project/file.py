@@ -395,7 +395,7 @@ def read_project(folder: Path) -> ProjectFile:
     """The `coe.yaml` of a folder. Raises `InvalidInput` with every mistake in it."""
     path = folder / FILE
     if not folder.is_dir():
-        raise InvalidInput(Problem(str(folder), "does not exist", remedy=f"pass a folder with a {FILE}"))
+        raise InvalidInput(Problem(str(folder), "does not exist", remedy=f"name a folder with a {FILE}"))
     if not path.is_file():
         where = folder if str(folder) != "." else "this folder"
         raise InvalidInput(Problem(str(path), "does not exist", remedy=f"create one in {where}: coe init"))

@@ -140,7 +140,7 @@ def test_the_front_and_the_plan_are_drawn(starter: Path, tmp_path: Path, capsys:
         (["check", "--requests-per-month", "9"], "--requests-per-month: applies to a request log, not to a project"),
         (["report", ROUTES, "--bench"], "--bench: applies to classifiers, not to an LLM gateway"),
         (["report", ROUTES, "--all"], "--all: applies to classifiers"),
-        (["check", "request.jsonl"], "request.jsonl: does not exist; pass"),
+        (["check", "request.jsonl"], "request.jsonl: does not exist; name"),
     ],
 )
 def test_options_that_would_be_left_out_are_refused(
