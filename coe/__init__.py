@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from coe.errors import CoeError, Infeasible, InvalidInput, Unavailable
     from coe.members.predict import predict, predictions
     from coe.profiling.estimate import estimated_profiles
+    from coe.project.classifiers.scoring.api import score
     from coe.project.project import Project
     from coe.project.project import open_project as open
     from coe.report.money import monthly
@@ -82,6 +83,7 @@ _HOME = {
     "read": "coe.storage.files:read_any",
     "read_data": "coe.data.dataset",
     "route": "coe.cascade.evaluate",
+    "score": "coe.project.classifiers.scoring.api",
     "search": "coe.cascade.search",
     "simulate": "coe.simulator.trial",
     "write": "coe.storage.files",
@@ -119,6 +121,7 @@ __all__ = [
     "read",
     "read_data",
     "route",
+    "score",
     "search",
     "simulate",
     "write",

@@ -217,6 +217,7 @@ def report(
         ),
     ] = None,
     focus: Annotated[bool, typer.Option("--focus", help="Print the charges of all plans as FOCUS 1.2 CSV.")] = False,
+    jobs: Annotated[bool, typer.Option("--jobs", help="Report the jobs of `coe score`.")] = False,
 ) -> None:
     """Report the service's cost since its plan was deployed, compared with the baseline.
 
@@ -226,19 +227,24 @@ def report(
       coe report --html report.html
       coe report --month 2026-12 --focus
     """
-    refuse_together(all=every, html=html)
-    refuse_together(all=every, bench=benched)
+    refuse_together(all=every, html=html, jobs=jobs)
+    refuse_together(all=every, bench=benched, jobs=jobs)
     refuse_together(html=html, json=as_json)
     if focus or exports or month is not None:
         refuse_together(focus=focus, json=as_json)
         option = "focus" if focus else "cloud_export" if exports else "month"
         refuse_together(**{option: True}, html=html, bench=benched)
+        refuse_together(**{option: True}, jobs=jobs)
         _print_statement(folder, month, exports or (), focus=focus, as_json=as_json)
         return
+    from coe.project.classifiers.scoring.records import job_report
+
     if benched:  # compares with the models' answers, and makes them again where the models have changed
         ask_first(folder)
     with _opened(folder) as kind:
-        output = kind.report(ReportOptions(html, as_json, benched, every))
+        output = (
+            job_report(kind.project, as_json) if jobs else kind.report(ReportOptions(html, as_json, benched, every))
+        )
     _print(output)
 
 

@@ -31,6 +31,8 @@ class CommandSettings:
 
     quiet: bool = False
     color: bool = True
+    bar: Progress | None = None
+    """The latest progress bar."""
 
 
 settings = CommandSettings()
@@ -132,16 +134,19 @@ TELL_EVERY_S = 20.0
 def steps() -> Iterator[Callable[[str, int, int], None]]:
     """Progress of work in steps: a line on stderr for each that takes a while, with a bar where that is a terminal.
 
-    What is printed meanwhile does not reach standard output.
+    A step's name may be followed by a tab and a changing detail, such as the dollars spent. What is printed meanwhile
+    does not reach standard output.
     """
     console = Console(stderr=True, no_color=not settings.color, quiet=settings.quiet)
     columns = (
-        TextColumn("{task.description}"),
+        TextColumn("{task.description}", markup=False),
         BarColumn(complete_style="blue", finished_style="blue"),
         MofNCompleteColumn(),
         TimeRemainingColumn(),
+        TextColumn("{task.fields[detail]}", markup=False),
     )
     with quiet_solver(), Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
+        settings.bar = bar
         tasks: dict[str, TaskID] = {}
         began: dict[str, tuple[float, int]] = {}
         told_s = 0.0
@@ -151,18 +156,29 @@ def steps() -> Iterator[Callable[[str, int, int], None]]:
             if step.endswith("."):  # a finding
                 say(f"  {step}")
                 return
-            now_s = time.monotonic()
+            (step, _, detail), now_s = step.partition("\t"), time.monotonic()
             began_s, before = began.setdefault(step, (now_s, done))
             if not console.is_terminal and before < done < total and now_s - max(told_s, began_s) >= TELL_EVERY_S:
                 told_s, left_s = now_s, (now_s - began_s) * (total - done) / (done - before)
-                say(f"  {done / total:.0%}, {datetime.timedelta(seconds=round(left_s))} left")
+                say(f"  {done / total:.0%}, {datetime.timedelta(seconds=round(left_s))} left{detail and f', {detail}'}")
             if step not in tasks:
-                tasks[step] = bar.add_task(step, total=total)
+                tasks[step] = bar.add_task(step, total=total, detail=detail)
                 if not console.is_terminal:
                     say(f"{step} …")
-            bar.update(tasks[step], completed=done, total=total, visible=done < total)
+            bar.update(tasks[step], completed=done, total=total, visible=done < total, detail=detail)
 
         yield advance
+
+
+@contextmanager
+def paused() -> Iterator[None]:
+    """A block within `steps` in which the progress bar is hidden, so that a question stays readable."""
+    bar = settings.bar
+    if bar is not None and not bar.disable:
+        bar.stop()
+    yield
+    if bar is not None:
+        bar.start()
 
 
 @contextmanager

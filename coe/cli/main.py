@@ -26,6 +26,7 @@ VERBS = {
     "check": ("coe.cli.commands:check", "Estimate monthly cost and savings, without a cluster."),
     "up": ("coe.cli.commands:up", "Update the plan, deploy it and print the URL."),
     "report": ("coe.cli.commands:report", "Report the actual cost and savings."),
+    "score": ("coe.cli.score:score", "Score a whole table offline."),
     "plan": ("coe.cli.commands:plan", "Show the placement and its cost, or compare plans."),
     "simulate": ("coe.cli.commands:simulate", "Simulate the plan under a load, a trace or failures."),
     "bench": ("coe.cli.commands:bench", "Load test a running service."),

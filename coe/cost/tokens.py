@@ -165,14 +165,14 @@ def known_usd(price: TokenPrice | None, usage: TokenUsage | None, tier: str | No
     """Dollars of one call; None where its tokens are unknown, or any price that it needs. tier: see `service_tier`."""
     if price is None or usage is None or missing_price(price, usage, tier):
         return None
-    return call_usd(_for_tier(price, usage.prompt_tokens, tier) or price, usage)
+    return call_usd(tier_price(price, usage.prompt_tokens, tier) or price, usage)
 
 
 def missing_price(price: TokenPrice, usage: TokenUsage, tier: str | None = None) -> str:
     """The key that a price lacks for a call; empty where it lacks none."""
     if not price.is_by_token:
         return ""
-    of_tier = _for_tier(price, usage.prompt_tokens, tier)
+    of_tier = tier_price(price, usage.prompt_tokens, tier)
     if of_tier is None:
         return "usd_for_service_tiers"
     rates = _for_prompt(of_tier, usage.prompt_tokens)
@@ -183,7 +183,7 @@ def missing_price(price: TokenPrice, usage: TokenUsage, tier: str | None = None)
     return ""
 
 
-def _for_tier(price: TokenPrice, prompt_tokens: int, tier: str | None) -> TokenPrice | None:
+def tier_price(price: TokenPrice, prompt_tokens: int, tier: str | None) -> TokenPrice | None:
     """The price in a service tier; None where there is none, or none for a prompt so long that the standard price changes."""
     if tier is None:
         return price

@@ -20,7 +20,7 @@ def arrow_table(path: Path) -> Table:
     kind = "Arrow" if _is_arrow(path) else "Parquet"
     try:
         table = _read(path)
-        columns = {name: _arrow_column(column) for name, column in zip(table.column_names, table.columns, strict=True)}
+        columns = {name: arrow_column(column) for name, column in zip(table.column_names, table.columns, strict=True)}
     except ImportError:
         raise Unavailable(f"{path}: reading {kind} needs pyarrow: pip install pyarrow") from None
     except Exception as error:  # pyarrow raises many kinds
@@ -50,7 +50,7 @@ def _read(path: Path) -> Any:
     return (ipc.open_file if content.startswith(b"ARROW1") else ipc.open_stream)(content).read_all()
 
 
-def _arrow_column(column: Any) -> Cells:
+def arrow_column(column: Any) -> Cells:
     """Numbers as an array, lists of equal length as an array of rows, other values as Python objects."""
     import pyarrow as arrow
 

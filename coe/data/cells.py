@@ -93,7 +93,7 @@ def features_of(
         _refuse_nested(columns[name], partial(cell_place, place, name))
     ((name, cells), *others) = columns.items()
     if not others and arrays[name] is None and not _is_mostly_numbers(cells):
-        return _texts(cells, partial(cell_place, place, name)), ()
+        return checked_texts(cells, partial(cell_place, place, name)), ()
     numbers = {name: array for name, array in arrays.items() if array is not None}
     if any(array.ndim > 1 for array in numbers.values()):
         if len(columns) > 1:
@@ -160,7 +160,7 @@ def _refuse_nested(cells: Cells, cell: Place) -> None:
         raise InvalidInput(Problem(cell(row), "must contain one value per cell", f"{cells[row]!r:.60}", remedy))
 
 
-def _texts(cells: Cells, cell: Place) -> NDArray[Any]:
+def checked_texts(cells: Cells, cell: Place) -> NDArray[Any]:
     """(n, 1) array of Python strings: NumPy's str would give every text the space of the longest."""
     for row, text in enumerate(cells):
         if not isinstance(text, str) or not text or "\0" in text or _is_broken(text):

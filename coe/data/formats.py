@@ -71,7 +71,7 @@ def read_rows(
         groups = groups_of(path, table.columns, group, partial(cell_place, table.place), is_training=like is not None)
         if like is None:
             label = None if label is None else spelled(label)
-            rows = _from_columns(
+            rows = rows_from_columns(
                 path, table, label, read_by, group, inputs, as_files=as_files, needs_labels=needs_labels
             )
             rows = _with_class_names(path, table, rows, needs_labels)
@@ -143,7 +143,7 @@ def _from_columns_like(path: Path, table: Table, like: Rows, inputs: ModelInputs
     return Rows(x, np.zeros(len(x), dtype=np.int64), None, features=like.features, has_images=like.has_images)
 
 
-def _from_columns(
+def rows_from_columns(
     path: Path,
     table: Table,
     label: str | None,

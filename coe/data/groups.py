@@ -85,9 +85,14 @@ def names_entity(column: str) -> bool:
     return bool(entities) and own - entities <= _NUMBER_WORDS
 
 
+def names_id(column: str) -> bool:
+    """True for a name such as `id`, `review_id` or `orderUuid`."""
+    return bool(words(column) & _ID_WORDS)
+
+
 def repeated_id(column: str, cells: Cells, rows: IntArray, labels: IntArray) -> RepeatedId | None:
     """The column, if its name or its values are those of ids and they repeat in these `rows`, whose `labels` are given."""
-    is_named = names_entity(column) or bool(words(column) & _ID_WORDS)
+    is_named = names_entity(column) or names_id(column)
     first = next((cell for cell in cells if cell is not None and str(cell) not in _MISSING), "")
     if np.ndim(first) or not (is_named or _CODE.fullmatch(str(first))):
         return None

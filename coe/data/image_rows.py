@@ -39,7 +39,7 @@ def column_images(path: Path, table: Table, name: str, project: Path | None, *, 
     """The images of a column, as in `folder_rows`. Paths start at the table's folder, at the project's, or in one subfolder."""
     cells = [file_in(cell) for cell in table.columns[name]]
     first = next((cell for cell in cells if isinstance(cell, str)), None)
-    start = path.parent if first is None else _start_of(first, path, project)
+    start = path.parent if first is None else start_of(first, path, project)
     sources: list[Path | Embedded] = []
     for row, cell in enumerate(cells):
         place = cell_place(table.place, name, row)
@@ -60,7 +60,8 @@ def file_in(cell: Any) -> bytes | str | None:
     return cell.strip().replace("\\", "/") if isinstance(cell, str) else cell if isinstance(cell, bytes) else None
 
 
-def _start_of(file: str, table: Path, project: Path | None) -> Path:
+def start_of(file: str, table: Path, project: Path | None) -> Path:
+    """The folder at which the relative path of an image starts."""
     for folder in (table.parent, project or table.parent):
         if (folder / file).is_file():
             return folder

@@ -28,6 +28,9 @@ class Table:
     class_names: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Column -> the names of its classes, for each `ClassLabel` of Hugging Face's `datasets`."""
 
+    def __len__(self) -> int:
+        return len(next(iter(self.columns.values()), ()))
+
 
 class EmptyTable(InvalidInput):
     """A file has no rows. Among the parts of a folder that is no mistake."""

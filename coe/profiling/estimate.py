@@ -159,7 +159,7 @@ def core_times(
         runner.load()
     load_s = time.perf_counter() - started
     try:
-        with _one_thread():
+        with one_thread():
             runs = time_batches(runner.predict, as_inputs(sample, pool), max_seconds)
         memory_gib = runner.memory_gib()
         host_share, network_share = runner.inner.time_shares()
@@ -280,7 +280,7 @@ def _version(distribution: str) -> str:
 
 
 @contextlib.contextmanager
-def _one_thread() -> Iterator[None]:
+def one_thread() -> Iterator[None]:
     """A context in which numerical libraries use one thread, as in replicas on CPUs."""
     try:
         from threadpoolctl import threadpool_limits

@@ -87,6 +87,7 @@ LAZY_KINDS = {
     "live": "coe.report.live_types:LiveView",
     "service": "coe.project.running:RunningService",
     "cluster": "coe.deploy.local_cluster:ClusterState",
+    "job": "coe.types.jobs:Job",
     "student": "coe.students.training:StudentRecord",
 }
 """Further kinds, whose classes are imported only when `read_any` meets such a file."""

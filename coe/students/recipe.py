@@ -34,6 +34,21 @@ class Lesson:
     """The reference's answers to further rows; None where asking costs money or another server's time."""
     seed: int = 0
 
+    @classmethod
+    def of(
+        cls,
+        reference: Member,
+        pool: Pool,
+        folder: Path,
+        x: NDArray[Any],
+        answers: IntArray,
+        probs: Probabilities | None,
+        ask: Callable[[NDArray[Any]], IntArray] | None,
+    ) -> Lesson:
+        """The lesson, without probabilities that are only certainties or that contradict the answers."""
+        is_useless = probs is not None and (probs.max(axis=1).min() == 1 or (probs.argmax(axis=1) != answers).any())
+        return cls(reference, pool, folder, x, answers, None if is_useless else probs, ask)
+
     @property
     def names(self) -> list[str]:
         """The answers as names of classes."""

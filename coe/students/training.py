@@ -53,14 +53,18 @@ def recipes_for(reference: Member, pool: Pool, wanted: Collection[str] = ()) -> 
 
 
 def students(
-    lesson: Lesson, fingerprint: str, recipes: Collection[Recipe], progress: Callable[[str, int, int], None]
+    lesson: Lesson,
+    fingerprint: str,
+    recipes: Collection[Recipe],
+    progress: Callable[[str, int, int], None],
+    below: str = STUDENTS,
 ) -> Iterator[Member | str]:
     """For each recipe its student, which is trained unless it is stored; or a sentence on why it was not trained.
 
-    fingerprint: that of the lesson. Raises `Unavailable` without scikit-learn.
+    fingerprint: that of the lesson.   below: the students' folder in the project. Raises `Unavailable` without scikit-learn.
     """
     for recipe in recipes:
-        name, place = STUDENT + recipe.name, f"{STUDENTS}/{recipe.name}"
+        name, place = STUDENT + recipe.name, f"{below}/{recipe.name}"
         record = _stored(lesson.folder / place, fingerprint)
         if record is None:
             if not all(map(find_spec, ("sklearn", "skops", "pandas"))):

@@ -120,7 +120,7 @@ def test_outputs_become_probabilities_of_the_pools_classes(
         (Endpoint({"y": PROBS}, (("x", "FP32", [-1, 5]),)), {}, r"input 'x' must take .* \[-1, 4\], got FP32 \[-1, 5\]"),
         (Endpoint({"y": PROBS}, (("x", "BYTES", [-1, 1]),)), {}, "numbers of shape .*got BYTES"),
         (Endpoint({"y": PROBS}, (*INPUT, ("z", "FP32", [-1, 1]))), {}, "must have one input, the batch, got x, z"),
-        (Endpoint({"y": PROBS[:, :2]}, INPUT), {}, r"must give numbers of shape \[-1, 3\].*got y FP32 \[-1, 2\]"),
+        (Endpoint({"y": PROBS[:, :2]}, INPUT), {}, r"must return numbers of shape \[-1, 3\].*got y FP32 \[-1, 2\]"),
         (Endpoint({"y": PROBS}, INPUT), {"output": "z"}, "output: z cannot be read"),
         (Endpoint({"y": 1 + PROBS.argmax(axis=1)}, INPUT), {"classes": ["a", "b", "c"]}, "for the answers 0 to 2, got 3"),
         (Endpoint({"y": PROBS}, INPUT), {"url": "http://triton"}, "options: url: string should match"),
@@ -128,7 +128,7 @@ def test_outputs_become_probabilities_of_the_pools_classes(
     ],
 )  # fmt: skip
 def test_a_model_that_does_not_fit_is_refused(endpoint: Endpoint, options: dict[str, Any], message: str) -> None:
-    with pytest.raises(InvalidInput, match=f"member 'm'.*{message}"):
+    with pytest.raises(InvalidInput, match=f"model 'm'.*{message}"):
         asked(endpoint, **options)
 
 
@@ -192,5 +192,7 @@ def test_numbers_of_16_bits_are_sent_and_read_in_binary() -> None:
 def test_an_endpoint_that_fails_is_quoted() -> None:
     endpoint = Endpoint({"y": PROBS}, INPUT)
     endpoint.status = 503
-    with pytest.raises(Unavailable, match="member 'm': http://triton/v2/models/m/infer refuses: 503 .*too busy"):
+    with pytest.raises(
+        Unavailable, match="model 'm': http://triton/v2/models/m/infer rejected the request: 503 .*too busy"
+    ):
         asked(endpoint)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import os
 import runpy
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import httpx
+import numpy as np
 import pytest
 import yaml
 
@@ -53,7 +55,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def assert_answers_as_offline(folder: Path, rows: int | None = None) -> int:
+def assert_answers_as_offline(folder: Path, rows: int | None = None) -> list[tuple[str, int]]:
     project = coe.open(folder)
     held_out, table = project.data.split("test"), project.predictions().split("test")
     offline = route(project.plan().cascade, table)
@@ -65,7 +67,7 @@ def assert_answers_as_offline(folder: Path, rows: int | None = None) -> int:
     expected = [(table.classes[answer], tier + 1) for answer, tier in zip(offline.answer, offline.tier, strict=True)]
     assert served == expected[: len(served)]
     assert {tier for _, tier in served} == {1, 2}
-    return len(served)
+    return served
 
 
 def test_serve_run_of_a_short_file_answers_as_offline_and_is_billed(cluster: StockCluster, folder: Path) -> None:
@@ -73,7 +75,7 @@ def test_serve_run_of_a_short_file_answers_as_offline_and_is_billed(cluster: Sto
     status = cluster.settled("digits")
     assert status["status"] == "RUNNING", status
     assert {"conv@g4dn.xlarge", "recurrent@g6.xlarge", "large@g6.xlarge"} <= status["deployments"].keys()
-    asked = assert_answers_as_offline(folder)
+    served = assert_answers_as_offline(folder)
 
     assert "queries answered" in cluster.output("coe", "bench", "--seconds=1", "--load=10/s", cwd=folder)
     text = " ".join(cluster.output("coe", "report", cwd=folder).split())
@@ -82,10 +84,23 @@ def test_serve_run_of_a_short_file_answers_as_offline_and_is_billed(cluster: Sto
     cluster.output("serve", "shutdown", "--yes")
     shutil.rmtree(folder / ".coe/ledger")
     report = json.loads(cluster.output("coe", "report", "--json", cwd=folder))
-    assert report["served"]["answered"] >= asked
+    assert report["served"]["answered"] >= len(served)
     assert {row["node_type"] for row in report["nodes"]} == {"g4dn.xlarge", "g6.xlarge", "c6a.large"}
     paid = {(row["tier"], row["node_type"]) for row in report["calls"] if row["usd"] > 0}
     assert paid == {(0, "g4dn.xlarge"), (0, "g6.xlarge"), (1, "g6.xlarge")}
+
+    np.savez(folder.parent / "rows.npz", x=coe.open(folder).data.split("test").x)
+    on_cluster = ["--certified", "--address", cluster.address, "--yes", "--json"]
+    job = json.loads(cluster.output("coe", "score", "../rows.npz", "-o", "../scored.csv", *on_cluster, cwd=folder))
+    scored = csv.DictReader((folder.parent / "scored.csv").read_text().splitlines())
+    assert [(row["answer"], int(row["tier"])) for row in scored] == served, "`coe score` answers as the service does"
+    places = {(line["model"], line["node_type"]) for line in job["lines"] if line["tier"]}
+    assert places == {
+        ("conv", "g4dn.xlarge"),
+        ("dense", "g4dn.xlarge"),
+        ("recurrent", "g6.xlarge"),
+        ("large", "g6.xlarge"),
+    }
 
 
 def test_a_missing_folder_or_node_is_one_line_in_serve_status(

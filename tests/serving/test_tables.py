@@ -262,6 +262,6 @@ def test_a_model_of_one_tensor_gets_numbers_and_no_texts(monkeypatch: pytest.Mon
     answers = runner.predict(np.array([[orjson.dumps(record)] for record in numbers], dtype=object)).argmax(axis=1)
     assert answers.tolist() == [int(record["Air [K]"] is None) for record in RECORDS]
     with pytest.raises(
-        InvalidInput, match="input 'x' takes all columns as numbers, and some are texts, got city, since"
+        InvalidInput, match="input 'x' takes all columns as numbers, but some are strings, got city, since"
     ):
         endpoint_of("http://far/v2/models/m", COLUMNS).load()

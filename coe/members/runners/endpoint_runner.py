@@ -67,9 +67,9 @@ class EndpointRunner(Runner):
         self, member: Member, pool: Pool, base_dir: Path, *, transport: httpx.BaseTransport | None = None
     ) -> None:
         del base_dir  # the model has no local files
-        self._where = f"member '{member.name}'"
+        self._where = f"model '{member.name}'"
         if member.weights is not None or member.model:
-            raise self._invalid("runner 'endpoint' has no weights and no code here", member.weights or member.model)
+            raise self._invalid("runner 'endpoint' takes no weights or code", member.weights or member.model)
         try:
             self._options = EndpointOptions.model_validate(member.options)
         except ValidationError as error:
@@ -101,7 +101,7 @@ class EndpointRunner(Runner):
         if self._options.key is not None:
             token = os.environ.get(self._options.key)
             if not token:
-                remedy = "set it where this runs"
+                remedy = "export it on every node that calls this model"
                 raise self._invalid(f"{self._options.key} is not set", remedy=remedy)
             headers["Authorization"] = f"Bearer {token}"
         transport = self._transport or httpx.HTTPTransport(retries=2)  # for connections, not for requests
@@ -143,7 +143,7 @@ class EndpointRunner(Runner):
         fits = len(shape) == len(expected) and all(a in (-1, b) for a, b in zip(shape[1:], expected[1:], strict=True))
         is_known = is_text or found["datatype"] in DTYPES
         if texts := [column.name for column in self._pool.columns if column.type not in DATATYPES]:
-            rule = f"input '{found['name']}' takes all columns as numbers, and some are texts"
+            rule = f"input '{found['name']}' takes all columns as numbers, but some are strings"
             raise self._invalid(rule, listed(texts), "have the endpoint describe an input for each column")
         if not is_known or is_text != self._pool.is_text or not (fits or (is_text and shape == [-1])):
             wanted_type = "BYTES" if self._pool.is_text else "numbers"
@@ -167,7 +167,7 @@ class EndpointRunner(Runner):
         ranked = [r for r in ranked if named in (None, r[1]["name"])]
         if not ranked:
             shown = ", ".join(f"{o['name']} {o['datatype']} {o['shape']}" for o in outputs)
-            rule = f"the model must give numbers of shape [-1, {classes}], one per class, or answers of shape [-1]"
+            rule = f"the model must return numbers of shape [-1, {classes}], one per class, or answers of shape [-1]"
             raise self._invalid(rule, shown, f"output: {named} cannot be read" if named else "")
         return min(ranked, key=lambda r: r[0])[1]
 
@@ -177,7 +177,7 @@ class EndpointRunner(Runner):
         classes = len(self._pool.classes)
         if is_fractional(output["datatype"]):
             if values.size != len(batch) * classes:
-                raise self._invalid(f"must give {classes} numbers an item", str(values.shape))
+                raise self._invalid(f"must return {classes} numbers per item", str(values.shape))
             probs = self._scores.probabilities(values.reshape(len(batch), classes))
             if self._options.classes is None:
                 return probs
@@ -185,7 +185,7 @@ class EndpointRunner(Runner):
             self.in_order = tuple(self._pool.classes[column] for column in columns)
             return spread(probs, columns, classes)
         if values.size != len(batch):
-            raise self._invalid("must give one answer an item", str(values.shape))
+            raise self._invalid("must return one answer per item", str(values.shape))
         names = with_names(values, self._options.classes, self._where)
         if self._options.classes is None:
             self.in_order = known_by_order(names.tolist(), np.arange(classes), self._pool)
@@ -232,9 +232,11 @@ class EndpointRunner(Runner):
             chosen = self._output or self._fitting_output(outputs)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             found = f"{type(error).__name__}: {error}"
-            raise Unavailable(f"{self._where}: {self._url} answers, but not in the protocol: {found}") from error
+            raise Unavailable(
+                f"{self._where}: {self._url} sent a response that does not follow the protocol: {found}"
+            ) from error
         if chosen["name"] not in values:
-            raise Unavailable(f"{self._where}: {self._url} does not give output '{chosen['name']}'")
+            raise Unavailable(f"{self._where}: {self._url} did not return the output '{chosen['name']}'")
         return chosen, values[chosen["name"]]
 
     def _json(self, response: httpx.Response) -> dict[str, Any]:
@@ -243,7 +245,7 @@ class EndpointRunner(Runner):
         except ValueError:
             found = None
         if not isinstance(found, dict):
-            raise self._invalid(f"{response.url} must speak the Open Inference Protocol", response.text[:100])
+            raise self._invalid(f"{response.url} must implement the Open Inference Protocol", response.text[:100])
         return found
 
     def _sent(self, method: str, url: str, **request: Any) -> httpx.Response:
@@ -253,10 +255,10 @@ class EndpointRunner(Runner):
             response = self._client.request(method, url, **request)
         except httpx.HTTPError as error:
             found = f"{type(error).__name__}: {error}"
-            raise Unavailable(f"{self._where}: {url} does not answer: {found}") from error
+            raise Unavailable(f"{self._where}: {url} is not responding: {found}") from error
         if not response.is_success:
             message = " ".join(response.text.split())[:300]
-            raise Unavailable(f"{self._where}: {url} refuses: {response.status_code} {message}")
+            raise Unavailable(f"{self._where}: {url} rejected the request: {response.status_code} {message}")
         return response
 
     def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:

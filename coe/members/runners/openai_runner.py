@@ -24,7 +24,7 @@ import json
 import os
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple, dataclass, replace
 from pathlib import Path
@@ -91,9 +91,9 @@ class OpenAIRunner(Runner):
         sleep: Callable[[float], object] = time.sleep,
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._where = f"member '{member.name}'"
+        self._where = f"model '{member.name}'"
         if member.weights is not None or member.model:
-            rule = "runner 'openai' has no weights and no code here: the model is named in its options"
+            rule = "runner 'openai' takes no weights or code; name the model in its options"
             raise InvalidInput(Problem(self._where, rule, member.weights or member.model))
         self._options = _options(member)
         self._read = self._reader(pool)
@@ -103,7 +103,7 @@ class OpenAIRunner(Runner):
         o = self._options
         by_hand = {key: value for key, value in o.extra.items() if key not in ADJUSTED}
         self._dialect = Dialect(self._where, drop=o.drop, set_to=by_hand | o.set, is_translated=False)
-        self._at = OpenAIAddress(o.base_url)
+        self.address = OpenAIAddress(o.base_url)
         self._transport, self._sleep, self._clock_s = transport, sleep, clock_s
         self._client: httpx.Client | None = None
         self._threads: ThreadPoolExecutor | None = None
@@ -124,10 +124,10 @@ class OpenAIRunner(Runner):
         if options.api_key_env is not None:
             key = os.environ.get(options.api_key_env)
             if not key:
-                remedy = "set it where this runs: here for `coe check`, on the router's node before Ray starts"
+                remedy = "export it: on this machine for `coe check` and `coe score`, and on the router's node before Ray starts"
                 where = f"{self._where}: options: api_key_env"
                 raise InvalidInput(Problem(where, f"{options.api_key_env} is not set", remedy=remedy))
-            headers.update([self._at.key_header(key)])
+            headers.update([self.address.key_header(key)])
         if options.items_file is not None:
             self._texts = self._read_texts(resolved(options.items_file, self._base_dir))
         most = options.max_concurrency
@@ -143,13 +143,13 @@ class OpenAIRunner(Runner):
         """The texts that row numbers stand for."""
         where = f"{self._where}: options: items_file"
         if self._pool.is_text:
-            raise InvalidInput(Problem(where, "is for items that are row numbers, and the pool's are texts"))
+            raise InvalidInput(Problem(where, "requires items that are row numbers, but the data has texts"))
         try:
             texts = json.loads(path.read_text(encoding="utf-8"))
         except (OSError, ValueError) as error:
             raise InvalidInput(Problem(where, f"{path} cannot be read as JSON", str(error))) from None
         if not isinstance(texts, list) or not texts or not all(isinstance(text, str) for text in texts):
-            raise InvalidInput(Problem(where, f"{path} must hold an array of texts"))
+            raise InvalidInput(Problem(where, f"{path} must contain an array of strings"))
         return texts
 
     def predict(self, batch: Batch) -> Probabilities:
@@ -161,11 +161,10 @@ class OpenAIRunner(Runner):
 
         Raises `Unavailable` where it refused every request permanently, and billed none.
         """
-        assert self._threads is not None, "load() comes first"
-        replies = list(self._threads.map(self._replied, self._items(batch)))
+        replies = self.replies(batch)
         blamed = {reply.blame if reply.cost_nothing else "" for reply in replies}
         if blamed == {"endpoint"} or (len(replies) > 1 and blamed and "" not in blamed):
-            raise Unavailable(f"{self._where}: {self._options.base_url} answers nothing: {replies[0].failure}")
+            raise Unavailable(f"{self._where}: {self._options.base_url} rejected every request: {replies[0].failure}")
         probs = np.zeros((len(replies), len(self._pool.classes)), dtype=np.float32)
         for row, reply in enumerate(replies):
             if reply.failure:
@@ -175,6 +174,21 @@ class OpenAIRunner(Runner):
         tokens = np.array([astuple(reply.usage) for reply in replies], dtype=np.int32)
         unpriced = np.array([reply.unpriced for reply in replies], dtype=np.int64)
         return BatchReply(probs, tokens if self._options.count_tokens else None, unpriced)
+
+    def replies(self, batch: Batch) -> list[ParsedReply]:
+        """The result of each item's request, with its retries."""
+        assert self._threads is not None, "load() comes first"
+        return list(self._threads.map(self._replied, self._items(batch)))
+
+    def bodies(self, batch: Batch) -> list[Mapping[str, Any]]:
+        """The body of each item's request, as it would be sent now."""
+        return [self._dialect.written(self._body(item)) for item in self._items(batch)]
+
+    @property
+    def client(self) -> httpx.Client:
+        """The HTTP client, which sends the API key."""
+        assert self._client is not None, "load() comes first"
+        return self._client
 
     def request_bytes(self, batch: Batch) -> list[int]:
         """The bytes of text in each item's request, for an estimate of its tokens; sends nothing."""
@@ -207,10 +221,9 @@ class OpenAIRunner(Runner):
 
     def _tried(self, body: dict[str, Any], deadline_s: float) -> tuple[ParsedReply, float | None]:
         """One attempt, and the least pause before another one; None where another is pointless."""
-        assert self._client is not None
         sent = self._dialect.written(body)
         try:
-            response = self._client.post(self._at.url(CHAT), json=sent, timeout=deadline_s - self._clock_s())
+            response = self.client.post(self.address.url(CHAT), json=sent, timeout=deadline_s - self._clock_s())
         except (httpx.ConnectError, httpx.UnsupportedProtocol) as error:
             return ParsedReply(failure=_line(error), blame="endpoint"), 0.0
         except httpx.HTTPError as error:
@@ -229,10 +242,10 @@ class OpenAIRunner(Runner):
         data = None
         try:
             data = response.json()
-            return self._understood(data), None
+            return self.understood(data), None
         except (ValueError, KeyError, TypeError, IndexError) as error:
             shown = " ".join(response.text.split())[:200]
-            failure = f"a reply that is no chat completion ({_line(error)}): {shown}"
+            failure = f"the response is not a chat completion ({_line(error)}): {shown}"
             has_usage = isinstance(data, dict) and bool(data.get("usage"))
             usage, unpriced = self._billed(data) if has_usage else (NOTHING_BILLED, 0)
             return ParsedReply(None, usage, unpriced, failure, "endpoint"), None
@@ -252,7 +265,7 @@ class OpenAIRunner(Runner):
             body["temperature"] = o.temperature
         return {**body, **o.extra}
 
-    def _understood(self, data: Any) -> ParsedReply:
+    def understood(self, data: Any) -> ParsedReply:
         """Answer and tokens of a chat completion; KeyError, TypeError, ... for any other data."""
         content = plain_text(data["choices"][0]["message"].get("content"))
         if content is not None and not isinstance(content, str):
@@ -283,7 +296,7 @@ class OpenAIRunner(Runner):
 
 def _options(member: Member) -> OpenAIOptions:
     """The member's options; `InvalidInput` names each mistake."""
-    where = f"member '{member.name}': options"
+    where = f"model '{member.name}': options"
     try:
         return OpenAIOptions.model_validate(member.options)
     except ValidationError as error:

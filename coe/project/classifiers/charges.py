@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from coe.project.classifiers import bills
 from coe.project.classifiers.results import ProjectResults
+from coe.project.classifiers.scoring.records import charges_of_jobs
 from coe.project.ledgers import in_period
 from coe.report import formatting
 from coe.report.charges import as_paid, by_period, by_team, periods_of, service_charges
@@ -37,4 +38,9 @@ def charges_of(project: ProjectResults, paid: Sequence[Charge], within: Period) 
                 charges += own
     found = as_paid(charges, paid) if paid else Statement(tuple(charges))
     asked = {p[0]: added_up(hour for _, _, sums in served for hour in sums.between(*p).hours) for p in periods}
-    return Statement(tuple(by_team(found.charges, asked)), (*found.notes, *notes))
+    jobs = in_period(charges_of_jobs(project), within)
+    if paid and any(line.kind == "machines" for line in jobs):
+        notes.append(
+            "The nodes of `coe score` are listed at their list prices. If the export has them too, they count twice."
+        )
+    return Statement((*by_team(found.charges, asked), *jobs), (*found.notes, *notes))

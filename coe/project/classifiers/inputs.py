@@ -115,14 +115,13 @@ class ProjectInputs(ProjectFolder):
         labels = self._rows.classes or ()
         classes = labels if all(map(str.isdecimal, own)) and len(labels) >= max(2, len(own)) else own
         if len(classes) < 2:
-            rule = (
-                f"must list the classes, because the rows have no labels and {member.name} does not provide class names"
-            )
-            remedy = (
-                f"write `data: {{file: {quoted(self._data.file)}, classes: [first, second]}}`, in the model's order"
-            )
-            raise InvalidInput(Problem(f"{self._where}: data", rule, remedy=remedy))
+            raise InvalidInput(self._without_classes(member.name))
         return classes
+
+    def _without_classes(self, model: str) -> Problem:
+        rule = f"must list the classes, because the rows have no labels and {model} does not provide class names"
+        remedy = f"write `data: {{file: {quoted(self._data.file)}, classes: [first, second]}}`, in the model's order"
+        return Problem(f"{self._where}: data", rule, remedy=remedy)
 
     @cached_property
     def prices(self) -> Prices:

@@ -172,12 +172,19 @@ class Classifiers(ProjectKind):
 
     def report(self, options: ReportOptions) -> Output:
         from coe.project.classifiers.bills import past_bills, report
+        from coe.project.classifiers.scoring.records import job_report, jobs_of
+        from coe.project.on_cluster import SERVED
         from coe.report.text import render_history, render_text
 
+        project, jobs = self.project, jobs_of(self.project)
+        is_served = project.cache.path(SERVED).exists() or project.file.service.ledger.parquet is not None
+        if jobs and not (is_served or options.html or options.benched):
+            return job_report(project, options.as_json)
+        notes = ["The jobs of `coe score` are not included: coe report --jobs"] if jobs else []
         if options.every:
             bills = past_bills(self.results)
             values = [bill.model_dump(mode="json") for bill in bills]
-            return Output(verbatim=json.dumps(values) if options.as_json else render_history(bills))
+            return Output(verbatim=json.dumps(values) if options.as_json else render_history(bills), notes=notes)
         self.project.progress("reading the ledger", 0, 1)
         bill = report(self.results, benched=options.benched)
         if options.html is not None:
@@ -185,7 +192,11 @@ class Classifiers(ProjectKind):
 
             files.write_text(options.html, render_html(bill))
             return Output(notes=[f"wrote {options.html}: open it in a browser"])
-        return Output(verbatim=bill.model_dump_json(indent=1)) if options.as_json else Output(render_text(bill))
+        return (
+            Output(verbatim=bill.model_dump_json(indent=1))
+            if options.as_json
+            else Output(render_text(bill), notes=notes)
+        )
 
     def charges(self, paid: Sequence[Charge], within: Period) -> Statement:
         from coe.project.classifiers.charges import charges_of

@@ -119,9 +119,7 @@ class ProjectTeaching(ProjectInputs):
             rule = f"must have at least {MIN_TRAINING_ROWS} rows and two distinct answers to train students"
             raise InvalidInput(Problem(f"{self._where}: data", rule, found, "provide at least 1,000 rows"))
         probs = None if taught.probs is None else taught.probs[rows, 0]
-        if probs is not None and (probs.max(axis=1).min() == 1 or (probs.argmax(axis=1) != answers).any()):
-            probs = None
-        lesson = Lesson(
+        lesson = Lesson.of(
             teacher, pool, self.folder, x, answers, probs, None if teacher.runner in REMOTE else self._ask_teacher
         )
         facts = fingerprint(teacher, self.folder), pool.classes, pool.columns, *taught.content[rows], *answers

@@ -70,7 +70,7 @@ def test_what_is_predicted_through_the_endpoint_is_what_was_recorded(url: str) -
 
 def test_a_model_that_the_endpoint_lacks_is_told_with_its_own_words(url: str) -> None:
     lost = pool(url).members[0].model_copy(update={"options": {**pool(url).members[0].options, "model": "gpt-9"}})
-    with pytest.raises(Unavailable, match="member 'cheap'.*answers nothing: 404.*gpt-9"):
+    with pytest.raises(Unavailable, match="model 'cheap'.*rejected every request: 404.*gpt-9"):
         predict(pool(url).model_copy(update={"members": (lost,)}), Path(), DATA)
 
 

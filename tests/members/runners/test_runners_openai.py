@@ -212,7 +212,7 @@ def test_the_key_comes_from_the_environment_alone(monkeypatch: pytest.MonkeyPatc
     endpoint.runner(api_key_env="KEY_OF_TESTS").predict(texts("x"))
     assert endpoint.requests[0].headers["authorization"] == "Bearer sesame"
     monkeypatch.delenv("KEY_OF_TESTS")
-    with pytest.raises(InvalidInput, match=r"member 'm': options: api_key_env: KEY_OF_TESTS is not set; set it where"):
+    with pytest.raises(InvalidInput, match=r"model 'm': options: api_key_env: KEY_OF_TESTS is not set; export it"):
         endpoint.runner(api_key_env="KEY_OF_TESTS")
     with pytest.raises(ValidationError, match="api_key contains a secret, which must not be stored in a file"):
         endpoint.runner(api_key="sesame")
@@ -273,15 +273,15 @@ def test_a_pause_that_the_endpoint_asks_for_is_kept_within_the_time() -> None:
 @pytest.mark.parametrize(
     ("response", "message"),
     [
-        (httpx.Response(401, text="no such key"), "answers nothing: 401 no such key"),
+        (httpx.Response(401, text="no such key"), "rejected every request: 401 no such key"),
         (httpx.Response(404, text="no model big-1"), "404 no model big-1"),
-        (httpx.Response(200, text="<html>"), "a reply that is no chat completion.*<html>"),
-        (httpx.Response(200, json={"choices": []}), "no chat completion"),
+        (httpx.Response(200, text="<html>"), "the response is not a chat completion.*<html>"),
+        (httpx.Response(200, json={"choices": []}), "not a chat completion"),
     ],
 )
 def test_an_endpoint_that_will_never_answer_is_unavailable(response: httpx.Response, message: str) -> None:
     endpoint = Endpoint(lambda _: response)
-    with pytest.raises(Unavailable, match=f"member 'm': http://llm.test/v1 {message}|{message}"):
+    with pytest.raises(Unavailable, match=f"model 'm': http://llm.test/v1 {message}|{message}"):
         endpoint.runner().predict(texts("x"))
     assert len(endpoint.requests) == 1
 
@@ -346,7 +346,7 @@ def test_an_endpoint_may_leave_tokens_uncounted_where_that_is_said() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"base_url": "llm.test"}, "member 'm': options: base_url: string should match pattern"),
+        ({"base_url": "llm.test"}, "model 'm': options: base_url: string should match pattern"),
         ({"model": ""}, "options: model: string should have at least 1 character"),
         ({"max_token": 5}, "options: max_token: extra inputs are not permitted.*known: base_url, model"),
         ({"timeout_s": 0}, "options: timeout_s: input should be greater than 0, got 0"),
@@ -368,7 +368,7 @@ def test_options_are_checked_before_anything_is_sent(options: dict[str, Any], me
 def test_weights_are_not_for_endpoints() -> None:
     asked = pool()
     odd = asked.members[0].model_copy(update={"weights": "w.bin"})
-    with pytest.raises(InvalidInput, match="member 'm': runner 'openai' has no weights.*got w.bin"):
+    with pytest.raises(InvalidInput, match="model 'm': runner 'openai' takes no weights.*got w.bin"):
         make_runner(odd, asked, Path())
 
 
@@ -484,10 +484,10 @@ def test_items_may_be_row_numbers_into_a_file_of_texts(tmp_path: Path) -> None:
     assert code.fingerprint(entry, tmp_path) != before
     with pytest.raises(InvalidInput, match=r"row numbers must be integers in 0..1, got 2.0"):
         loaded().predict(np.array([[2.0]]))
-    with pytest.raises(InvalidInput, match="is for items that are row numbers, and the pool's are texts"):
+    with pytest.raises(InvalidInput, match="requires items that are row numbers, but the data has texts"):
         loaded(numbered.model_copy(update={"input_dtype": "text"}))
     file.write_text('{"a": 1}')
-    with pytest.raises(InvalidInput, match="items_file: .*items.json must hold an array of texts"):
+    with pytest.raises(InvalidInput, match="items_file: .*items.json must contain an array of strings"):
         loaded()
     file.unlink()
     with pytest.raises(InvalidInput, match="items_file: .*items.json cannot be read as JSON"):

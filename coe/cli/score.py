@@ -1,0 +1,75 @@
+"""The command `coe score`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from coe.cli.consent import ask_first, is_attended
+from coe.cli.console import HERE, Yes, paused, say, show, steps
+from coe.project.kind import json_text
+
+if TYPE_CHECKING:
+    from coe.report.jobs import Estimate
+
+
+def score(
+    table: Annotated[str, typer.Argument(metavar="TABLE", help="File, folder, or URI of Parquet files.")],
+    out: Annotated[str, typer.Option("--out", "-o", metavar="PATH", help="A .parquet or .csv file, or a folder.")],
+    project: Annotated[Path, typer.Option(metavar="FOLDER", help="Folder with a coe.yaml.", show_default=False)] = HERE,
+    differs: Annotated[
+        str | None, typer.Option(metavar="P%", help="Certify that at most P% of the rows differ from the reference.")
+    ] = None,
+    certified: Annotated[bool, typer.Option("--certified", help="Use the project's certified cascade.")] = False,
+    deadline: Annotated[
+        str | None, typer.Option(metavar="TIME", help="Plan the cheapest nodes and APIs that finish in time.")
+    ] = None,
+    address: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Run on this Ray cluster.")] = None,
+    local: Annotated[bool, typer.Option("--local", help="Run on this machine despite `machines`.")] = False,
+    ids: Annotated[list[str] | None, typer.Option("--id", metavar="COLUMN", help="Copy it to the output.")] = None,
+    columns: Annotated[list[str] | None, typer.Option("--column", metavar="COLUMN", help="A model input.")] = None,
+    classes: Annotated[str, typer.Option(metavar="A,B", help="Class names, in the model's order.")] = "",
+    overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace another job's output.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only run the pilot sample and estimate.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
+    yes: Yes = False,
+) -> None:
+    """Score a whole table offline, after an estimate of its cost. The same command resumes an interrupted job.
+
+    \b
+    Example:
+      coe score reviews/ -o scored/ --differs 2%
+      coe score s3://bucket/reviews -o scored.parquet --deadline 6h --address 10.0.0.1:6379
+    """
+    from coe.project.classifiers.scoring import api
+
+    def confirm(estimate: Estimate) -> bool:
+        with paused():
+            say(f"\n{estimate}")
+            return yes or (typer.confirm("Continue?", err=True) if is_attended() else not estimate.is_billed)
+
+    ask_first(project, yes=yes)
+    with steps() as progress:
+        bill = api.score(
+            table,
+            out,
+            project,
+            differs=differs,
+            certified=certified,
+            deadline=deadline,
+            address=address,
+            local=local,
+            ids=ids or (),
+            columns=columns or (),
+            classes=[name.strip() for name in classes.split(",")] if classes else (),
+            overwrite=overwrite,
+            dry_run=dry_run,
+            confirm=confirm,
+            progress=progress,
+        )
+    if as_json:
+        print(json_text(bill.as_dict()))
+    else:
+        show(str(bill.estimate if dry_run and bill.estimate else bill))

@@ -1,0 +1,1 @@
+"""`coe score`: a project's models applied to a whole table."""

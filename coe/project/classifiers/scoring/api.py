@@ -1,0 +1,90 @@
+"""`coe.score`, the Python form of the command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.project.folder import Progress
+from coe.project.quantities import seconds
+
+if TYPE_CHECKING:
+    from coe.report.jobs import Estimate, JobBill
+
+
+def score(
+    table: str | Path,
+    output: str | Path,
+    project: str | Path = ".",
+    *,
+    differs: str | float | None = None,
+    certified: bool = False,
+    deadline: str | None = None,
+    address: str | None = None,
+    local: bool = False,
+    ids: Sequence[str] = (),
+    columns: Sequence[str] = (),
+    classes: Sequence[str] = (),
+    overwrite: bool = False,
+    dry_run: bool = False,
+    seed: int = 0,
+    confirm: bool | Callable[[Estimate], bool] = False,
+    progress: Progress | None = None,
+) -> JobBill:
+    """Score every row of a table with a cascade of a project's models. The same call resumes an interrupted job.
+
+    Args:
+        table: A file or folder in any format that `read_data` reads, or the URI of Parquet files in a bucket.
+        output: A ``.parquet`` or ``.csv`` file, or a folder. May be a URI.
+        project: The folder with the `coe.yaml`.
+        differs: The largest share of the table's rows that may differ from the reference model's answers, such as ``0.02`` or
+            ``"2% from large"``. By default `promise.differs`; without that key, `certified` applies.
+        certified: Use the cascade of the project's plan instead of certifying one for this table.
+        deadline: A duration such as ``"6h"``. The planner then chooses instance types, node counts and batch APIs.
+        address: The address of the Ray cluster to run on.
+        local: Run on this machine, even with a deadline and `machines`.
+        ids: The columns to copy to the output. By default those named like ids.
+        columns: The columns that the models read, if that is not clear from the project.
+        classes: The names of the classes, in the reference model's order, if it does not provide them.
+        overwrite: Replace an existing output of another job.
+        dry_run: Stop after the pilot sample and the estimate.
+        seed: The seed of the random samples.
+        confirm: True to accept the cost of hosted models and clusters, or a function that gets each `Estimate` and returns
+            whether to continue. By default only a job that runs entirely on this machine continues.
+        progress: A function that gets the name of the current step, the rows done and the rows in total.
+
+    Returns:
+        The job's record, with its certificate, and its costs by tier and instance type.
+
+    Raises:
+        InvalidInput: The options or the table are invalid, most rows fail, or the cost was not confirmed.
+        Infeasible: No plan meets the deadline.
+        Unavailable: A model, the cluster or the disk failed. The finished work is kept.
+
+    >>> result = coe.score("points.csv", "scored.parquet", differs="2% from large")
+    >>> result.job.rows, result.job.errors
+    (3000, 0)
+    """
+    if find_spec("pyarrow") is None:
+        raise Unavailable("coe score needs pyarrow: pip install pyarrow")
+    from coe.project.classifiers.results import ProjectResults
+    from coe.project.classifiers.scoring.inputs import ScoreOptions
+    from coe.project.classifiers.scoring.job import run_job
+    from coe.report.jobs import Estimate
+
+    try:
+        deadline_s = None if deadline is None else seconds(deadline)
+    except ValueError:
+        raise InvalidInput(Problem("--deadline", "must be a duration such as 45min or 6h", deadline or "")) from None
+
+    def go_on(estimate: Estimate) -> bool:
+        return confirm(estimate) if callable(confirm) else confirm or not estimate.is_billed
+
+    options = ScoreOptions(
+        differs, certified, deadline_s, address, local, ids, columns, classes, overwrite, dry_run, seed
+    )
+    opened = ProjectResults(project, progress, lambda quote: go_on(Estimate(quote, float("nan"), True)))
+    return run_job(opened, str(table), str(output), options, go_on)

@@ -1,0 +1,38 @@
+"""The plan of a job's passes is the cheapest one that meets the deadline."""
+
+from __future__ import annotations
+
+import itertools
+
+import numpy as np
+import pytest
+
+from coe.planner.passes import RESERVE, cheapest, needed_s, on_nodes
+from tests.factories import offer
+
+
+def test_a_plan_worked_out_by_hand() -> None:
+    """A million rows at 100 a second are 10,000 s on one node. Within an hour and its reserve that takes four nodes."""
+    options = [on_nodes("large", 10**6, offer(usd_per_hour=0.36), range(1, 9), 0.01, 100.0, 0.0)]
+    (slow,), (fast,) = cheapest(options), cheapest(options, 3600)
+    assert (slow.nodes, slow.usd) == (1, pytest.approx(1.01))
+    assert (fast.nodes, fast.seconds, fast.usd) == (4, 2600, pytest.approx(1.04))
+    assert cheapest(options, RESERVE * 1349) is None
+
+
+def test_no_number_of_nodes_is_faster_than_the_table_can_be_read() -> None:
+    assert [each.seconds for each in on_nodes("small", 1000, offer(), [1, 100], 0.1, 0.0, 20.0)] == [100, 20]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_it_equals_brute_force(seed: int) -> None:
+    rng = np.random.default_rng(seed)
+    offers = [offer(f"node-{number}", usd_per_hour=rng.uniform(0.1, 3)) for number in range(2)]
+    options = [
+        [p for each in offers for p in on_nodes(name, 10**5, each, range(1, 5), rng.uniform(0.005, 0.05), 200.0, 0.0)]
+        for name in "abc"
+    ]
+    deadline_s = rng.uniform(2000, 8000)
+    in_time = [sum(p.usd for p in plan) for plan in itertools.product(*options) if needed_s(plan) <= deadline_s]
+    plan = cheapest(options, deadline_s)
+    assert (plan and sum(each.usd for each in plan)) == (pytest.approx(min(in_time)) if in_time else None)
