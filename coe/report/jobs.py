@@ -93,9 +93,7 @@ class JobBill:
         if any(line.node_type == HERE for line in self.lines):
             notes.append("The cost of this machine is an estimate. State its price with `machines: {here: 0.40}`.")
         if any(line.node_type not in (HERE, API, BATCH_API) for line in self.lines):
-            notes.append(
-                "Nodes count while they hold a model. Boot time, idle time and the head node are not included."
-            )
+            notes.append("Nodes count while they hold a model. Boot time and idle nodes are not included.")
         title = f"Job {job.id}, started {formatting.moment(job.started_s)}"
         return in_text(list(self._head()), [Section("bill", title, table, tuple(notes))])
 

@@ -117,7 +117,9 @@ class TableProject(ProjectTimings):
     @property
     def machines(self) -> Prices:
         """The instance types on which the job may run."""
-        return self._machines
+        return self._machines.model_copy(
+            update={"offers": tuple(o for o in self._machines.offers if not o.for_routers)}
+        )
 
     def profiles_of(self, members: Iterable[Member], rows: NDArray[Any]) -> Profiles | None:
         """The timings of these models on the project's instance types, for these items; None where all are hosted."""

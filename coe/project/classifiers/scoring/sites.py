@@ -186,9 +186,7 @@ class Sites:
             (offer, profile)
             for offer in prices.offers
             if (profile := self.profiles.find(model, offer.accelerator)) is not None and fits(profile, offer)
-            if not offer.for_routers
-            and offer.market != "serverless"
-            and offer.node_type in (pinned or [offer.node_type])
+            if offer.market != "serverless" and offer.node_type in (pinned or [offer.node_type])
         ]
         found: list[tuple[Offer, Profile, Sequence[int]]]
         if self.options.deadline_s:
