@@ -184,16 +184,27 @@ def test_the_check_of_commands_finds_what_is_wrong() -> None:
     assert found == ["no option --lod", "no verb plann", "no option --regon", "no option --aginst"]
 
 
-@pytest.mark.slow
-def test_a_stranger_gets_a_certified_cascade_from_recorded_answers(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "does-it-pay.md").read_text(encoding="utf-8")
-    block = page.partition("```sh\n")[2].partition("```")[0]
-    here = f'set -e\ncoe() {{ "{sys.executable}" -c "from coe.cli.main import main; main()" "$@"; }}\n'
+def printed_by_first_commands(name: str, folder: Path) -> str:
+    """The output of the first shell block of a page."""
+    block = (ROOT / "docs" / name).read_text(encoding="utf-8").partition("```sh\n")[2].partition("```")[0]
+    here = f'set -e\ncoe() {{ "{sys.executable}" -m coe "$@"; }}\n'
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "PYTHONPATH": str(ROOT), "NO_COLOR": "1"}
-    done = subprocess.run(
-        ["bash", "-c", here + block], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=240
-    )
+    options = {"capture_output": True, "text": True, "timeout": 240, "stdin": subprocess.DEVNULL}
+    done = subprocess.run(["bash", "-c", here + block], cwd=folder, env=environment, **options)
     assert done.returncode == 0, done.stderr
-    assert "per 1,000 queries instead of $4.00 for large alone" in done.stdout
-    assert "At most 1.00% less accurate than large, with 95% confidence" in done.stdout
+    return done.stdout
+
+
+@pytest.mark.slow
+def test_a_stranger_gets_a_certified_cascade_from_recorded_answers(tmp_path: Path) -> None:
+    printed = printed_by_first_commands("does-it-pay.md", tmp_path)
+    assert "per 1,000 queries instead of $4.00 for large alone" in printed
+    assert "At most 1.00% less accurate than large, with 95% confidence" in printed
+
+
+@pytest.mark.slow
+def test_a_stranger_scores_a_table(tmp_path: Path) -> None:
+    printed = printed_by_first_commands("score.md", tmp_path)
+    assert printed.count("At most 2% of these rows differ") == 2, "after the job, and in the report"
+    assert (tmp_path / "try-it/scored/_SUCCESS").exists()

@@ -16,9 +16,13 @@ if TYPE_CHECKING:
 
 
 def score(
-    table: Annotated[str, typer.Argument(metavar="TABLE", help="File, folder, or URI of Parquet files.")],
-    out: Annotated[str, typer.Option("--out", "-o", metavar="PATH", help="A .parquet or .csv file, or a folder.")],
-    project: Annotated[Path, typer.Option(metavar="FOLDER", help="Folder with a coe.yaml.", show_default=False)] = HERE,
+    table: Annotated[str, typer.Argument(metavar="TABLE", help="File, directory, or URI of Parquet files.")],
+    out: Annotated[
+        str, typer.Option("--out", "-o", metavar="PATH", help="Output: a .parquet or .csv file, or a directory.")
+    ],
+    project: Annotated[
+        Path, typer.Option(metavar="FOLDER", help="Directory with a coe.yaml.", show_default=False)
+    ] = HERE,
     differs: Annotated[
         str | None, typer.Option(metavar="P%", help="Certify that at most P% of the rows differ from the reference.")
     ] = None,
@@ -27,12 +31,16 @@ def score(
         str | None, typer.Option(metavar="TIME", help="Plan the cheapest nodes and APIs that finish in time.")
     ] = None,
     address: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Run on this Ray cluster.")] = None,
-    local: Annotated[bool, typer.Option("--local", help="Run on this machine despite `machines`.")] = False,
-    ids: Annotated[list[str] | None, typer.Option("--id", metavar="COLUMN", help="Copy it to the output.")] = None,
-    columns: Annotated[list[str] | None, typer.Option("--column", metavar="COLUMN", help="A model input.")] = None,
+    local: Annotated[bool, typer.Option("--local", help="Run on this machine, ignoring `machines`.")] = False,
+    ids: Annotated[
+        list[str] | None, typer.Option("--id", metavar="COLUMN", help="Column to copy to the output. Repeatable.")
+    ] = None,
+    columns: Annotated[
+        list[str] | None, typer.Option("--column", metavar="COLUMN", help="Column that the models read. Repeatable.")
+    ] = None,
     classes: Annotated[str, typer.Option(metavar="A,B", help="Class names, in the model's order.")] = "",
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace another job's output.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only run the pilot sample and estimate.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Stop after the cost estimate.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
     yes: Yes = False,
 ) -> None:
