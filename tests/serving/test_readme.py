@@ -99,7 +99,7 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
         assert re.search(r"accuracy [\d.]+%; latency p50", printed["coe bench"])
         assert "Cost breakdown" in printed["coe report"]
         assert ESTIMATED in " ".join(done.stdout.split())
-        assert not re.search("starting beside|restarting", done.stderr), "another load restarts nothing"
+        assert not re.search("starting next to|restarting", done.stderr), "another load restarts nothing"
         state = local_cluster.current(folder / ".coe")
         assert state is not None
         started = local_cluster.processes(state)
