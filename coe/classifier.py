@@ -110,7 +110,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         cascade_: The selected `Cascade`: the estimators of each tier, and the rule by which the tier answers.
         certificate_: The certified guarantee, or None. Its `explain()` states it in a sentence.
         cost_: The cascade's cost per 1,000 rows: in US dollars, or in seconds if `costs` was not given.
-        reference_cost_: The cost of the reference model alone, in the same unit.
+        reference_cost_: The cost of the reference model alone, in the same unit. It includes computing scores, which
+            doubles the time of an estimator such as `SVC` that needs a second call for its answers.
         named_estimators_: The trained estimators, by name.
         classes_: The sorted class labels.
 

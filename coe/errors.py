@@ -110,7 +110,7 @@ class Infeasible(CoeError):
     ...     coe.open(".").plan(what_if={"p99": "0.1 ms"})
     ... except coe.Infeasible as error:
     ...     print(error.conflict[-1])
-    large: the latency SLO of 0.0001 s, ...
+    large: the latency promise of 0.0001 s, ...
     """
 
     exit_code = 3

@@ -120,7 +120,8 @@ COMMANDS = sorted({*PAGES, *(ROOT / "cluster_configs").glob("*.md")} - {HISTORY}
 
 def command_lines(text: str) -> Iterator[list[str]]:
     """The words of every command: lines of blocks, continued ones joined, and what stands between backticks in the text."""
-    blocks = re.findall(r"^```(?:sh|bash)?\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
+    fenced = re.findall(r"^```(\w*)\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
+    blocks = [block for language, block in fenced if language in ("", "sh", "bash")]
     lines = [line for block in blocks for line in re.sub(r"\\\n\s*", " ", block).splitlines()]
     prose = re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL)
     for line in [*lines, *re.findall(r"`([^`\n]+)`", prose)]:

@@ -1,22 +1,22 @@
 """The short forms in which `coe.yaml` names models, and the member of a pool that each one stands for.
 
     models:
-      ridge: ridge.skops                                          # a file says its kind by its ending
-      churn: churn.ubj                                            # XGBoost's own file; also LightGBM's .txt and CatBoost's .cbm
-      pipe:  {joblib: pipeline.joblib}                            # a pickle may run code, so its kind must be written
-      spam:  {joblib: [tfidf.pkl, svm.pkl, labels.pkl]}           # in pieces: transformers, classifier, label encoder
-      flow:  {mlflow: "models:/churn@champion"}                   # or MLflow's folder; also {sagemaker: model.tar.gz}
-      net:   {torch: net.pt2}                                     # torch.export or TorchScript; may run code, too
-      trees: s3://models/trees.onnx                               # or http, gs, hf: every node fetches it, and checks its hash
-      small: {torch: "nets:small", weights: small.safetensors}    # a function in nets.py that builds the module
-      rules: "mymodels:predict"                                   # a function from a batch to probabilities
-      near:  {function: "mymodels:near", weights: near.npz}       # one that reads a file or folder: a change of it is noticed
-      young: {function: "mymodels:young", columns: [age, city]}   # any model can name the columns that it reads
-      alarm: {xgboost: fraud.ubj, threshold: {fraud: 0.15}}       # the answer is fraud from this probability on
-      bert:  {transformers: my-finetuned-bert}                    # a folder, or a name on the Hugging Face hub
-      old:   http://triton:8000/v2/models/churn                   # the Open Inference Protocol
-      mini:  {openai: gpt-5.4-mini, key: OPENAI_API_KEY}           # the variable that holds the key, never the key
-      exact: {runner: onnx, weights: trees.onnx, options: {}}     # the long form: the fields of `coe.types.Member`
+      ridge: ridge.skops                                          # format inferred from the extension
+      churn: churn.ubj                                            # XGBoost; also LightGBM .txt and CatBoost .cbm
+      pipe:  {joblib: pipeline.joblib}                            # pickles can run code, so name the format
+      spam:  {joblib: [tfidf.pkl, svm.pkl, labels.pkl]}           # steps: transformers, classifier, label encoder
+      flow:  {mlflow: "models:/churn@champion"}                   # or an MLflow folder; also {sagemaker: model.tar.gz}
+      net:   {torch: net.pt2}                                     # torch.export or TorchScript; can run code
+      trees: s3://models/trees.onnx                               # or http, gs, hf; each node verifies the hash
+      small: {torch: "nets:small", weights: small.safetensors}    # a factory function in nets.py
+      rules: "mymodels:predict"                                   # maps a batch to probabilities
+      near:  {function: "mymodels:near", weights: near.npz}       # changes to `weights` are detected
+      young: {function: "mymodels:young", columns: [age, city]}   # input columns, for any model
+      alarm: {xgboost: fraud.ubj, threshold: {fraud: 0.15}}       # decision threshold
+      bert:  {transformers: my-finetuned-bert}                    # a folder or Hugging Face Hub name
+      old:   http://triton:8000/v2/models/churn                   # Open Inference Protocol
+      mini:  {openai: gpt-5.4-mini, key: OPENAI_API_KEY}          # the API key's environment variable
+      exact: {runner: onnx, weights: trees.onnx, options: {}}     # long form: `coe.Member` fields
 
 A kind that is known but cannot be run is refused, with an alternative.
 """

@@ -58,7 +58,7 @@ def _promise(problem: PlacementProblem, promise: str) -> str:
     """A promise in words, with its value."""
     if promise == "latency":
         tiers = " + ".join(str(t + 1) for t in problem.path)
-        return f"the latency SLO of {problem.latency_s:g} s, for tier {tiers}"
+        return f"the latency promise of {problem.latency_s:g} s, for tier {tiers}"
     if promise == "quota" and _is_here(problem):
         return "this machine is the only node"
     if promise == "quota":

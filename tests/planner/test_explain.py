@@ -62,7 +62,7 @@ def test_an_impossible_latency_conflicts_alone_and_its_relaxation_is_the_least()
     problem = problem_of(latency_s=0.01)
     found = conflicts(problem)
     assert named(found) == ["latency"]
-    assert "the latency SLO of 0.01 s, for tier 1 + 2" in found.conflict[0]
+    assert "the latency promise of 0.01 s, for tier 1 + 2" in found.conflict[0]
     (change,) = found.nearest
     enough = loosened(problem, change)
     assert branch_and_bound.feasible(enough)

@@ -556,7 +556,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
         2,
         "has no certificate",
     ),
-    ("too fast", "plan", in_file("workload.yaml", "latency_s", 0.001), 3, "the latency SLO of 0.001 s"),
+    ("too fast", "plan", in_file("workload.yaml", "latency_s", 0.001), 3, "the latency promise of 0.001 s"),
     ("too many", "plan", in_file("workload.yaml", "rate_per_s", 1e7), 3, "would make a plan feasible"),
     ("too exact", "calibrate", in_file("workload.yaml", "max_accuracy_loss", 1e-4), 5, "cannot be certified at 95%"),
 ]

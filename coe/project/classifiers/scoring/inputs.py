@@ -170,7 +170,12 @@ class TableProject(ProjectTimings):
 
     def _without_classes(self, model: str) -> Problem:
         rule = f"is needed, because {model} does not provide the names of its classes"
-        return Problem("--classes", rule, remedy="list them in the model's order: --classes first,second")
+        remedy = "list them in the model's order: --classes first,second"
+        if self._rows.columns:
+            types = few([f"{column.name} ({column.type})" for column in self._rows.columns])
+            rule += f", or fails on rows with the columns {types}"
+            remedy += "; or correct these columns, or select others with --column"
+        return Problem("--classes", rule, remedy=remedy)
 
     # --- Columns ------------------------------------------------------------------------------------------------------
 
