@@ -32,17 +32,15 @@ def measured(folder: Path, names: tuple[str, ...], differs: float, runs: int) ->
     scores = cache(lambda members, rule: scored(members, rule, table.outputs(members)))
     costs, shares = [], []
     for seed in range(runs):
-        pilot, rest = np.split(np.random.default_rng(seed).permutation(rows), [pilot_size(rows, len(usd))])
+        pilot, rest = np.split(np.random.default_rng(seed).permutation(rows), [pilot_size(rows, len(usd), differs)])
         goal = Goal.of(rows, len(pilot), differs, 0.95)
         cost, is_cheap, wrong = len(pilot) * sum(usd.values()), np.zeros(len(rest), dtype=bool), 0
         if (tier := first_tier(table.rows(pilot), REFERENCE, usd, goal)) is not None:
             answer, score = scores(tier.members, tier.rule)
             score, is_different = score[rest], (answer != theirs)[rest]
             is_drawn = np.arange(len(rest)) < tier.sample_rows
-            counts = (
-                reaching(each, tier.thresholds) for each in (score, score[is_drawn], score[is_drawn & is_different])
-            )
-            if (index := certified(goal, *counts)) is not None:
+            differing = reaching(score[is_drawn & is_different], tier.thresholds)
+            if (index := certified(goal, tier.sample_rows, differing)) is not None:
                 is_cheap = (score >= tier.thresholds[index]) & ~is_drawn
             cost, wrong = cost + len(rest) * sum(usd[name] for name in tier.members), (is_cheap & is_different).sum()
         costs.append((cost + (~is_cheap).sum() * usd[REFERENCE]) / (rows * usd[REFERENCE]))

@@ -2,11 +2,11 @@
 
 1. All models answer a random pilot sample. `first_tier` chooses the cheap models, their thresholds and the sample size on it.
 2. These models score every other row, and a certification sample is drawn from those rows without replacement.
-3. `certified` tests the thresholds from strict to lax, and stops at the first that fails (fixed-sequence testing).
+3. `certified` takes the lowest threshold at which few enough of the sampled rows are accepted and differ.
 
-A threshold accepts n rows, of which d are in the sample, and k of these differ. With a budget of B rows, it passes if
-P(X <= k) <= delta for X ~ Hypergeometric(n, B + 1, d). A lower threshold only adds rows, so a wrong result needs the first
-threshold with more than B differing rows to pass, which has a probability of at most delta.
+With N rows, a sample of m and a budget of B rows, k such rows pass if P(X <= k) <= delta for X ~ Hypergeometric(N, B + 1, m).
+A lower threshold only adds rows. So a wrong result needs the highest threshold with more than B differing rows to pass, which has
+a probability of at most delta (fixed-sequence testing).
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from coe.types import BoolArray, FloatArray, IntArray, Tier
 from coe.types.jobs import FirstTier
 from coe.types.tables import Outputs
 
+MIN_PILOT_ROWS, MAX_PILOT_ROWS = 200, 3000
 MAX_THRESHOLDS = 200
 MAX_SAMPLE_ROWS = 100_000
 SAMPLE_SIZES = 24
@@ -51,19 +52,20 @@ class Goal:
         """The goal for a table. Its pilot rows keep the reference model's answers, so they use none of the budget."""
         return cls(rows - pilot_rows, math.floor(round(max_differing * rows, 9)), 1 - confidence)
 
-    def allowed(self, accepted: int, sampled: int) -> int:
-        """The most differing rows among the `sampled` of `accepted` rows with which the test passes; -1 where none passes."""
-        if accepted <= self.budget:
+    def allowed(self, sampled: int) -> int:
+        """The most differing rows in a sample of this size with which the test passes; -1 where none passes."""
+        wrong, right = self.budget + 1, self.rows - self.budget - 1
+        if right < 0:
             return sampled
-        wrong = self.budget + 1
-        k = np.arange(max(0, sampled - (accepted - wrong)), min(sampled, wrong) + 1)
-        log_pmf = _log_choose(wrong, k) + _log_choose(accepted - wrong, sampled - k) - _log_choose(accepted, sampled)
+        k = np.arange(max(0, sampled - right), min(sampled, wrong) + 1)
+        log_pmf = _log_choose(wrong, k) + _log_choose(right, sampled - k) - _log_choose(self.rows, sampled)
         return int(k[0] + np.searchsorted(np.cumsum(np.exp(log_pmf)), self.delta, side="right") - 1)
 
 
-def pilot_size(rows: int, models: int) -> int:
-    """The rows on which the first tier is chosen. Every model answers them, so with more models they are fewer."""
-    return min(rows, max(200, min(3000, round(4 * math.sqrt(rows / models)))))
+def pilot_size(rows: int, models: int, max_differing: float = 1.0) -> int:
+    """The rows on which the first tier is chosen: fewer with more models, but enough to hold some that may differ."""
+    wanted = max(4 * math.sqrt(rows / models), 4 / max_differing)
+    return min(rows, max(MIN_PILOT_ROWS, min(MAX_PILOT_ROWS, round(wanted))))
 
 
 def first_tier(
@@ -76,8 +78,8 @@ def first_tier(
     if goal.rows < 1:
         return None
     sizes = np.unique(np.geomspace(1, min(goal.rows, MAX_SAMPLE_ROWS), SAMPLE_SIZES).round().astype(np.int64))
-    allowed = np.array([goal.allowed(goal.rows, size) for size in sizes.tolist()])
-    sizes, rates = sizes[allowed >= 0], (allowed / sizes)[allowed >= 0]
+    allowed = np.array([goal.allowed(size) for size in sizes.tolist()])
+    sizes, rates = sizes[allowed >= 0], ((allowed + 1) / sizes)[allowed >= 0]
     drawn, theirs = sizes / goal.rows, pilot.outputs([reference]).answers[:, 0]
     best, lowest = None, usd[reference]
     for members, rule in _candidates(pilot, reference, usd):
@@ -115,14 +117,10 @@ def reaching(score: FloatArray, bars: tuple[float, ...]) -> IntArray:
     return np.asarray(len(score) - np.searchsorted(np.sort(score), bars), dtype=np.int64)
 
 
-def certified(goal: Goal, accepted: IntArray, sampled: IntArray, differing: IntArray) -> int | None:
-    """The index of the last threshold that passes; None where the first fails. The arrays have a count for each threshold."""
-    passed = None
-    for index, (n, d, k) in enumerate(zip(accepted.tolist(), sampled.tolist(), differing.tolist(), strict=True)):
-        if k > goal.allowed(n, d):
-            break
-        passed = index
-    return passed
+def certified(goal: Goal, sampled: int, differing: IntArray) -> int | None:
+    """The index of the last threshold that passes; None where none does. differing: the sampled rows, for each threshold."""
+    passing = int(np.searchsorted(differing, goal.allowed(sampled), side="right"))
+    return passing - 1 if passing else None
 
 
 def _candidates(
@@ -150,9 +148,9 @@ def _thresholds(score: FloatArray, rule: str) -> tuple[float, ...]:
 
 
 def _accepted(score: FloatArray, differs: BoolArray, bars: tuple[float, ...], rates: FloatArray) -> FloatArray:
-    """(rates,): the expected share of accepted rows where these shares of the rows may differ."""
+    """(rates,): the expected share of accepted rows where the test fails at these shares of differing rows."""
     shares = np.append(0.0, reaching(score, bars) / len(score))
-    passing = np.searchsorted(reaching(score[differs], bars), np.outer(rates, BUDGETS) * len(score), side="right")
+    passing = np.searchsorted(reaching(score[differs], bars), np.outer(rates, BUDGETS) * len(score) - 0.5, side="right")
     return np.asarray(shares[passing].mean(axis=1), dtype=np.float64)
 
 

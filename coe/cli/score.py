@@ -24,11 +24,13 @@ def score(
         Path, typer.Option(metavar="FOLDER", help="Directory with a coe.yaml.", show_default=False)
     ] = HERE,
     differs: Annotated[
-        str | None, typer.Option(metavar="P%", help="Certify that at most P% of the rows differ from the reference.")
+        str | None,
+        typer.Option(metavar="P%", help="Certify that at most P% of the rows differ from the reference model."),
     ] = None,
     certified: Annotated[bool, typer.Option("--certified", help="Use the project's certified cascade.")] = False,
     deadline: Annotated[
-        str | None, typer.Option(metavar="TIME", help="Plan the cheapest nodes and APIs that finish in time.")
+        str | None,
+        typer.Option(metavar="TIME", help="Choose the cheapest nodes and APIs that finish in this time, such as 6h."),
     ] = None,
     address: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Run on this Ray cluster.")] = None,
     local: Annotated[bool, typer.Option("--local", help="Run on this machine, ignoring `machines`.")] = False,
@@ -40,7 +42,7 @@ def score(
     ] = None,
     classes: Annotated[str, typer.Option(metavar="A,B", help="Class names, in the model's order.")] = "",
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace another job's output.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Stop after the cost estimate.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Stop after the pilot sample and the estimate.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
     yes: Yes = False,
 ) -> None:

@@ -13,7 +13,7 @@ from coe.project.file import ProjectFile
 from coe.types import Prices
 
 
-def offers_of(file: ProjectFile, where: str) -> Prices:
+def offers_of(file: ProjectFile, where: str, address: str | None = None) -> Prices:
     """The machines that may be rented, with those for routers. where: the file, for messages."""
     routers = 2 if file.promise is not None and file.promise.survive_node_loss else 1
     try:
@@ -21,7 +21,7 @@ def offers_of(file: ProjectFile, where: str) -> Prices:
             from coe.deploy.service import offers_of_cluster  # imports Ray
 
             named = machines.offers(types).offers if types else ()
-            return offers_of_cluster(default_address() or "auto", [o for o in named if not o.for_routers])
+            return offers_of_cluster(address or default_address() or "auto", [o for o in named if not o.for_routers])
         if entries := [*file.machines, *_only_placed(file)]:
             return machines.offers(entries, here=local_hardware.hardware, routers=routers)
     except InvalidInput as error:

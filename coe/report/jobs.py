@@ -100,7 +100,7 @@ class JobBill:
     def _head(self) -> Iterator[str]:
         job, cost = self.job, formatting.usd(self.usd)
         if not job.is_finished:
-            yield f"{job.table} is not scored yet: {cost} spent so far. Run the same `coe score` command to resume."
+            yield f"{job.table} is not scored yet: {cost} spent so far. Run `coe score` on it again to continue."
             return
         assert job.cascade is not None
         has_baseline = job.baseline_usd and any(line.model != job.reference and line.tier for line in self.lines)
@@ -115,7 +115,7 @@ class JobBill:
             yield (
                 f"At most {100 * proof.max_differing:g}% of these rows differ from the answers of {job.reference}, with "
                 f"{100 * proof.confidence:g}% confidence "
-                f"(in the sample, {proof.differing:,} of {proof.sampled:,} first-tier answers differed)."
+                f"({proof.differing:,} of {proof.sampled:,} sampled rows would have differed)."
             )
         elif job.first_tier is not None:
             yield f"No threshold passed the test, so {job.reference} answered every row."

@@ -45,11 +45,9 @@ class BatchApi:
         self._model, self._store, self._collected = model, store, collected
         self._open = self._recorded()
 
-    def run(self, tasks: Iterator[Items], until_s: float) -> None:
-        """Submit the tasks until that time of `time.time`, then wait for all batches."""
+    def run(self, tasks: Iterator[Items]) -> None:
+        """Submit the tasks, then wait for all batches."""
         for number, task in enumerate(tasks):
-            if time.time() >= until_s:
-                break
             rows, x = task.rows, task.x
             if number == 0:  # an ordinary request shows which fields the model refuses
                 self._keep(self._model.scores(Items(rows[:1], x[:1], {})), API)
@@ -60,24 +58,23 @@ class BatchApi:
                 for row, body in zip(rows.tolist(), bodies, strict=True)
             ]
             if lines:
-                self._submit(rows, lines, until_s)
+                self._submit(rows, lines)
         while self._open:
             self._collect_one()
 
-    def _submit(self, rows: IntArray, lines: Sequence[bytes], until_s: float) -> None:
+    def _submit(self, rows: IntArray, lines: Sequence[bytes]) -> None:
         """Create batches of these requests. While the provider's queue is full wait for a batch, or else send half as many."""
         fits = len(lines) <= MAX_REQUESTS and sum(map(len, lines)) <= MAX_FILE_BYTES
-        while fits and time.time() < until_s:
+        while fits:
             if self._created(rows, b"".join(lines)):
                 return
             if not self._open:
                 break
             self._collect_one()
-        if time.time() < until_s:
-            if len(lines) == 1:
-                raise self._refused("its queue does not take a single request")
-            for half in (slice(len(lines) // 2), slice(len(lines) // 2, None)):
-                self._submit(rows[half], lines[half], until_s)
+        if len(lines) == 1:
+            raise self._refused("its queue does not take a single request")
+        for half in (slice(len(lines) // 2), slice(len(lines) // 2, None)):
+            self._submit(rows[half], lines[half])
 
     def _created(self, rows: IntArray, content: bytes) -> bool:
         """True where the batch has passed validation, False where the queue is full."""

@@ -73,7 +73,7 @@ class Output:
 
     def check(self, source: Source, *, overwrite: bool) -> None:
         """Raise `InvalidInput` where writing here would replace anything unasked, or mix the result with other files."""
-        if self._root.is_relative_to(source.path if source.is_remote else source.path.absolute()):
+        if self._root.is_relative_to(source.path if source.is_remote else source.path.resolve()):
             raise InvalidInput(Problem("--out", "must be outside the table", self.name, "name another place"))
         with reaching_storage(self.name):
             kind = self._system.get_file_info(str(self._root)).type

@@ -237,7 +237,7 @@ class Source:
 def file_system(place: str) -> tuple[Any, str]:
     """The Arrow file system of a path or URI, and the path in it."""
     if "://" not in place:
-        return fs.LocalFileSystem(), str(Path(place).absolute())
+        return fs.LocalFileSystem(), str(Path(place).resolve())
     try:
         system, path = fs.FileSystem.from_uri(place)
     except (OSError, arrow.ArrowException) as error:

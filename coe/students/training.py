@@ -72,7 +72,7 @@ def students(
             if missing := [package for package in recipe.packages if find_spec(package) is None]:
                 yield f"{name} was not trained. To add it: pip install {' '.join(missing)}"
                 continue
-            progress(f"train {name}", 0, 1)
+            progress(f"training {name}", 0, 1)
             try:
                 record = _trained(recipe, lesson, fingerprint, lesson.folder / place)
             except (
@@ -81,7 +81,7 @@ def students(
                 yield f"{name} was not trained ({type(error).__name__}): {' '.join(str(error).split())[:300]}"
                 continue
             finally:
-                progress(f"train {name}", 1, 1)
+                progress(f"training {name}", 1, 1)
         if not record.unsuitable:
             yield Member(name=name, **recipe.member(lesson.reference, lesson.pool, place))
         elif recipe.name != FirstTrees.name:  # which is tried on every estimator

@@ -44,11 +44,11 @@ class TableCertificate(FrozenModel):
     max_differing: OpenFraction
     confidence: OpenFraction
     accepted: Count
-    """Rows outside the pilot sample that reach the certified threshold."""
+    """The rows that the first tier answers."""
     sampled: Count
-    """Those of them in the certification sample."""
+    """The size of the certification sample."""
     differing: Count
-    """Those of the sampled ones on which the reference model answers differently."""
+    """The sampled rows that reach the threshold, and that the reference model answers differently."""
 
 
 class Job(FrozenModel):

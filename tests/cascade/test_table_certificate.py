@@ -13,35 +13,36 @@ from coe.members.predict import predictions
 
 
 @pytest.mark.parametrize(
-    ("accepted", "budget", "sampled"),
+    ("rows", "budget", "sampled"),
     [(23_000, 700, 800), (1000, 20, 149), (1000, 20, 100), (30, 25, 20), (10**9, 10**7, 10**5)],
 )
-def test_the_allowed_count_is_the_largest_with_a_p_value_of_at_most_delta(
-    accepted: int, budget: int, sampled: int
-) -> None:
-    allowed = Goal(accepted, budget, 0.05).allowed(accepted, sampled)
-    p_values = hypergeom.cdf([allowed, allowed + 1], accepted, budget + 1, sampled)
+def test_the_allowed_count_is_the_largest_with_a_p_value_of_at_most_delta(rows: int, budget: int, sampled: int) -> None:
+    allowed = Goal(rows, budget, 0.05).allowed(sampled)
+    p_values = hypergeom.cdf([allowed, allowed + 1], rows, budget + 1, sampled)
     assert p_values[0] <= 0.05 < p_values[1]
 
 
-def test_a_threshold_that_accepts_no_more_rows_than_may_differ_needs_no_sample() -> None:
-    assert certified(Goal(1000, 20, 0.05), np.array([20, 21]), np.array([0, 0]), np.array([0, 0])) == 0
+def test_the_last_threshold_with_an_allowed_count_is_taken() -> None:
+    goal = Goal(1000, 20, 0.05)
+    assert (goal.allowed(100), goal.allowed(149)) == (-1, 0)
+    assert certified(goal, 149, np.array([0, 0, 0, 1])) == 2
+    assert certified(goal, 100, np.array([0, 0, 0, 1])) is None
 
 
 def test_the_budget_is_a_share_of_the_whole_table_and_is_not_lost_to_rounding() -> None:
     assert Goal.of(100, 10, 0.29, 0.95) == Goal(90, 29, pytest.approx(0.05))
 
 
-@pytest.mark.parametrize("wrong", [(1, 5, 6, 7), (4, 8, 9, 10, 11), (9, 10, 11)])
+@pytest.mark.parametrize("wrong", [(0, 1, 2), (1, 5, 6, 7), (4, 8, 9, 10, 11), (9, 10, 11)])
 def test_over_all_possible_samples_the_guarantee_fails_at_most_as_often_as_allowed(wrong: tuple[int, ...]) -> None:
     score, bars, goal = np.linspace(1, 0.1, 12), tuple(np.linspace(1, 0.1, 12)), Goal(12, 2, 0.2)
     differs, failures, passes = np.isin(np.arange(12), wrong), [], []
     for sample in itertools.combinations(range(12), 5):
         is_drawn = np.isin(np.arange(12), sample)
-        index = certified(goal, *(reaching(score[each], bars) for each in (score > 0, is_drawn, is_drawn & differs)))
-        passes.append(index)
-        failures.append(differs[: index + 1].sum() > goal.budget)
-    assert np.mean(failures) <= goal.delta
+        index = certified(goal, 5, reaching(score[is_drawn & differs], bars))
+        passes.append(index or 0)
+        failures.append(differs[: passes[-1] + 1].sum() > goal.budget)
+    assert 0 < np.mean(failures) <= goal.delta
     assert max(passes) > goal.budget
 
 
@@ -56,7 +57,7 @@ def test_models_without_probabilities_vote() -> None:
     table = pilot(one=one, other=other, large=right)
     tier = first_tier(table, "large", {"one": 0.1, "other": 0.1, "large": 1.0}, Goal(100_000, 2000, 0.05))
     assert (tier.members, tier.rule, tier.thresholds) == (("one", "other"), "vote", (2.0,))
-    assert tier.accepted == pytest.approx((one == other).mean())
+    assert tier.accepted == pytest.approx((one == other).mean(), rel=0.01)
     assert (scored(tier.members, tier.rule, table.outputs(tier.members))[1] == np.where(one == other, 2, -1)).all()
     assert gate(tier.members, tier.rule, 2.0).quorum == 2
 

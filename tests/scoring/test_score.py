@@ -140,6 +140,8 @@ def test_a_finished_job_is_not_run_again_and_no_other_replaces_its_output_unaske
     assert coe.score("reviews", "scored/", **laxer, overwrite=True).job.answered[0] > first.job.answered[0]
     with pytest.raises(coe.InvalidInput, match="add --overwrite"):
         coe.score("reviews", "scored/", **OPTIONS)
+    with pytest.raises(coe.InvalidInput, match="add --overwrite"):
+        coe.score("reviews", "scored/", **laxer, ids=["review_id", "a"], columns=["a", "b", "c"])
 
 
 def interrupted(table: str | Path) -> None:
@@ -223,7 +225,7 @@ def test_a_deadline_is_planned_on_the_cheapest_nodes_without_a_cluster() -> None
         (["-o", "out/", "--differs", "lots"], "must be a percentage"),
         (["-o", "out/", *FLAGS, "--deadline", "soon"], "must be a duration"),
         (["-o", "out/", *FLAGS, "--id", "key"], "it has review_id, a, b, c"),
-        (["-o", "reviews/out", *FLAGS], "must be outside the table"),
+        (["-o", "other/../reviews/out", *FLAGS], "must be outside the table"),
         (["-o", "out.json", *FLAGS], "end a file's name with .parquet or .csv"),
         (["-o", ".", *FLAGS], "holds other files"),
     ],
@@ -234,7 +236,7 @@ def test_mistakes_are_refused_with_a_remedy(words: list[str], message: str, caps
 
 
 @pytest.mark.usefixtures("log")
-def test_one_model_gets_students_and_its_rare_missing_values() -> None:
+def test_one_model_gets_students_and_its_rare_missing_values(monkeypatch: pytest.MonkeyPatch) -> None:
     import pandas
     from sklearn.compose import make_column_transformer
     from sklearn.ensemble import RandomForestClassifier
@@ -253,6 +255,8 @@ def test_one_model_gets_students_and_its_rare_missing_values() -> None:
     io.dump(model, "model.skops")
     Path("coe.yaml").write_text("models: {large: model.skops}\nstudents: [first-trees]\n")
     frame[2000:].assign(note="unread").to_parquet("table.parquet", index=False)
+    assert coe.score("table.parquet", "quick.parquet", differs=0.01).job.cascade.members == ("large",)
+    monkeypatch.setattr("coe.project.classifiers.scoring.pilot.WORTH_TRAINING_S", 0.0)
     bill = coe.score("table.parquet", "scored.parquet", differs=0.01)
     assert bill.job.cascade.members == ("student-first-trees", "large")
     assert bill.job.errors == 0

@@ -78,7 +78,7 @@ def test_nothing_is_sent_before_the_price_is_confirmed(provider: Provider) -> No
     assert before == 0
     assert "all rows would cost" in str(pilot)
     assert (spent + rest.usd, bill.job.baseline_usd) == pytest.approx((provider.usd, provider.usd), rel=0.01)
-    assert "With --deadline 25h, the provider's batch API would save" in " ".join(str(rest).split())
+    assert "With --deadline 24h, the provider's batch API would save" in " ".join(str(rest).split())
     assert_right_and_paid_once(provider, bill)
 
 
@@ -112,13 +112,13 @@ def test_an_outage_stops_the_job_and_the_same_call_resumes_it(provider: Provider
 
 def test_a_refused_row_gets_an_error(provider: Provider) -> None:
     write_project(provider.address, [*texts(600), "an endless text"], "big")
-    assert score(deadline="25h").job.errors == 1
+    assert score(deadline="24h").job.errors == 1
     assert "maximum context length" in parquet.read_table("scored.parquet")["error"][600].as_py()
 
 
 def test_answers_are_reused_by_a_later_job_but_not_for_another_prompt(provider: Provider) -> None:
     score()
-    assert score(differs="1% from big", overwrite=True).usd == 0
+    assert score(differs="2% from big", overwrite=True).usd == 0
     write_project(provider.address, texts(600), "big", prompt="Judge: {item}")
     assert score(overwrite=True).job.answered == (600,)
     assert len(provider.answered) == 1200
@@ -136,7 +136,7 @@ def test_two_cheap_models_vote_and_the_baseline_gets_the_batch_price_too(provide
 def test_batches_keep_the_providers_limits_and_expired_rows_are_sent_again(provider: Provider, monkeypatch) -> None:
     monkeypatch.setattr(batch_api, "MAX_REQUESTS", 150)
     provider.max_requests, provider.max_queued, provider.expiring = 150, 70, 1
-    bill = score(deadline="25h")
+    bill = score(deadline="24h")
     assert_right_and_paid_once(provider, bill)
     expired = next(batch for batch in provider.batches.values() if batch["status"] == "expired")
     direct = 1 + expired["request_counts"]["failed"]
@@ -149,7 +149,7 @@ def test_batches_keep_the_providers_limits_and_expired_rows_are_sent_again(provi
 def test_a_batch_without_any_answer_is_not_silently_repeated_at_the_full_price(provider: Provider) -> None:
     provider.refuses_batches = True
     with pytest.raises(coe.Unavailable, match="no request of batch_0 succeeded.*leave out --deadline"):
-        score(deadline="25h")
+        score(deadline="24h")
     assert_right_and_paid_once(provider, score())
 
 
@@ -170,7 +170,7 @@ def test_batches_at_the_provider_are_collected_after_a_crash(provider: Provider,
 
     monkeypatch.setattr(batch_api.BatchApi, "_created", losing_the_second)
     with pytest.raises(coe.Unavailable, match="POST /batches: 504"):
-        score(deadline="25h")
+        score(deadline="24h")
     bill = score(**options)
     assert_right_and_paid_once(provider, bill)
     assert sum(line.rows for line in bill.lines if line.node_type == "batch API") == (398 if options else 199)

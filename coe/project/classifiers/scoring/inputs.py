@@ -27,6 +27,7 @@ from coe.project.classifiers.scoring.records import JOBS
 from coe.project.classifiers.timings import ProjectTimings
 from coe.project.file import Data, Promise
 from coe.project.folder import ProjectFolder
+from coe.project.offers import offers_of
 from coe.scoring.items import Layout
 from coe.scoring.passes import refuse_failures
 from coe.scoring.source import IMAGE_COLUMN, Source, rows_of
@@ -112,14 +113,18 @@ class TableProject(ProjectTimings):
     @property
     def trains_students(self) -> bool:
         """True where cheap models are trained on a sample of the table."""
-        return len(self.file.models) == 1 if self.file.students is None else bool(self.file.students)
+        wanted = len(self.file.models) == 1 if self.file.students is None else bool(self.file.students)
+        return wanted and not self.uses_certified
+
+    @cached_property
+    def machines(self) -> Prices:
+        """The instance types on which the job may run. It has no router."""
+        prices = offers_of(self.file, self._where, self._options.address)
+        return prices.model_copy(update={"offers": tuple(offer for offer in prices.offers if not offer.for_routers)})
 
     @property
-    def machines(self) -> Prices:
-        """The instance types on which the job may run."""
-        return self._machines.model_copy(
-            update={"offers": tuple(o for o in self._machines.offers if not o.for_routers)}
-        )
+    def _machines(self) -> Prices:
+        return self.machines
 
     def profiles_of(self, members: Iterable[Member], rows: NDArray[Any]) -> Profiles | None:
         """The timings of these models on the project's instance types, for these items; None where all are hosted."""
@@ -154,7 +159,9 @@ class TableProject(ProjectTimings):
             rule, remedy = "is not certified for a table", "add --certified, or --differs 2% to go without it"
             raise InvalidInput(Problem(f"{self._where}: promise.each_class", rule, remedy=remedy))
         own = {} if written is None else {"confidence": written.confidence, "differs": written.differs}
-        promise = files.validated("--differs", _NO_SERVICE | own | ({"differs": given} if given else {}), Promise)
+        promise = files.validated(
+            "--differs", _NO_SERVICE | own | ({"differs": given} if given is not None else {}), Promise
+        )
         assert promise.differs is not None
         name = self.file.reference if promise.differs.of == BEST else promise.differs.of
         if name not in self.file.models:

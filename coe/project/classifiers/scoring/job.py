@@ -5,7 +5,6 @@ Every step reads what is stored and does only the rest, so the same call resumes
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
@@ -16,7 +15,6 @@ import numpy as np
 from coe.cascade.evaluate import route
 from coe.cascade.table_certificate import Goal, certified, gate, reaching, scored
 from coe.errors import InvalidInput, Problem
-from coe.planner.passes import BATCH_WINDOW_S
 from coe.profiling.timing_sample import SAMPLE_ROWS
 from coe.project.classifiers.results import ProjectResults
 from coe.project.classifiers.scoring import records
@@ -44,7 +42,7 @@ def run_job(
     project: ProjectResults, table: str, place: str, options: ScoreOptions, go_on: Callable[[Estimate], bool]
 ) -> JobBill:
     """Score the table, or with `dry_run` only estimate that. go_on: confirms each estimate."""
-    started_s, source, output = time.time(), Source(table), Output(place)
+    source, output = Source(table), Output(place)
     inputs = TableProject(project, source, options)
     served = project.plan() if inputs.uses_certified else None
 
@@ -54,7 +52,7 @@ def run_job(
             raise InvalidInput(Problem(source.name, rule, remedy="add --yes to confirm it in advance"))
 
     project.progress(f"reading {source.name}", 0, 1)
-    rows = PilotRows.read(inputs, served is None and inputs.trains_students, options.seed)
+    rows = PilotRows.read(inputs, options.seed)
     pool = rows.layout.pool
     if served is None:
         reference, goal = (
@@ -67,7 +65,7 @@ def run_job(
         pool = _with_members(pool, *map(project.pool.member, dict.fromkeys((*served.cascade.members, reference))))
     with ExitStack() as stack:
         state = JobState(project, source, rows.layout, stack)
-        state.find(pool, reference, goal, output, overwrite=options.overwrite)
+        state.find(pool, reference, f"{goal} {inputs.ids}", output, overwrite=options.overwrite)
         project.progress(f"reading {source.name}", 1, 1)
         if state.job.is_finished:
             return records.bill_of(project, state.job)
@@ -80,7 +78,7 @@ def run_job(
             sites.profiles = (
                 inputs.profiles_of(sites.pool.members, rows.shared.x[:SAMPLE_ROWS]) if own else project.profiles()
             )
-        passes = _Passes(state, run, Planner(sites, pilot, options.deadline_s), started_s)
+        passes = _Passes(state, run, Planner(sites, pilot, options.deadline_s))
         with sites.connected(to_run=False):
             job = passes.decided(None if served is None else served.cascade)
             estimate = passes.planner.estimate(job, run.meter.spent_usd)
@@ -101,8 +99,8 @@ def _with_members(pool: Pool, *members: Member) -> Pool:
 class _Passes:
     """The steps of a job after its pilot sample."""
 
-    def __init__(self, state: JobState, run: TableRun, planner: Planner, started_s: float) -> None:
-        self._state, self._run, self.planner, self._started_s = state, run, planner, started_s
+    def __init__(self, state: JobState, run: TableRun, planner: Planner) -> None:
+        self._state, self._run, self.planner = state, run, planner
         self._sites, self._pilot, self._inputs = planner.sites, planner.pilot, planner.sites.project
 
     def decided(self, cascade: Cascade | None) -> Job:
@@ -179,8 +177,7 @@ class _Passes:
         with hosted_model(self._sites.call(model), self._inputs.folder, price) as hosted:
             run.tell(f"waiting for the batches of {model}", 0, max(rows, 1))
             tasks = run.tasks(model, wanted, size) if planned.node_type == BATCH_API else iter(())
-            until_s = self._started_s + (self.planner.deadline_s or 0.0) - BATCH_WINDOW_S
-            BatchApi(hosted, self._state.stores[model], collected).run(tasks, until_s)
+            BatchApi(hosted, self._state.stores[model], collected).run(tasks)
         run.tell(f"waiting for the batches of {model}", done, done)
 
     def _certify(self, tier: FirstTier, station: Station) -> None:
@@ -188,22 +185,21 @@ class _Passes:
         run, reference, sample = self._run, station.model, self._pilot.others(tier.sample_rows)
         tasks = run.tasks(reference, lambda known: among(known.rows, sample), station.task_rows)
         run.run(station, tasks, len(sample), None)
-        counts = np.zeros((3, len(tier.thresholds)), dtype=np.int64)
+        accepted, differing = np.zeros((2, len(tier.thresholds)), dtype=np.int64)
         for known in run.outputs():
             answer, score = scored(tier.members, tier.rule, known.outputs(tier.members))
             is_drawn = among(known.rows, sample)
-            selections = ~among(known.rows, self._pilot.rows), is_drawn, is_drawn & (answer != known[reference].answers)
-            counts += [reaching(score[each], tier.thresholds) for each in selections]
+            accepted += reaching(score[~is_drawn & ~among(known.rows, self._pilot.rows)], tier.thresholds)
+            differing += reaching(score[is_drawn & (answer != known[reference].answers)], tier.thresholds)
         tiers, proof = [Tier(members=(reference,))], None
-        if (index := certified(self._goal, *counts)) is not None:
+        if (index := certified(self._goal, len(sample), differing)) is not None:
             tiers.insert(0, gate(tier.members, tier.rule, tier.thresholds[index]))
-            accepted, sampled, differing = counts[:, index].tolist()
             proof = TableCertificate(
                 max_differing=self._inputs.differs.at_most,
                 confidence=self._inputs.confidence,
-                accepted=accepted,
-                sampled=sampled,
-                differing=differing,
+                accepted=int(accepted[index]),
+                sampled=len(sample),
+                differing=int(differing[index]),
             )
         self._state.update(cascade=Cascade(tiers=tuple(tiers)), certificate=proof, baseline_usd=self._baseline_usd())
 

@@ -26,7 +26,7 @@ from coe.project.classifiers.scoring.sites import PILOT_TASK_ROWS, Reading, Site
 from coe.project.classifiers.scoring.state import JobState
 from coe.project.classifiers.teaching import MAX_TRAINING_ROWS, MIN_TRAINING_ROWS, as_labels
 from coe.report import formatting
-from coe.report.jobs import Estimate
+from coe.report.jobs import Estimate, duration
 from coe.scoring.items import Items, Layout
 from coe.scoring.passes import TableRun, refuse_failures
 from coe.scoring.source import rows_of
@@ -43,6 +43,8 @@ MIN_ROWS = 1000
 """The smallest table for which a cascade is tried. In a smaller one, the samples would be most of the rows."""
 MAX_TRAINING_BYTES = 2**29
 MAX_TRAINING_IMAGES = 1000
+WORTH_TRAINING_S = 180.0
+"""The time of a local reference model for the whole table, below which training students rarely pays."""
 SHORT_S, TIMED_RUNS = 0.5, 4
 """A model that takes less time for the whole sample is timed again, since one delay would distort its cost."""
 
@@ -60,11 +62,12 @@ class PilotRows:
     seed: int
 
     @classmethod
-    def read(cls, project: TableProject, trains_students: bool, seed: int) -> PilotRows:
+    def read(cls, project: TableProject, seed: int) -> PilotRows:
         """Draw the sample. Raises `InvalidInput` where most of its rows cannot be read."""
         source = project.source
-        count, training = pilot_size(source.rows, max(2, len(project.file.models))), 0
-        if trains_students and source.rows >= MIN_ROWS:
+        max_differing = 1.0 if project.uses_certified else project.differs.at_most
+        count, training = pilot_size(source.rows, max(2, len(project.file.models)), max_differing), 0
+        if project.trains_students and source.rows >= MIN_ROWS:
             limits = source.rows / 5, 20 * math.sqrt(source.rows), MAX_TRAINING_BYTES / max(1.0, source.row_bytes)
             training = int(min(MAX_TRAINING_ROWS, *limits))
         rows = np.random.default_rng([seed, 0]).choice(source.rows, count + training, replace=False)
@@ -178,6 +181,15 @@ class Pilot:
         recipes = recipes_for(reference, pool, project.file.recipes)
         if len(x) < MIN_TRAINING_ROWS or len(np.unique(answers)) < 2 or not recipes:
             yield "No student was trained: no recipe applies, or the sample has only one class."
+            return
+        is_here = not project.on_cluster and self.sites.price(reference.name) is None
+        alone_s = (
+            min(each.seconds for each in self.sites.passes(reference.name, self.run.source.rows))
+            if is_here
+            else math.inf
+        )
+        if alone_s < WORTH_TRAINING_S:
+            yield f"No student was trained, because {reference.name} alone needs only about {duration(alone_s)}."
             return
         probs = None if taught.probs is None else taught.probs[taught.answers >= 0]
         ask = None if reference.runner in REMOTE else self._teacher(reference.name)

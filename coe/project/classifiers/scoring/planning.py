@@ -75,7 +75,7 @@ class Planner:
             return [Need(m, left(m, share * others)) for m, share in zip(job.cascade.members, shares, strict=True)]
         needs = [Need(model, left(model, others)) for model in tier.members]
         if job.cascade is not None:
-            cheap = 0 if job.certificate is None else job.certificate.accepted - job.certificate.sampled
+            cheap = 0 if job.certificate is None else job.certificate.accepted
             return [*needs, Need(reference, left(reference, others - cheap))]
         rows = left(reference, others - tier.accepted * (others - tier.sample_rows))
         if self.sites.price(reference) is None:
@@ -107,7 +107,7 @@ class Planner:
             return
         patient = self._planned(self.needs(job), math.inf) or ()
         if any(each.node_type == BATCH_API for each in patient):
-            hours, saved = math.ceil(needed_s(patient) / SECONDS_PER_HOUR) + 1, _usd(passes) - _usd(patient)
+            hours, saved = math.ceil(needed_s(patient) / SECONDS_PER_HOUR), _usd(passes) - _usd(patient)
             yield f"With --deadline {hours}h, the provider's batch API would save about {formatting.usd(saved)}."
 
 

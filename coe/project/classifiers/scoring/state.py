@@ -55,7 +55,8 @@ class JobState:
         """Set `job` to the finished one whose output is in place, to the unfinished one, or to a new one."""
         key = digest(self._table_id, reference, goal, *map(self._key, pool.members))[:10]
         same = [job for job in records.jobs_of(self._project) if job.id.startswith(key)]
-        if done := [job for job in same if job.is_finished and job.output_stamp == output.stamp]:
+        done = [job for job in same if job.is_finished and job.output_stamp == output.stamp]
+        if done and not overwrite:
             self.job = done[-1]
             return
         facts = {"table": self._source.name, "rows": self._source.rows, "reference": reference}
