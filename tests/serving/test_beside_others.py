@@ -74,7 +74,7 @@ def test_each_project_changes_without_the_others(ray_session: str, ports: ServeP
             kind_of(found).up(address=ray_session)
             deploy_theirs(tmp_path, "hello")
             with pytest.raises(
-                Unavailable, match=r"it already uses the route /, .*`service: \{route_prefix: /chats\}`"
+                Unavailable, match=r"it already uses the route /\. .*`service: \{route_prefix: /chats\}`"
             ):
                 kind_of(second).up(address=ray_session)
             named = (chats / "coe.yaml").read_text().replace("service: {", "service: {route_prefix: /chats, ")

@@ -163,7 +163,7 @@ def test_coe_up_and_measuring_need_no_label_either(cluster: StockCluster, folder
     assert "estimated" in plan["profile_origins"]["dense@g4dn.xlarge"], (
         "times of a simulated GPU are not kept as a T4's"
     )
-    assert f":{PORT} answers" in cluster.output("coe", "up", "--address", cluster.address, cwd=project)
+    assert f":{PORT} is ready" in cluster.output("coe", "up", "--address", cluster.address, cwd=project)
     cluster.shut_down_serve()
 
 
