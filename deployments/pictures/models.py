@@ -79,7 +79,7 @@ def main() -> int:
     """Write the weights and the photos; 77 where the data are not there."""
     folder = Path(os.environ.get("COE_DATA", "")) / "images_cifar10"
     if "COE_DATA" not in os.environ or not folder.is_dir():
-        print("this example needs the folder images_cifar10: set COE_DATA to the folder that holds it", file=sys.stderr)
+        print("this example needs the folder images_cifar10: set COE_DATA to its parent folder", file=sys.stderr)
         return 77
     for number, (label, jpeg) in enumerate(jpegs(folder / "test.npz")):
         path = HERE / "photos" / CLASSES[label] / f"{number:04}.jpg"

@@ -73,7 +73,7 @@ def main() -> int:
     """Write the models and questions.csv; 77 where the data are not there."""
     folder = Path(os.environ.get("COE_DATA", "")) / "text_banking77"
     if "COE_DATA" not in os.environ or not folder.is_dir():
-        print("this example needs the folder text_banking77: set COE_DATA to the folder that holds it", file=sys.stderr)
+        print("this example needs the folder text_banking77: set COE_DATA to its parent folder", file=sys.stderr)
         return 77
     questions: dict[str, str] = {}
     for name in ("train", "test"):

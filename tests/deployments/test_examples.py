@@ -60,7 +60,7 @@ def test_an_example_without_its_data_says_so_in_one_line(
     monkeypatch.setenv("COE_DATA", str(tmp_path))
     assert runpy.run_path(str(EXAMPLES / name / "models.py"))["main"]() == NO_DATA
     told = capsys.readouterr().err
-    assert told == f"this example needs the folder {data}: set COE_DATA to the folder that holds it\n"
+    assert told == f"this example needs the folder {data}: set COE_DATA to its parent folder\n"
 
 
 @pytest.mark.network
