@@ -14,7 +14,7 @@ from coe.types.tables import Decision, Outputs
 
 
 def decide(tier: Tier, outputs: Outputs) -> Decision:
-    """Decide for each item whether a tier answers it or escalates it to the next tier.
+    """Decide for each item whether a tier answers or escalates it.
 
     A tier accepts an item if its score reaches the quorum or the threshold (``>=``). If a vote is missing, it accepts
     only if no value of that vote could have changed the answer or the acceptance. A tier with neither quorum nor

@@ -81,7 +81,7 @@ def check(
     """Estimate the monthly cost and the savings over a single model. Needs no cluster.
 
     For an LLM gateway, list the routes, models and prices. Given a request log, estimate what the first route would
-    have saved, or, without a coe.yaml, what the logged requests cost and how many cheap models could answer.
+    have saved. Without a coe.yaml, report the log's cost and the share that cheap models could answer.
 
     \b
     Example:
@@ -308,7 +308,7 @@ def plan(
         typer.Option(
             "--regions",
             metavar="A=60%,B=40%",
-            help="Plan one cluster per region; without shares, use the cheapest regions.",
+            help="Plan one cluster per region. Omit the load percentages to find the cheapest split.",
         ),
     ] = None,
 ) -> None:
@@ -361,8 +361,8 @@ def simulate(
 ) -> None:
     """Simulate the plan and report latency, SLO attainment and cost.
 
-    Uses a compiled queueing model of the router, or the router's own code with --scenario and for hosted models. Exits
-    with code 4 if the plan misses its latency SLO.
+    Exits with code 4 if the plan misses its latency SLO. Scenarios and hosted models use a slower, more detailed
+    engine.
 
     \b
     Example:

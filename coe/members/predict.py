@@ -133,7 +133,7 @@ def predictions(
     seed: int = 0,
     groups: ArrayLike | None = None,
 ) -> PredictionTable:
-    """Build a prediction table from model outputs that you already have.
+    """Build a prediction table from existing model outputs.
 
     All outputs must be for the same labeled rows, and no model may have been trained on these rows.
 

@@ -356,7 +356,7 @@ def _check_variable(where: str, key: object) -> None:
     """Refuse anything that is no name of an environment variable, without repeating it, since it may be a secret."""
     if not isinstance(key, str) or not _VARIABLE.fullmatch(key):
         remedy = "put the API key in an environment variable, and write its name here: OPENAI_API_KEY"
-        raise _invalid(where, "must name the environment variable that holds the API key", remedy=remedy)
+        raise _invalid(where, "must name the environment variable that contains the API key", remedy=remedy)
 
 
 def _refuse_unknown(where: str, rest: Mapping[str, Any], known: tuple[str, ...] | list[str], is_code: bool) -> None:

@@ -71,7 +71,7 @@ def estimated_profiles(
     today: str | None = None,
     progress: Callable[[int, int], None] | None = None,
 ) -> Profiles:
-    """Estimate each model's latency on every CPU and accelerator of a price list, from timings on one local core.
+    """Estimate latencies on every CPU and accelerator of a price list, from timings on one local core.
 
     The profiles are marked ``estimated``, except that CPU profiles are ``measured`` with ``machines: here``. Hosted
     models are skipped, because only real requests can time them (see `coe.profiling.hosted`).

@@ -74,11 +74,11 @@ class TierEntry(FrozenModel):
     ask: Annotated[tuple[Name, ...], BeforeValidator(as_tuple), Field(min_length=1)]
     """The tier's models."""
     answer_if: Annotated[str, AfterValidator(_checked)] | None = None
-    """Condition for answering instead of escalating: `all agree`, `2 agree`, `confidence >= 0.9`, `RULE >= THRESHOLD`,
-    or `2 agree and confidence >= 0.9`. An omitted threshold or rule is searched.
+    """Condition for answering instead of escalating: `all agree`, `2 agree`, `confidence >= 0.9`, another deferral rule
+    such as `margin >= 0.4`, or `2 agree and confidence >= 0.9`. An omitted threshold or rule is searched.
     """
     combine: str | None = None
-    """Last tier only: the rule that combines its models. Defaults to `score`, or `vote` for one model."""
+    """Last tier only: the deferral rule that combines its models. Defaults to `score`, or `vote` for one model."""
     carry: Count = 0
     """Number of preceding tiers whose outputs this tier reuses."""
     dispatch: Literal["parallel", "staged"] = "parallel"

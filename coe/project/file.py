@@ -232,9 +232,9 @@ class ServiceSettings(FrozenModel):
     scaling: Scaling | None = None
     """Autoscaling; off by default."""
     audits: Audits | None = None
-    """Audits of early answers by the last tier. On by default with `differs`; `null` turns them off."""
+    """Drift detection. On by default with `differs`; `null` turns them off."""
     ledger: LedgerLimits = LedgerLimits()
-    """Rotation and retention of the ledger, which records every answer and call."""
+    """The record of every answer and call."""
     billing: BillingSettings = BillingSettings()
     """Cost allocation tags and prices of other cloud charges."""
     tracing: Tracing | None = None
@@ -287,7 +287,7 @@ class ProjectFile(FrozenModel):
     ]
     """Models by name."""
     data: Annotated[Data, BeforeValidator(_data)] | None = None
-    """Held-out data; not needed for a gateway."""
+    """Held-out data; not needed for a gateway or `coe score --differs`."""
     machines: Annotated[tuple[str | dict[str, Any], ...], BeforeValidator(as_tuple)] = ()
     """Instance types from the bundled price list, such as `aws/g6.xlarge`; `laptop` or `here`; or `cluster` for the
     nodes of a running Ray cluster (`{cluster: [aws/g6.xlarge, aws/m6i.large]}` names their types).
@@ -306,8 +306,8 @@ class ProjectFile(FrozenModel):
     students: (
         Annotated[bool | tuple[str, ...], PlainValidator(_students, json_schema_input_type=bool | list[str])] | None
     ) = None
-    """`true`, or a list of recipes, distills cheap models from the reference model. On by default with `differs` and a
-    single model.
+    """`true`, or a list of recipes such as `[ngrams]`, distills cheap models from the reference model. On by default
+    with `differs` and a single model.
     """
     escalate_on: Literal["uncertainty", "disagreement"] = "uncertainty"
     """`disagreement` searches only tiers that answer when their models agree, ignoring probabilities."""

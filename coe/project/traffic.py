@@ -30,6 +30,7 @@ class Traffic(FrozenModel):
     escalated: Part | None = None
     """Share of requests that the expensive model still answers after shadow mode, such as 30%."""
     reserve: Part = 0.0
-    """Share of all requests that a self-hosted expensive model keeps capacity for. A route that falls back sends it all."""
+    """Share of all requests that a self-hosted expensive model keeps capacity for. A route that returns to shadow mode
+    sends it the full load."""
     hosted_latency: Annotated[float, BeforeValidator(seconds)] | None = None
     """Part of the latency SLO reserved for a hosted model; defaults to half."""

@@ -45,7 +45,7 @@ def plan(
     remaining: Remaining | None = None,
     pins: Pins = (),
 ) -> Plan:
-    """Find the cheapest placement of any of the given cascades that meets the workload's guarantee and latency SLO.
+    """Find the cheapest cascade and placement that meet the workload's guarantee and latency SLO.
 
     The solver bounds latency analytically, and a simulation then checks the effect of queueing and bursts. If a plan
     misses the SLO in the simulation, its cascade is placed again at a lower target utilization.

@@ -102,7 +102,7 @@ class Access(FrozenModel):
     requests_at_once: PositiveCount | None = None
     """Maximum concurrent requests per client and router replica."""
     usd_per_day: Positive | None = None
-    """Daily (UTC) spending limit per client and router replica."""
+    """Daily (UTC) spending limit per client and router replica. Gateway processes share it."""
     access_log: bool = False
     """Log one JSON line per request to the router's stderr."""
     own_keys: bool | None = None

@@ -10,7 +10,7 @@ from coe.types.base import FrozenModel, OpenFraction, Positive
 
 
 class Audits(FrozenModel):
-    """Audits rerun a random sample of early answers on the last tier to detect drift."""
+    """Audits detect drift by rerunning a random sample of *early answers*, those of earlier tiers, on the last tier."""
 
     model_config = ConfigDict(strict=True)
 
@@ -19,7 +19,7 @@ class Audits(FrozenModel):
     share: Annotated[float, Field(gt=0, le=1)]
     """Share of early answers to audit."""
     usd_per_hour: Positive
-    """Audit budget at usage prices. Audits beyond it are skipped and counted."""
+    """Budget for compute time and API fees. Audits beyond it are skipped and counted."""
     delta: OpenFraction = 0.05
     """Maximum probability that a bound is ever wrong during the service's lifetime."""
     alarm_above: OpenFraction | None = None

@@ -48,7 +48,7 @@ class BillingSettings(FrozenModel):
     cluster files and to every row of `coe report --focus`.
     """
     usd_per_month: dict[Overhead, NotNegative] = Field(default_factory=dict)
-    """Overrides for list prices: `disks` and `addresses` are per node, the others per cluster."""
+    """Overrides for list prices; `disks` and `addresses` are per node, the others per cluster."""
     export_tags: dict[str, _Text] = Field(default_factory=dict)
     """Additional tags that identify this project's rows in a billing export, such as `{"eks:cluster-name": models}`."""
     usd_per_currency: dict[Annotated[str, Field(pattern="^[A-Z]{3}$")], Positive] = Field(default_factory=dict)

@@ -32,7 +32,7 @@ MAX_NAMED = 2
 
 
 class Tier(FrozenModel):
-    """One stage of a cascade: an ensemble of models, and the rule by which it answers or escalates.
+    """One stage of a cascade: an ensemble of models and its deferral rule.
 
     A tier with neither `quorum` nor `threshold` always answers, which only the last tier may do.
 

@@ -42,8 +42,8 @@ class Scaling(ExtendedModel):
     kind: Literal["scaling"] = "scaling"
     version: Literal[1] = 1
     policy: Literal["ongoing", "reach"] = "reach"
-    """``ongoing``, Ray Serve's default, scales each deployment by its in-flight calls. ``reach`` scales each tier
-    before its queue grows, by the incoming load times an upper confidence bound on the share of queries that reach it.
+    """``ongoing``, Ray Serve's default, scales each deployment by its in-flight calls. ``reach`` scales each tier by
+    the incoming load times an upper confidence bound on its share of queries, before its queue grows.
     """
     min_replicas: PositiveCount = 1
     """Minimum replicas per model and instance type."""

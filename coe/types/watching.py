@@ -16,7 +16,7 @@ OTLP_PATH = "/v1/traces"
 class LedgerLimits(ExtendedModel):
     """Ledger rotation, retention and buffering. The defaults suit about 1,000 queries/s.
 
-    At that rate, a router writes about 160 KB/s, or 14 GB a day (5.4 GB compressed), and rotates every half hour.
+    At that rate, a router writes about 14 GB a day (5.4 GB compressed).
     """
 
     model_config = ConfigDict(strict=True)
@@ -31,7 +31,7 @@ class LedgerLimits(ExtendedModel):
     compress: bool = False
     """Write gzip; a killed process damages at most the last group of records. Plain files can be read while they grow."""
     keep_days: Positive | None = None
-    """At rotation, delete record files older than this, and log it. Hourly aggregates, and thus cost reports, are kept.
+    """At rotation, delete record files older than this. Hourly aggregates, and thus cost reports, are kept.
     By default, nothing is deleted.
     """
     max_waiting: PositiveCount = 100_000
