@@ -52,6 +52,20 @@ def cheapest(options: Sequence[Sequence[Pass]], deadline_s: float = math.inf) ->
     return front[-1][2] if front else None
 
 
+def in_one_region(
+    options: Sequence[Sequence[Pass]], offers: Sequence[Offer], deadline_s: float
+) -> tuple[Pass, ...] | None:
+    """The `cheapest` passes among those whose nodes can form one cluster: in one region of one provider."""
+    region_of = {offer.node_type: (offer.provider, offer.region) for offer in offers if offer.provider}
+    plans = (
+        cheapest(
+            [[each for each in own if region_of.get(each.node_type, region) == region] for own in options], deadline_s
+        )
+        for region in dict.fromkeys(region_of.values()) or [("", "")]
+    )
+    return min(filter(None, plans), key=lambda plan: sum(each.usd for each in plan), default=None)
+
+
 def _pareto(
     points: list[tuple[float, float, tuple[Pass, ...]]], deadline_s: float
 ) -> list[tuple[float, float, tuple[Pass, ...]]]:

@@ -122,7 +122,7 @@ def result_table(block: Block, ids: Sequence[tuple[str, Any]], answers: Answers,
         arrow.array(classes).take(arrow.array(answers.answer, mask=failed)),
         arrow.array(answers.confidence.astype(np.float32), from_pandas=True),
         arrow.array((answers.tier + 1).astype(np.int8), mask=failed),
-        arrow.array(list(answers.errors.values()), arrow.string()).take(arrow.array(errors, mask=~failed)),
+        _texts(answers.errors.values()).take(arrow.array(errors, mask=~failed)),
     )
     return arrow.table({COLUMNS[0]: own[0], **columns, **dict(zip(COLUMNS[1:], own[1:], strict=True))})
 
@@ -130,9 +130,12 @@ def result_table(block: Block, ids: Sequence[tuple[str, Any]], answers: Answers,
 def _copied(block: Block, name: str, kind: Any) -> Any:
     if not isinstance(block.data, Table):
         return block.data[name].cast(kind or arrow.string())
-    cells = as_list(block.data.columns[name][block.offset : block.offset + len(block.rows)])
-    texts = [None if cell is None else str(cell).encode(errors="replace") for cell in cells]
-    return arrow.array(texts, arrow.string())
+    return _texts(as_list(block.data.columns[name][block.offset : block.offset + len(block.rows)]))
+
+
+def _texts(values: Iterable[object]) -> Any:
+    """An Arrow array of strings. A file's name may have characters that UTF-8 cannot encode."""
+    return arrow.array([None if v is None else str(v).encode(errors="replace") for v in values], arrow.string())
 
 
 def _write(file: Any, tables: Iterator[Any], is_csv: bool) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import numpy as np
 
@@ -28,7 +28,7 @@ Wanted = Callable[[Known], BoolArray]
 """A function that selects, among some rows, those that a model has to answer."""
 
 
-@dataclass(frozen=True)
+@dataclass
 class Station:
     """The place where a model runs during its pass."""
 
@@ -40,6 +40,8 @@ class Station:
     """None for a hosted model."""
     nodes: Callable[[], int] = lambda: 1
     """The number of nodes that hold a worker now."""
+    billed_s: float = field(default_factory=time.time)
+    """The time up to which they are in the ledger."""
 
 
 class Meter:
@@ -116,12 +118,11 @@ class TableRun:
     ) -> None:
         """Run tasks of about so many rows. is_pilot: they are in random order, so a majority of failures stops the job."""
         name, done, failed = f"{'scoring' if tier is not None else 'sampling'} with {station.model}", 0, 0
-        billed_s = time.time()
         for scores in station.workers.map(tasks):
             now_s = time.time()
             if station.offer is not None:
-                self.meter.rent(station.offer, station.nodes(), billed_s, now_s)
-            billed_s = now_s
+                self.meter.rent(station.offer, station.nodes(), station.billed_s, now_s)
+            station.billed_s = now_s
             if scores is not None:
                 self.meter.call(station.model, station.node_type, tier, scores)
                 done, failed = done + len(scores.rows), failed + int((scores.answers < 0).sum())

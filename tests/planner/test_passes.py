@@ -7,7 +7,7 @@ import itertools
 import numpy as np
 import pytest
 
-from coe.planner.passes import RESERVE, cheapest, needed_s, on_nodes
+from coe.planner.passes import RESERVE, cheapest, in_one_region, needed_s, on_nodes
 from tests.factories import offer
 
 
@@ -22,6 +22,14 @@ def test_a_plan_worked_out_by_hand() -> None:
 
 def test_no_number_of_nodes_is_faster_than_the_table_can_be_read() -> None:
     assert [each.seconds for each in on_nodes("small", 1000, offer(), [1, 100], 0.1, 0.0, 20.0)] == [100, 20]
+
+
+def test_all_passes_run_in_one_region() -> None:
+    east, west = (offer(name, provider="AWS", region=name, usd_per_hour=1.0) for name in ("east", "west"))
+    seconds = {"small": {east: 1, west: 2}, "large": {east: 9, west: 3}}
+    options = [[p for o, s in own.items() for p in on_nodes(m, 1, o, [1], s, 0, 0)] for m, own in seconds.items()]
+    assert [each.node_type for each in cheapest(options)] == ["east", "west"]
+    assert [each.node_type for each in in_one_region(options, [east, west], 3600)] == ["west", "west"]
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -11,7 +11,7 @@ from coe.cascade.evaluate import route
 from coe.cascade.table_certificate import Goal, first_tier
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.errors import Infeasible
-from coe.planner.passes import cheapest, needed_s
+from coe.planner.passes import in_one_region, needed_s
 from coe.project.classifiers.scoring.pilot import Pilot
 from coe.project.classifiers.scoring.sites import Sites
 from coe.report import formatting
@@ -87,7 +87,7 @@ class Planner:
         deadline_s = deadline_s or self.deadline_s
         may_wait = deadline_s is not None
         options = [self.sites.passes(each.model, each.rows, in_batches=each.may_wait and may_wait) for each in needs]
-        return cheapest(options, deadline_s or math.inf)
+        return in_one_region(options, self.sites.project.machines.offers, deadline_s or math.inf)
 
     def _row_usd(self, model: str, rows: int) -> float:
         """The cost of a row if the model answered all of them: within the deadline, if it can."""
