@@ -1,0 +1,28 @@
+"""The benchmark that needs no data runs, and its summary counts every split."""
+
+from __future__ import annotations
+
+import pytest
+
+from benchmarks.digits import Result, measure, pool, summary
+
+
+def test_the_summary_includes_splits_without_a_certificate() -> None:
+    results = [
+        Result(0.2, 0.5, -0.01, 0.02, is_certified=True),
+        Result(0.3, 0.6, -0.002, 0.01, is_certified=True),
+        Result(1.0, 1.1, 0.0, 0.0, is_certified=False),
+    ]
+    row = summary("pool", results)
+    assert row["certified splits"] == "2 of 3"
+    assert (row["CPU time, 9,000 rows: median"], row["CPU time, 9,000 rows: mean"]) == ("30%", "50%")
+    assert row["CPU time, 450 rows: range"] == "50% to 110%"
+    assert row["accuracy change in points, worst"] == "-1.00"
+
+
+@pytest.mark.slow
+def test_one_split_is_measured() -> None:
+    result = measure(pool, 0)
+    assert result.is_certified
+    assert result.cost > 0
+    assert abs(result.accuracy_change) <= result.disagreement < 0.05
