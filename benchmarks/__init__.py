@@ -1,1 +1,1 @@
-"""The benchmarks behind every figure in README and docs; one command each, and `python -m benchmarks.run` for all."""
+"""The benchmarks behind docs/benchmarks.md. `make bench` runs the commands that the page quotes."""

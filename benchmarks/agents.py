@@ -1,11 +1,15 @@
-"""What agents with prompt caches cost directly and through a `coe gateway` process, and what its report says.
+"""Compare the bill of agents with prompt caching, sent directly and through `coe gateway`, and check the gateway's cost report.
 
     python -m benchmarks.agents [--requests 10000] [--rows 1 4]
 
-Each row replays the same conversations twice against `benchmarks.caching_provider`: tool calls, then a last reply in prose, eight
-conversations at a time. The cheap models, gpt-5.4-mini and gpt-5.4-nano, are always right unless the row says otherwise, so the
-savings are upper bounds. The exit code is 1 where the report is off by more than 3% of the direct bill, or a row of 10,000
-requests or more costs over 103%.
+Each row replays the same conversations twice against `benchmarks.caching_provider`, eight at a time. A conversation is
+a series of tool calls and a final reply in prose. The cheap models, gpt-5.4-mini and gpt-5.4-nano, are always right
+unless the row says otherwise, so the savings are upper bounds. The error is the reported saving minus the real one, as
+a share of the direct bill.
+
+The exit code is 1 if the error exceeds 3%, or if a row of 10,000 requests or more costs over 103% of the direct bill.
+The error is not checked in the row where caches expire: they expire on the provider's simulated clock, so the gateway
+cannot see the pauses.
 """
 
 from __future__ import annotations
@@ -64,6 +68,8 @@ class Row:
     """The mean time between two requests."""
     keys: str = ""
     """Further keys of the route."""
+    has_hidden_pauses: bool = False
+    """True if caches expire in simulated pauses, which the gateway cannot see."""
 
 
 MIXED = (Agent(6, result_tokens=1_000), Agent(12, 400), Agent(8, agrees=0.2), Agent(0, result_tokens=6_000))
@@ -73,7 +79,14 @@ ROWS = (
     Row("Opus, 12 calls, short replies, a changing first line", OPUS, "messages", [Agent(12, has_volatile_line=True)]),
     Row("Opus, 4 calls, long replies", OPUS, "messages", [Agent(4, 400)]),
     Row("Opus, 24 calls, long replies, 80% agree", OPUS, "messages", [Agent(24, 400, agrees=0.8)]),
-    Row("Opus, 8 calls, a quarter of the caches expire", OPUS, "messages", [Agent(8)], step_s=30.0),
+    Row(
+        "Opus, 8 calls, a quarter of the caches expire",
+        OPUS,
+        "messages",
+        [Agent(8)],
+        step_s=30.0,
+        has_hidden_pauses=True,
+    ),
     Row("GPT-5.5, 8 calls, short replies", GPT, "chat", [Agent(8)]),
     Row("GPT-5.5, 8 calls, long replies, Responses API", GPT, "responses", [Agent(8, 400)]),
     Row("Sonnet, three agents and documents", SONNET, "messages", MIXED),
@@ -234,8 +247,10 @@ def through_gateway(row: Row, requests: int) -> tuple[float, Json]:
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--requests", type=int, default=LONG_RUN, help="of each row")
-    parser.add_argument("--rows", type=int, nargs="+", default=range(1, len(ROWS) + 1), help="their numbers, from 1")
+    parser.add_argument("--requests", type=int, default=LONG_RUN, help="requests per row")
+    parser.add_argument(
+        "--rows", type=int, nargs="+", default=range(1, len(ROWS) + 1), help="row numbers, starting at 1"
+    )
     asked, is_met = parser.parse_args(), True
     print(
         "| traffic | direct | through the gateway | share | cheap replies | saved | reported | error |\n"
@@ -246,7 +261,8 @@ def main() -> None:
         direct, (paid, total) = direct_usd(row, asked.requests), through_gateway(row, asked.requests)
         reported = total["alone"][0] - total["usd"]
         error = (reported - (direct - paid)) / direct
-        is_met &= abs(error) <= TOLERANCE and (asked.requests < LONG_RUN or paid <= (1 + TOLERANCE) * direct)
+        is_met &= row.has_hidden_pauses or abs(error) <= TOLERANCE
+        is_met &= asked.requests < LONG_RUN or paid <= (1 + TOLERANCE) * direct
         shares = f"{paid / direct:.1%} | {total['early'] / total['requests']:.0%}"
         print(
             f"| {row.name} | ${direct:.2f} | ${paid:.2f} | {shares} | {direct - paid:+.2f} | {reported:+.2f} | {error:+.1%} |",

@@ -1,14 +1,13 @@
-"""The results of shadow audits, their delay and their cost: simulated streams whose rates are known.
+"""Measure the false-alert rate, detection delay and cost of audits, on simulated streams with known disagreement rates.
 
     python -m benchmarks.audits [--quick] [--json OUT]
-    Example: python -m benchmarks.audits --quick --json audits.json
 
-Three tables. *Bounds*: how often the lower bound is wrong at any time in a stream, looked at after every draw; beside it the
-exact binomial bound for one look, looked at as often. *Drift*: of all queries, 70% are answered early, and the last tier
-answers differently on 1, 1.5, 2 or 3 times the share that the alarm is set to; how often drift is shown, after how many
-audits, and what these cost where a query costs the last tier 0.002 dollars (a hosted model at 2 dollars per 1,000). At 1
-time, drift that is shown is a false alarm. *Money*: a day of early answers whose audits cost up to a third more or less than
-planned; what the dearest hour came to.
+bounds  How often the lower confidence bound is wrong at any point of a stream when it is checked after every draw,
+        compared with the exact binomial bound checked equally often.
+drift   70% of the queries are answered early, and the last tier disagrees at 1, 1.5, 2 or 3 times the alert threshold.
+        Shows how often drift is detected, after how many audits, and their cost at $0.002 per query. A detection at 1
+        times is a false alert.
+money   The most expensive hour of a day on which audits cost up to a third more or less than planned.
 """
 
 from __future__ import annotations

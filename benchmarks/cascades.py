@@ -1,10 +1,12 @@
-"""The savings of cascades on recorded predictions of real models, against published methods and single models.
+"""Compare the cost of certified cascades with published methods and single models, on recorded predictions of real models.
 
-python -m benchmarks.cascades --data FOLDER --json OUT.json [--task gsm8k] [--reference MODEL ...] [--member MODEL ...]
+    python -m benchmarks.cascades --data FOLDER [--reference MODEL] [--seed 0 1 2] [--json OUT]
 
-FOLDER holds predictions in one of three forms (see benchmarks/recorded): most probable classes (labels.npz, top5.npz,
-models.csv), free-text answers (questions, answers, completion_tokens, models.csv), or services (TASK.npz, meta.csv). Items are
-split at random: methods choose on the selection split, `coe` certifies on another, and all are reported on a third.
+FOLDER holds predictions in one of three formats (see benchmarks/recorded): top classes (labels.npz, top5.npz,
+models.csv), text answers (questions, answers, completion_tokens, models.csv), or API results (TASK.npz, meta.csv). The
+items are split at random: all methods choose on the calibration split (35%), `coe` certifies on the certification split
+(40%), and all results are from the test split (25%). Each cell is the cost relative to the reference model, with the
+accuracy change in points.
 """
 
 from __future__ import annotations
@@ -18,11 +20,13 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from benchmarks.figures import publish
 from benchmarks.gate_search import learned_front
 from benchmarks.opponents import (
     Choice,
@@ -98,7 +102,7 @@ def loaded(folder: Path, task: str, members: tuple[str, ...], cost: str, seed: i
         kind, cost = "texts", cost or "listed-or-size-class"
     notes: tuple[str, ...] = ()
     if kind == "topk" and cost not in (folder / "models.csv").read_text().splitlines()[0].split(","):
-        notes = (f"models.csv has no column {cost}, so every call counts as 1: what is saved is calls",)
+        notes = (f"models.csv has no column {cost}, so the cost is the number of calls",)
         cost = ""
     asked = PredictionOptions(
         task=task, members=members, cost=cost, splits=SPLITS, seed=seed, complete=0.9, uncosted="drop"
@@ -409,7 +413,7 @@ def printed(lines: list[dict[str, Any]], references: list[str]) -> None:
     for reference in references:
         own = [line for line in lines if line["reference"] == reference]
         accuracy = own[0]["reference_accuracy_report"]
-        print(f"\n{own[0]['data']}: against {reference} ({accuracy:.2%} of {own[0]['n_report']:,} report items)")
+        print(f"\n{own[0]['data']}: against {reference} ({accuracy:.2%} of {own[0]['n_report']:,} test items)")
         print(f"  {'method':<20}" + "".join(f"{f'loss {loss:g} pt':>22}" for loss in LOSSES_PT))
         for method in dict.fromkeys(line["method"] for line in own):
             cells = []
@@ -422,21 +426,46 @@ def printed(lines: list[dict[str, Any]], references: list[str]) -> None:
         print(f"  {'coe without its path':<20}" + "".join(f"{cost:>22.3f}" for cost in alone))
 
 
+def over_splits(lines: list[dict[str, Any]]) -> list[dict[str, object]]:
+    """Mean and range of the cost, and the mean accuracy change, for each data set's first reference model."""
+    first: dict[str, str] = {}
+    groups: dict[tuple[str, str, float], list[dict[str, Any]]] = {}
+    for line in lines:
+        if line["reference"] == first.setdefault(line["data"], line["reference"]):
+            groups.setdefault((line["data"], line["method"], line["allowed_loss_pt"]), []).append(line)
+    rows: list[dict[str, object]] = []
+    for (name, method, loss_pt), group in groups.items():
+        costs = [line["cost_relative"] for line in group]
+        change = np.mean([line["accuracy_report"] - line["reference_accuracy_report"] for line in group])
+        rows.append(
+            ({"data": name} if len(first) > 1 else {})
+            | {
+                "method": method,
+                "allowed loss": loss_pt,
+                "mean": f"{np.mean(costs):.1%}",
+                "range": f"{min(costs):.1%} to {max(costs):.1%}",
+                "points": f"{100 * change:+.2f}",
+                "certified": sum(line["certified"] for line in group),
+            }
+        )
+    return rows
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, required=True, help="folder of recorded predictions")
-    parser.add_argument("--json", type=Path, help="write all rows there")
-    parser.add_argument("--task", help="one of several data sets in the folder; by default all")
-    parser.add_argument("--reference", action="append", help="compare with this member; repeat; by default all members")
-    parser.add_argument("--member", action="append", default=[], help="keep only these members; repeat")
-    parser.add_argument("--cost", default="", help="what prices a call; by default RTX 4090 seconds, or dollars")
-    parser.add_argument("--seed", type=int, default=0, help="of the split of the items")
+    parser.add_argument("--json", type=Path, help="write all rows to this file")
+    parser.add_argument("--task", help="one data set of the folder (default: all)")
+    parser.add_argument("--reference", action="append", help="reference model; repeatable (default: every model)")
+    parser.add_argument("--member", action="append", default=[], help="use only this model; repeatable")
+    parser.add_argument("--cost", default="", help="cost column (default: RTX 4090 seconds, or dollars)")
+    parser.add_argument("--seed", type=int, nargs="+", default=[0], help="one random split for each seed")
     asked = parser.parse_args()
     if not asked.data.is_dir():
         parser.error(f"--data {asked.data}: no such folder")
     lines: list[dict[str, Any]] = []
-    for task in [asked.task] if asked.task else tasks_of(asked.data):
-        data = loaded(asked.data, task, tuple(asked.member), asked.cost, asked.seed)
+    for task, seed in product([asked.task] if asked.task else tasks_of(asked.data), asked.seed):
+        data = loaded(asked.data, task, tuple(asked.member), asked.cost, seed)
         for note in data.notes:
             told(f"{data.name}: {note}")
         bench = Bench(data)
@@ -447,12 +476,14 @@ def main() -> None:
         if unknown:
             parser.error(f"--reference {unknown[0]} is not in the pool: {', '.join(order)}")
         told(f"{data.name}: {len(references)} references")
-        own = list(bench.results(references))
+        own = [line | {"seed": seed} for line in bench.results(references)]
         printed(own, references[:3] if asked.reference is None else references)
         best = bench.fronts["coe"]
         chosen = search_verdict(bench, references[0])
         print(f"  verdict: {chosen}  (searched: {best.method})")
         lines += own
+    if len(asked.seed) > 1:
+        publish("Cost relative to the reference model, over all splits", over_splits(lines), None)
     if asked.json:
         asked.json.write_text(json.dumps(lines, indent=1))
 

@@ -1,16 +1,17 @@
-"""The behaviour of a service during failures: local clusters under steady load, every answer checked item by item.
+"""Inject faults into a local cluster under steady load, and check every answer.
 
     python -m benchmarks.chaos [--rate 30] [--seconds 25] [--only "link to a node"] [--json OUT]
 
-A plan that survives the loss of a node, two routers, members that replay a table. One fault per row, five seconds after its load
-began: processes killed with SIGKILL, a node's processes all at once, members that hang, reply with garbage or are slow, a changed
-plan deployed whole and a changed threshold live. The load goes on until the fault is over. A changed plan is deployed once more
-where new replicas have room beside the old ones, and where every deployment has two; there, what serves and asks comes before
-other work on the machine. Where the node that does most of the work is at the far end of a link (`benchmarks.slow_link`, promise
-0.5 s), that becomes slow or loses everything.
+The service has two routers, models that replay a table, and a plan that survives the loss of a node. Each row injects
+one fault five seconds after the load starts, and the load continues until the fault is over. The faults are killed
+processes, a lost node, models that hang, return garbage or slow down, a redeployed plan, a threshold changed live, and
+a slow or cut network link (`benchmarks.slow_link`, latency SLO 0.5 s). The redeployment is repeated with spare
+capacity, and with two replicas of every deployment; in those rows the service and the client run at a higher priority
+than other work on the machine.
 
-"cut" are connections that broke (with a killed router); each is asked again once. "wrong" are answers that are neither what the
-plan's evaluation says, nor the last tier's, nor own up to a missing vote. "not run" says why, where a row needs what is absent.
+cut      connections that broke when a router was killed; each request is retried once
+wrong    answers that match neither the plan's offline evaluation nor the last tier, and do not report a missing vote
+not run  rows whose requirements are missing, with the reason
 """
 
 from __future__ import annotations
@@ -49,13 +50,13 @@ def main() -> None:
     """Cause failures and publish the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rate", type=float, default=30.0, help="queries per second; the plan is for twice as many")
-    parser.add_argument("--seconds", type=float, default=25.0, help="of each row, at least")
+    parser.add_argument("--seconds", type=float, default=25.0, help="minimum duration of each row")
     parser.add_argument(
-        "--only", default="", metavar="WORDS", help="faults whose name has these words, and the calm before"
+        "--only", default="", metavar="WORDS", help="run only the baseline and the faults whose name contains this"
     )
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument(
-        "--queries", metavar="OUT", help="every query of every row as a line of JSON, to see what took how long"
+        "--queries", metavar="OUT", help="write every query with its latency to this file, as JSON lines"
     )
     args = parser.parse_args()
     names = [name for faults in (*FAULTS.values(), *chaos_hosts.FAULTS.values()) for name in faults]
@@ -182,13 +183,13 @@ Fault = Callable[[World], None]
 CALM = "calm"
 FAULTS: dict[Setting, dict[str, Fault]] = {
     SINGLE: {
-        "a member's replica is killed": _kill_member,
+        "a model's replica is killed": _kill_member,
         "three replicas are killed": _kill_many,
         "a router is killed": _kill_router,
-        "a member hangs for 8 s": _do_harm("one", "hang", 8.0),
-        "a member replies in the wrong shape for 8 s": _do_harm("two", "shape", 8.0),
-        "a member replies with NaN for 8 s": _do_harm("three", "nan", 8.0),
-        "the last member takes 0.15 s longer for 8 s": _do_harm(LAST, "slow", 8.0),
+        "a model hangs for 8 s": _do_harm("one", "hang", 8.0),
+        "a model replies in the wrong shape for 8 s": _do_harm("two", "shape", 8.0),
+        "a model replies with NaN for 8 s": _do_harm("three", "nan", 8.0),
+        "the last model takes 0.15 s longer for 8 s": _do_harm(LAST, "slow", 8.0),
         "a threshold is changed live": _change_threshold,
         "a changed plan is deployed": _deploy_anew,
         "a node is lost": _lose_node,

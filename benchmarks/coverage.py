@@ -1,16 +1,16 @@
-"""The rate at which a certificate's claim is wrong: many resamples of a population whose rates are known.
+"""Measure how often certificates are wrong, by resampling a population with known error rates.
 
     python -m benchmarks.coverage [--resamples 1000] [--data FOLDER | --groups] [--json OUT]
 
-A population of simulated members with correlated errors stands for the world, or, with --data, the recorded predictions of
-real models (a folder as benchmarks.cascades takes it). The path of gates is fixed on other items. Every resample is certified
-under each claim, and the claim of the certified gate is compared with its true rate. The share of wrong claims must
-not exceed delta. Beside it the naive choice: the loosest gate whose *observed* rate is within epsilon.
+The population is simulated models with correlated errors, or with --data the recorded predictions of real models (a
+folder as for `benchmarks.cascades`). The sequence of thresholds is fixed on other items. Each resample is certified
+under each claim, and the certified threshold is compared with its true rate. The share of wrong certificates must not
+exceed delta, which is 5%. The naive alternative takes the loosest threshold whose observed rate is within epsilon.
 
-The claim `excess, both searches` counts any wrong certificate of a front whose path of pooled votes is tested, too. The claim
-`excess, each class` is that for accuracy together with a limit for every class. It is wrong where any part of it is.
+`excess, both searches` also tests the path of pooled votes, and counts a wrong certificate from either search. `excess,
+each class` limits the loss of accuracy and of each class's recall, and is wrong if any part is.
 
-With --groups the rows come in groups of equal and of unequal sizes: see `benchmarks.coverage_groups`.
+With --groups, the rows come in groups of equal and unequal sizes: see `benchmarks.coverage_groups`.
 """
 
 from __future__ import annotations

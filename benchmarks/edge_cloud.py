@@ -1,11 +1,11 @@
-"""A first tier at the edge, the last in the cloud: bytes sent and latency, against sending everything to the cloud.
+"""Measure the bytes and the latency saved by running the first tier at the edge and the last tier in the cloud.
 
-    python -m benchmarks.edge_cloud --data ../shared/data [--json OUT] [--plot SVG]
+    python -m benchmarks.edge_cloud --data DATA [--json OUT] [--plot SVG]
 
-The cascades of one search (accuracy at most the allowed loss below the reference) run their first tier on machines where queries
-arrive and their last tier in the cloud. Bytes are those of the pictures that go up. For ImageNet there is also the latency, the
-mean over queries: the first tier's time, and for those that are passed on also the link's and the last tier's. Link delays from
-1 microsecond to 1 second, 100 Mbit/s. Accuracies and reach are those of items that nothing was searched on.
+The baseline uploads every image. The cascades lose at most the allowed accuracy against the reference model, and upload
+only the images that they escalate. For ImageNet the table also has the mean latency: the first tier's time, plus the
+link's and the last tier's time for escalated queries. Link delays range from 1 microsecond to 1 second, at 100 Mbit/s.
+Accuracy and reach are measured on held-out items.
 """
 
 from __future__ import annotations

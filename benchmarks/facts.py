@@ -1,7 +1,8 @@
 """Factual questions whose answers people have judged: the bill, the work of a judge, and whether the promise holds.
 
-Each row is the mean over many cold starts, in which the questions come in a random order until cheap models may answer. What
-follows is added up: the chosen strictness on all questions, with its checks. ``--phase money`` replays one stream to its end.
+Each row is the mean over many cold starts, in which the questions come in a random order until cheap models may answer.
+What follows is added up: the chosen strictness on all questions, with its checks. ``--phase money`` replays one stream
+to its end.
 """
 
 from __future__ import annotations
@@ -80,16 +81,16 @@ def promised(recorded: Recorded, worse: float, requests: int, cold_starts: int) 
     ]
     rates, saving = np.mean(is_early & is_worse[:, None], axis=0), [each for each in starts if each.chosen is not None]
     return {
-        "worse, at most": f"{worse:.1%}",
+        "allowed worse replies": f"{worse:.1%}",
         "requests": requests,
         "bill": f"{np.mean(bills):.1%}",
-        "of nine streams in ten": f"below {np.quantile(bills, 0.9):.1%}",
+        "bill in 90% of streams": f"below {np.quantile(bills, 0.9):.1%}",
         "streams that save": f"{len(saving) / len(starts):.1%}",
-        "that break the promise": f"{np.mean([each in saving and rates[each.chosen] > worse for each in starts]):.1%}",
-        "then get a worse reply": f"{np.mean([rates[each.chosen] for each in saving]):.1%}" if saving else "",
-        "watched, median": int(np.median([each.watched for each in starts])),
+        "guarantee violated": f"{np.mean([each in saving and rates[each.chosen] > worse for each in starts]):.1%}",
+        "worse replies while saving": f"{np.mean([rates[each.chosen] for each in saving]):.1%}" if saving else "",
+        "requests in shadow mode, median": int(np.median([each.watched for each in starts])),
         "judged, median": int(np.median([each.judged for each in starts])),
-        "judged of 100 watched": f"{100 * np.mean([each.judged / each.watched for each in starts]):.1f}",
+        "judged per 100 in shadow mode": f"{100 * np.mean([each.judged / each.watched for each in starts]):.1f}",
     }
 
 

@@ -1,9 +1,9 @@
-"""Freeze Inference on CIFAR-10: the share of items that leave a trained network early, their accuracy, and the savings.
+"""Measure Freeze Inference on CIFAR-10: the share of images that exit a trained network early, their accuracy, and the savings.
 
-    python -m benchmarks.freeze --data ../shared/data [--network networks/wide.safetensors] [--quick] [--json OUT]
+    python -m benchmarks.freeze --data DATA [--network networks/wide.safetensors] [--quick] [--json OUT]
 
-DATA holds images_cifar10 and models_cifar10. The exits learn from training pictures, shifted and mirrored; half of the test
-pictures set how sure they must be, and every figure is from the other half. Seconds are the processor's, on one core.
+DATA holds images_cifar10 and models_cifar10. The exits are trained on shifted and mirrored training images. Half of the
+test images set their confidence thresholds, and all results are from the other half. Times are CPU seconds on one core.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ def main() -> None:
     """Freeze, measure, publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, required=True)
-    parser.add_argument("--network", type=Path, metavar="FILE", help="trained by benchmarks.networks")
-    parser.add_argument("--pictures", type=int, default=30_000, help="that teach the exits (30000)")
-    parser.add_argument("--quick", action="store_true", help="few pictures, to see that it works")
+    parser.add_argument("--network", type=Path, metavar="FILE", help="weights from benchmarks.networks")
+    parser.add_argument("--pictures", type=int, default=30_000, help="number of images to train the exits on (30000)")
+    parser.add_argument("--quick", action="store_true", help="smoke test with few images")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
     torch.set_num_threads(1)

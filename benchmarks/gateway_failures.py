@@ -2,8 +2,9 @@
 
     python -m benchmarks.one_address --phase failures
 
-The route has proved itself, so that two cheap models answer where they agree. One model fails in some way; the providers count
-what they bill, and the ledger must say the same. The clients are OpenAI's own, with its two retries (six for the killed gateway).
+The route has proved itself, so that two cheap models answer where they agree. One model fails in some way; the
+providers count what they bill, and the ledger must say the same. The clients are OpenAI's own, with its two retries
+(six for the killed gateway).
 """
 
 from __future__ import annotations
@@ -77,8 +78,8 @@ class Failing(Provider):
 def failures(_args: argparse.Namespace) -> list[Row]:
     """One row for each way to fail."""
     rows = [_measured("cheap model: " + name, cheap=Failing(fault, FAULTY)) for name, fault in FAULTS]
-    rows += [_measured("dear, 1st address: " + name, dear=Failing(fault, FAULTY)) for name, fault in FAULTS]
-    rows.append(_measured("cheap provider gone", cheap_ends=True))
+    rows += [_measured("expensive, 1st URL: " + name, dear=Failing(fault, FAULTY)) for name, fault in FAULTS]
+    rows.append(_measured("cheap provider down", cheap_ends=True))
     rows.append(_measured("gateway killed", killed=True))
     if SERVER is not None:
         rows.append(asyncio.run(_one_of_two_killed()))

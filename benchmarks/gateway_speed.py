@@ -1,13 +1,11 @@
-"""The throughput of the gateway and the latency it adds to a request, against LiteLLM's and Portkey's with the same provider.
+"""Measure the gateway's throughput and added latency, compared with LiteLLM and Portkey.
 
-    python -m benchmarks.one_address --phase speed --litellm /tmp/litellm/bin/litellm --portkey /tmp/portkey
+    python -m benchmarks.one_address --phase speed --litellm litellm/bin/litellm --portkey portkey
 
-The provider answers at once (`benchmarks.replay_provider`). Each gateway has one process; the measurements alternate, so that
-other work on the machine disturbs all alike. The processor time is the gateway's own, per request, and the figure that such work
-changes least. LiteLLM runs with the settings that its documents recommend for production. Both are installed apart:
-
-    python -m venv /tmp/litellm && /tmp/litellm/bin/pip install 'litellm[proxy]'
-    npm install --prefix /tmp/portkey @portkey-ai/gateway
+The provider answers immediately (`benchmarks.replay_provider`). Each gateway has one process. The measurements
+alternate, so that other work on the machine affects all alike. The gateway's own CPU time per request is the figure
+that such work affects least. LiteLLM runs with the production settings of its documentation. benchmarks/README.md says
+how to install both.
 """
 
 from __future__ import annotations
@@ -107,7 +105,7 @@ def speed(args: argparse.Namespace) -> list[Row]:
                     "clients": clients,
                     "requests per second": round(per_s),
                     "added ms, median": round(median_ms - direct_ms, 2) if is_gateway else "",
-                    "processor ms": round(cpu_ms, 2) if is_gateway else "",
+                    "CPU ms": round(cpu_ms, 2) if is_gateway else "",
                     "first token, added ms": round(first - statistics.median(first_ms[provider.name]), 2)
                     if is_gateway and clients == 1 and not math.isnan(first)
                     else "",
@@ -139,7 +137,7 @@ def _started(stack: ExitStack, folder: Path, litellm: Path | None, portkey: Path
     )
     process = stack.enter_context(running([sys.executable, "-c", code, str(folder / "gateway.json"), str(port)], port))
     ensemble = Target("coe, two models that agree", port, process, "x", ASK)
-    targets = [Target("coe, passed on", port, process, "x", PROSE), ensemble]
+    targets = [Target("coe, forwarded", port, process, "x", PROSE), ensemble]
     _prove(ensemble)
     if litellm is not None:
         targets.append(_litellm(stack, folder, litellm, at))
@@ -155,7 +153,7 @@ def _prove(target: Target) -> None:
         if httpx.post(url, json=target.asked, headers=headers).headers.get("x-coe-tier") == "1":
             return
         closed_loop(f"http://127.0.0.1:{target.port}", repeat(target.request()), 4, 1.0)
-    raise SystemExit("the route did not go over to saving")
+    raise SystemExit("the route did not leave shadow mode")
 
 
 def _litellm(stack: ExitStack, folder: Path, program: Path, at: str) -> Target:
@@ -178,7 +176,7 @@ def _litellm(stack: ExitStack, folder: Path, program: Path, at: str) -> Target:
         "PYTHONPATH": "",
     }
     process = stack.enter_context(running(command, port, environment))
-    return Target("LiteLLM's proxy, passed on", port, process, key, PROSE)
+    return Target("LiteLLM's proxy, forwarded", port, process, key, PROSE)
 
 
 def _portkey(stack: ExitStack, folder: Path, at: str) -> Target:
@@ -187,7 +185,7 @@ def _portkey(stack: ExitStack, folder: Path, at: str) -> Target:
     program = folder / "node_modules/@portkey-ai/gateway/build/start-server.js"
     process = stack.enter_context(running(["node", str(program), f"--port={port}", "--headless"], port))
     headers = f"x-portkey-provider: openai\r\nx-portkey-custom-host: {at}\r\n"
-    return Target("Portkey's gateway, passed on", port, process, "x", PROSE, headers)
+    return Target("Portkey's gateway, forwarded", port, process, "x", PROSE, headers)
 
 
 @contextmanager
@@ -203,7 +201,7 @@ def running(
                     if probe.connect_ex(("127.0.0.1", port)) == 0:
                         break
                 if process.poll() is not None or time.monotonic() > deadline_s:
-                    raise SystemExit(f"{command[0]} does not listen; its messages are above")
+                    raise SystemExit(f"{command[0]} did not start listening; see its output above")
                 time.sleep(0.1)
             yield process
         finally:

@@ -1,12 +1,12 @@
-"""How close are the estimates for GPUs to published times in the same precision?
+"""Compare the estimated GPU times of image models with published measurements at the same precision.
 
-    python -m benchmarks.gpu_estimates --data ../shared/data [--json OUT]
-    PYTHONPATH=.venv/timm python -m benchmarks.gpu_estimates --data ../shared/data --count      # renews counted_networks.json
+    python -m benchmarks.gpu_estimates --data DATA [--json OUT]
+    PYTHONPATH=.venv/timm python -m benchmarks.gpu_estimates --data DATA --count      # regenerates counted_networks.json
 
-The networks are timm's, counted by `coe.members.torch_work` as a user's would be: a seeded sample of 60, those that NVIDIA has
-timed, and the ImageNet pool. The constants of `coe.cost.gpu_time` were set on ResNet-50 alone, with its times on T4, V100,
-RTX 3090 and RTX 4090. Published times are of torch in mixed precision, or in float32 without TF32. They leave
-out decoding and copying the batch.
+The networks are timm's: a seeded sample of 60, those that NVIDIA has timed, and the ImageNet pool.
+`coe.members.torch_work` counts their operations, as it does for a user's model. The constants of `coe.cost.gpu_time`
+were fitted on ResNet-50 alone, on T4, V100, RTX 3090 and RTX 4090. The published times are for torch in mixed
+precision, or in float32 without TF32. They exclude decoding and copying the batch.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""Does a cascade on mixed rented GPUs save money? ImageNet models, real rental prices, loads from 1 to 10,000 per second.
+"""Compare the rent of a cascade and of the best single model on cloud GPUs, for ImageNet models at 1 to 10,000 images/s.
 
-    python -m benchmarks.heterogeneous --data ../shared/data [--json OUT] [--plot SVG]
+    python -m benchmarks.heterogeneous --data DATA [--load 100 1000] [--precision float16] [--json OUT] [--plot SVG]
 
-For every load: dollars per 1,000 correct answers of (1) the best single model on its best hardware, (2) on the biggest GPU,
-(3) the best of a few cascades on one kind of GPU, (4) on mixed hardware. All keep the same promises: 99% within the latency,
-and accuracy at most the allowed loss below the reference. Cascades are searched on one part of the images and all accuracies
-are those of the rest. Machines are rented whole, the router's included. Speeds are those that `coe check` estimates
-for our torch runner, for the cascade and the single model alike. The published predictions are of float32, whatever --precision.
+For each load, the table has the dollars per 1,000 correct answers of (1) the best single model on its best hardware,
+(2) that model on the largest GPU, (3) the best of a few cascades on one GPU type, and (4) on mixed hardware. All meet
+the same p99 latency SLO and the same limit on accuracy loss. Cascades are searched on one split of the images, and
+accuracy is measured on the rest. Instances are rented whole, including the router's. Speeds are the estimates of `coe
+check` for the torch runner, on both sides. The recorded predictions are float32, regardless of --precision.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ def main() -> None:
     )
     parser.add_argument("--reference", default="keras/nasnetlarge")
     parser.add_argument("--loss", type=float, default=0.005, help="allowed accuracy loss (0.005)")
-    parser.add_argument("--latency", type=float, default=0.5, help="promise in seconds (0.5)")
+    parser.add_argument("--latency", type=float, default=0.5, help="p99 latency SLO in seconds (0.5)")
     parser.add_argument("--precision", choices=("float32", "float16"), default="float32")
     parser.add_argument(
-        "--decoding", type=float, default=0.0, help="seconds of a vCPU per photo; 0: clients send pixels"
+        "--decoding", type=float, default=0.0, help="vCPU seconds to decode an image; 0 if clients send pixels"
     )
-    parser.add_argument("--load", type=float, nargs="+", default=LOADS_PER_S)
+    parser.add_argument("--load", type=float, nargs="+", default=LOADS_PER_S, help="images/s")
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument("--plot", metavar="SVG")
     args = parser.parse_args()

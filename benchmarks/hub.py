@@ -1,14 +1,16 @@
-"""Rows per second and equality of answers of a text and a picture model: `coe` beside other ways to run and to serve them.
+"""Compare the throughput and the answers of a text model and an image model in `coe` and in other runtimes and servers.
 
     python -m benchmarks.hub --data FOLDER [--part run|serve] [--model texts|pictures] [--json OUT]
 
-FOLDER holds test.csv.gz of Banking77. Every 32nd text is twenty questions in one; the photos are cuts of scikit-learn's two.
-All compute in float32 on one thread, and answers are compared with those of `transformers.pipeline`.
+FOLDER holds test.csv.gz of Banking77. Every 32nd text joins twenty questions, and the images are crops of
+scikit-learn's two sample images. The models are downloaded from the Hugging Face Hub. All runtimes compute in float32
+on one thread, and their answers are compared with those of `transformers.pipeline`.
 
-run: in this process, by processor time, the best of three turns. Rows come 32 at a time. Each opponent gets them alone, as one
-batch, and sorted by length in eights, and its best way counts.
-serve: over HTTP from eight clients, one replica each on one cluster, beside the deployment of Ray Serve's quickstart
-(doc/source/serve/doc_code/transformers_example.py), which calls a pipeline for each request. Processor time is the cluster's.
+run    In this process, by CPU time, best of three rounds. Rows arrive 32 at a time. Each competitor gets them one by
+       one, as one batch, and sorted by length in batches of eight; its fastest way counts.
+serve  Over HTTP from eight clients, with one replica each on one cluster. The competitor is the deployment of Ray
+       Serve's quickstart (doc/source/serve/doc_code/transformers_example.py), which calls a pipeline per request. CPU
+       time is the whole cluster's.
 """
 
 from __future__ import annotations
@@ -119,7 +121,7 @@ def opponents(model: Model, items: Sequence[Any], folder: Path) -> Iterator[tupl
         if find_spec(name):
             yield engines.NAMES[name], partial(answer, make(folder / "model.onnx"))
         else:
-            print(f"{name}: left out, it is not installed", file=sys.stderr)
+            print(f"{name}: skipped, not installed", file=sys.stderr)
     yield "torch.compile", partial(answer, engines.in_torch(network, compiled=True))
 
 

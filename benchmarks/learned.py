@@ -1,10 +1,11 @@
-"""Learned selection on recorded ImageNet outputs: a trained policy that decides when to ask the next network, against thresholds.
+"""Compare a learned policy for escalating to the next network with plain thresholds, on recorded ImageNet predictions.
 
-    python -m benchmarks.learned --data ../shared/data [--json OUT] [--quick]
+    python -m benchmarks.learned --data DATA [--json OUT] [--quick]
 
-The target is the accuracy of the chain's largest network alone, at the fewest multiply-adds. Later networks also count the votes
-of smaller ones that were asked before. Pictures are in three parts: policies are trained on the first, policy and thresholds are
-chosen on the second (the cheapest that is no less accurate), and all figures, with 95% intervals, are those of the third.
+The goal is the accuracy of the chain's largest network with the fewest multiply-adds. Later networks also count the
+votes of the smaller ones that ran before. The images are split in three. Policies are trained on the first split. The
+cheapest policy and thresholds that lose no accuracy are chosen on the second. All results, with 95% intervals, are from
+the third.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ def thresholds(stages: Stages, count: int) -> Iterator[tuple[float, ...]]:
 def row(chain: Chain, way: str, rules: Sequence[Rule], bars: Sequence[float] | None, report: Stages) -> dict[str, Any]:
     """Accuracy and operations of some gates beside the largest network alone; without `bars`, a row that says none was found."""
     if bars is None:
-        none = {"operations, %": "none as accurate", "accuracy against it, points": ""}
+        none = {"operations, %": "none as accurate", "accuracy change, points": ""}
         return {"largest network": chain.members[-1], "decided by": way, **none}
     found = []
     for group in range(GROUPS):
@@ -102,7 +103,7 @@ def row(chain: Chain, way: str, rules: Sequence[Rule], bars: Sequence[float] | N
         "largest network": chain.members[-1],
         "decided by": way,
         "operations, %": f"{mean[0]:.1f} ± {error[0]:.1f}",
-        "accuracy against it, points": f"{mean[1]:+.2f} ± {error[1]:.2f}",
+        "accuracy change, points": f"{mean[1]:+.2f} ± {error[1]:.2f}",
     }
 
 
@@ -131,7 +132,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, required=True, help="holds vision_imagenet")
     parser.add_argument("--json", metavar="OUT")
-    parser.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
+    parser.add_argument("--quick", action="store_true", help="smoke test with small sizes")
     args = parser.parse_args()
     found = [line for chain in CHAINS for line in rows(args.data / "vision_imagenet", chain, args.quick)]
     publish("learned selection", found, args.json)

@@ -1,13 +1,12 @@
-"""The seconds and the peak memory of `coe report` for a large ledger, by the number of records.
+"""Measure the CPU time and peak memory of `coe report` by the number of records in the ledger.
 
     python -m benchmarks.ledger_report [--records 2000000] [--routers 1] [--quick] [--json OUT]
-    Example: python -m benchmarks.ledger_report --quick --json ledger_report.json
 
-A made-up ledger in the form and with the records that a service at 1,000 queries per second writes: a record per query, one per
-member call (of 8 queries on average), node time twice a second, and for a hundredth of the early answers a shadow audit. Each
-report is a process of its own, as a person starts it: without a client's run, with and without recorded predictions. Seconds are
-those of a processor, reading included; memory is the largest resident set of that process. The first row, a thousand records, is
-what Python and its libraries take; the last column is what each further record adds to that.
+The ledger is synthetic, with the records of a service at 1,000 queries/s: one per query, one per model call (8 queries
+on average), node time twice per second, and an audit for 1% of the early answers. Each report runs in its own process,
+without a client's run, with and without recorded predictions. Times are CPU seconds including reading, and memory is
+the peak resident set. The first row, 1,000 records, shows the cost of Python and its libraries. The last column is the
+increase per additional record.
 """
 
 from __future__ import annotations
@@ -154,8 +153,8 @@ def row(plan: Plan, folder: Path, count: int, routers: int = 1) -> dict[str, Any
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--records", type=int, default=2_000_000, help="of the largest ledger")
-    parser.add_argument("--routers", type=int, default=1, help="so many such ledgers, for figures of many more records")
+    parser.add_argument("--records", type=int, default=2_000_000, help="records in the largest ledger")
+    parser.add_argument("--routers", type=int, default=1, help="number of such ledgers, to measure more records")
     parser.add_argument("--quick", action="store_true", help="100,000 records: seconds instead of minutes")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()

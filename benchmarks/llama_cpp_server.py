@@ -1,4 +1,4 @@
-"""The server of llama.cpp from the wheel `xllamacpp`, on one thread, where no `llama-server` is built for this processor.
+"""Run llama.cpp's server from the `xllamacpp` wheel on one thread, for machines without a `llama-server` build.
 
 python benchmarks/llama_cpp_server.py model.gguf --port 8001
 """

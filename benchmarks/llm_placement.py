@@ -1,9 +1,9 @@
-"""Plans for language-model servers: against Mélange, against tiers that are planned apart, and on a real trace.
+"""Compare plans for self-hosted LLMs with Mélange and with separately planned tiers, and simulate them on a real trace.
 
     python -m benchmarks.llm_placement [--data DATA] [--json OUT]
 
-All speeds are estimated and all dollars computed or simulated; no GPU is used. DATA has Azure's trace (`trace_azure_llm`) and
-ZeroEval's answers (`llm_zeroeval`).
+All speeds are estimated, and all costs are computed or simulated; no GPU is used. DATA holds Azure's trace
+(`trace_azure_llm`) and ZeroEval's answers (`llm_zeroeval`).
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ def _compared(title: str, pairs: Sequence[tuple[float, float]]) -> Figures:
         "problems": len(ratios),
         "ours cheaper": int((ratios < 1 - 1e-6).sum()),
         "ours dearer": int((ratios > 1 + 1e-6).sum()),
-        "ours over theirs": ratios.mean(),
+        "coe / competitor": ratios.mean(),
         "least": ratios.min(),
         "most": ratios.max(),
     }
@@ -178,7 +178,7 @@ def replayed(data: Path, p95_s: float = 30.0) -> Iterator[Figures]:
                 "requests/s": len(arrival_s) / times_s[-1],
                 "phase": phase,
                 "simulated p95, s": run.latency_s,
-                "USD an hour": run.usd_per_hour,
+                "USD/hour": run.usd_per_hour,
             }
 
 

@@ -1,9 +1,9 @@
-"""The speed of language-model servers, estimated and fitted, beside published measurements.
+"""Compare the estimated and the fitted speed of LLM servers with published measurements.
 
     python -m benchmarks.llm_speed --data DATA [--json OUT]
 
-DATA/llm_speed has NVIDIA AIConfigurator's `silicon_sample.csv` (steady loads) and Argonne's LLM-Inference-Bench (static batches).
-Errors are those of requests per second at a given concurrency.
+DATA/llm_speed holds measurements from NVIDIA's AIConfigurator (steady loads) and Argonne's LLM-Inference-Bench (static
+batches). The errors are in requests/s at a given concurrency.
 """
 
 from __future__ import annotations

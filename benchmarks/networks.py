@@ -1,11 +1,10 @@
-"""Train networks for CIFAR-10 on a processor: chains of blocks that Freeze Inference and cascades can be tried on.
+"""Train CIFAR-10 networks on a CPU, as chains of blocks for Freeze Inference and cascades.
 
-    python -m benchmarks.networks resnet18 --data ../shared/data --out networks [--epochs 5] [--quick]
+    python -m benchmarks.networks resnet18 --data DATA --out networks [--epochs 5] [--quick]
 
-It goes on where it was stopped, after the last whole epoch. `resnet18` starts from weights for ImageNet, which come from the
-Hugging Face hub. The recipe of the others is airbench's (https://github.com/KellerJordan/cifar10-airbench): a fixed first layer
-that whitens the picture, six plain convolutions, steps of equal size in all directions (Muon), few epochs, of which the first
-see smaller pictures.
+An interrupted run resumes after the last complete epoch. `resnet18` starts from ImageNet weights from the Hugging Face
+Hub. The other networks follow airbench (https://github.com/KellerJordan/cifar10-airbench): a fixed whitening layer, six
+plain convolutions, the Muon optimizer, and a few epochs, the first of them on smaller images.
 """
 
 from __future__ import annotations
@@ -223,13 +222,13 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True, help="holds images_cifar10")
     parser.add_argument("--out", type=Path, default=Path("networks"))
     parser.add_argument("--epochs", type=int, default=5)
-    parser.add_argument("--quick", action="store_true", help="one epoch on 1,000 pictures, to see that it works")
+    parser.add_argument("--quick", action="store_true", help="smoke test: one epoch on 1,000 images")
     args = parser.parse_args()
     args.out.mkdir(parents=True, exist_ok=True)
     x, y = load(args.data, *(f"train_{i}" for i in range(1 if args.quick else 5)))
     x, y = (x[:1000], y[:1000]) if args.quick else (x[:-HELD_OUT], y[:-HELD_OUT])
     net = train(args.name, x, y, 1 if args.quick else args.epochs, args.out / f"{args.name}.checkpoint")
-    print(f"{accuracy(net, *load(args.data, 'test')):.2%} of the test pictures right")
+    print(f"{accuracy(net, *load(args.data, 'test')):.2%} test accuracy")
     save_file({k: v.contiguous() for k, v in net.state_dict().items()}, args.out / f"{args.name}.safetensors")
 
 

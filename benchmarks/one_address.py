@@ -1,18 +1,20 @@
-"""Cheap language models behind an expensive one's address: the savings, whether the promise holds, and how soon drift is noticed.
+"""Measure the LLM gateway: its savings, the validity of its guarantee, its speed, and its behavior under failures.
 
-    python -m benchmarks.one_address --data DATA [--phase PHASE ...] [--requests 20000] [--parts N] [--json OUT]
+    python -m benchmarks.one_address [--data DATA] [--phase PHASE ...] [--requests 20000] [--parts N] [--json OUT]
 
-**money** replays recorded answers as the requests of one client, drawn at random from each set, through the route's own functions
-and from a cold start. Everything is billed, watching and checking too. The expensive model is the most accurate of the dearest
-third of a set's models; asked are the four most accurate ones at a tenth of its price or less. Where an agreed reply differs,
-the recorded judgement says whether it is worse.
+money     Replays recorded answers, drawn at random from each data set, through a route from a cold start. The bill
+          includes shadow mode and audits. The expensive model is the most accurate of the most expensive third of the
+          models. The cheap models are the four most accurate ones that cost at most a tenth as much (a fifth or a third
+          if fewer than two do). If a reply differs, the recorded judgment decides whether it is worse.
+facts     The same for factual questions with human judgments, under several guarantees: the bill, the number of replies
+          to judge, and the share of cold starts that violate the guarantee.
+honesty   Simulated streams in which a known share of the requests would get a worse reply, under a guarantee of 2%: how
+          many streams ever save when that share is just above 2%, how soon they save when it is below, and how soon
+          they stop after it rises.
+speed     Throughput and added latency; see `benchmarks.gateway_speed`.
+failures  What clients see when providers fail or the gateway is killed; see `benchmarks.gateway_failures`.
 
-**facts** does the same with factual questions whose answers people have judged, for several promises: the bill, the replies that
-a person had to judge, and how many of --streams cold starts end with a strictness that breaks the promise.
-
-**honesty** needs no data. In each stream a given share of requests would get a worse reply, and the route promises at most 2%.
-How many streams ever save where that share is just above, how soon they save below, and how soon they are left when it has risen.
-**speed** and **failures** need no data, either: see `benchmarks.gateway_speed` and `benchmarks.gateway_failures`.
+Only money and facts need --data.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from benchmarks.facts import facts
 from benchmarks.figures import publish, save
 from benchmarks.gateway_failures import failures
 from benchmarks.gateway_speed import speed
-from benchmarks.recorded_replies import read_sets
+from benchmarks.recorded_replies import SUBSET, read_sets
 from benchmarks.route_replay import Row, replay
 from coe.cascade.evaluate import accuracy_interval
 from coe.gateway.routes.proof import Proof, Tally
@@ -41,10 +43,30 @@ def in_words(row: Row) -> str:
     """One set, for people."""
     low, high = row["as the route says"]
     return (
-        f"{row['set']}: {row['share of its bill']:.1%} of {row['expensive']}'s bill (the route says {low:.1%} to {high:.1%}), "
+        f"{row['set']}: {row['share of its bill']:.1%} of {row['expensive']}'s bill (reported: {low:.1%} to {high:.1%}), "
         f"{row['accuracy, points']:+.2f} points of accuracy, {row['answered early']:.0%} answered early"
         + "".join(f"\n    {row[key]}" for key in ("what happened", "agreeing", "advice") if row[key])
     )
+
+
+def over_subsets(rows: list[Row]) -> list[Row]:
+    """The spread of the bill and of the accuracy change over the random subsets of each data set."""
+    subsets: dict[str, list[Row]] = {}
+    for row in rows:
+        if row["set"].endswith(SUBSET):
+            subsets.setdefault(row["set"].removesuffix(SUBSET), []).append(row)
+    summary = []
+    for name, own in subsets.items():
+        bills, points = ([row[key] for row in own] for key in ("share of its bill", "accuracy, points"))
+        summary.append(
+            {
+                "set": name,
+                "bill, mean": f"{np.mean(bills):.1%}",
+                "bill, range": f"{min(bills):.1%} to {max(bills):.1%}",
+                "accuracy, points": f"{min(points):+.2f} to {max(points):+.2f}",
+            }
+        )
+    return summary
 
 
 def money(args: argparse.Namespace) -> list[Row]:
@@ -104,11 +126,11 @@ def honesty(args: argparse.Namespace) -> list[Row]:
     for what, after, rates, streams, most in (
         ("saves", saves_after, (0.022,), args.streams, 3_000),
         ("saves", saves_after, (0.01, 0.006, 0.003), args.streams // 10, 3_000),
-        ("is left", left_after, (0.01, 0.04, 0.1, 0.3), args.streams // 5, 20_000),
+        ("stops saving", left_after, (0.01, 0.04, 0.1, 0.3), args.streams // 5, 20_000),
     ):
         for worse in rates:
             counts = [after(worse, most, rng) for _ in range(streams)]
-            rows.append({"worse": worse, "streams": streams, "and then it": what} | spread(counts, most))
+            rows.append({"worse": worse, "streams": streams, "event": what} | spread(counts, most))
     return rows
 
 
@@ -126,24 +148,27 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, help="folder of recorded answers")
     parser.add_argument("--phase", nargs="+", choices=PHASES, default=list(PHASES))
-    parser.add_argument("--requests", type=int, default=20_000, help="drawn from each set")
+    parser.add_argument("--requests", type=int, default=20_000, help="requests per data set")
     parser.add_argument(
-        "--parts", type=int, default=0, help="so often also with two thirds of a set's models and items"
+        "--parts",
+        type=int,
+        default=0,
+        help="also replay this many random subsets of two thirds of the models and items",
     )
-    parser.add_argument("--streams", type=int, default=1_000, help="of the rate just above the promise")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement of speed")
-    parser.add_argument("--litellm", type=Path, help="LiteLLM's program, to measure its proxy beside ours")
-    parser.add_argument(
-        "--portkey", type=Path, help="the folder where npm has installed Portkey's gateway, for the same"
-    )
+    parser.add_argument("--streams", type=int, default=1_000, help="number of simulated streams")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each speed measurement")
+    parser.add_argument("--litellm", type=Path, help="path of the litellm executable, to compare with its proxy")
+    parser.add_argument("--portkey", type=Path, help="npm prefix of Portkey's gateway, to compare with it")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
     found = {phase: PHASES[phase](args) for phase in args.phase}
     for phase, rows in found.items():
         if phase == "money":
             print(*map(in_words, rows), sep="\n")
+            if args.parts:
+                publish(f"Over {args.parts} random subsets", over_subsets(rows), None)
         else:
-            publish(f"one address: {phase}", rows, None)
+            publish(f"LLM gateway: {phase}", rows, None)
     if args.json:
         save("one_address", [{"phase": phase} | row for phase, rows in found.items() for row in rows], args.json)
 

@@ -1,9 +1,9 @@
-"""Three times what a service can carry: what it still answers in time, and how soon it refuses the rest.
+"""Load a service at three times its capacity, and measure its goodput and how fast it rejects the excess.
 
     python -m benchmarks.overload [--seconds 60] [--json OUT]
 
-Members that take ten milliseconds per item, so that each can answer a hundred per second; queries arrive at eighty per second
-and then at three hundred, whatever the service does (open loop). Goodput counts answers within the promise of half a second.
+Each model takes 10 ms per item, so the capacity is 100 queries/s. Queries arrive in an open loop, first at 80/s and
+then at 300/s. Goodput counts the answers within the latency SLO of 0.5 s.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ TIMES = (0.8, 3.0)
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=60.0, help="of each load")
+    parser.add_argument("--seconds", type=float, default=60.0, help="duration of each load")
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
@@ -76,12 +76,12 @@ def _row(times: float, requests: list[bytes], seconds: float) -> dict[str, Any]:
     answered = np.array([s for status, s in seen if status == 200])
     refused = np.array([s for status, s in seen if status == 503])
     row = {
-        "times the capacity": times,
+        "load / capacity": times,
         "queries": len(seen),
-        "answered in time, of capacity": float((answered <= LATENCY_S).sum() / (seconds * CAPACITY_PER_S)),
-        "p99 of the answered s": float(np.quantile(answered, 0.99)),
+        "goodput / capacity": float((answered <= LATENCY_S).sum() / (seconds * CAPACITY_PER_S)),
+        "p99 of answers, s": float(np.quantile(answered, 0.99)),
         "refused": len(refused),
-        "p99 of refusals s": float(np.quantile(refused, 0.99)) if len(refused) else 0.0,
+        "p99 of rejections, s": float(np.quantile(refused, 0.99)) if len(refused) else 0.0,
         "other": len(seen) - len(answered) - len(refused),
     }
     print(row, flush=True)

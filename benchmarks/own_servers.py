@@ -1,10 +1,11 @@
-"""Failures of real language-model servers under a steady load, and the bill for that time.
+"""Inject faults into self-hosted LLM servers under steady load, and check the bill for that time.
 
     python -m benchmarks.own_servers --serve "llama-server -m /models/smollm2.gguf --threads 1 --port {port}"
 
-The command runs as both tiers of a route, with two replicas each, on two Ray nodes of this machine; a third node is spare. The
-client is OpenAI's own, without retries. Every second request is for the expensive tier alone, and half of all are streams. The
-exit code is 1 where a request fails, other than a stream that had begun when a server was lost, or the bill lacks time.
+The server runs as both tiers of a route, with two replicas each, on two Ray nodes of this machine; a third node is
+spare. The client is OpenAI's, without retries. Half of the requests go to the expensive tier alone, and half of all
+requests are streamed. The exit code is 1 if the bill misses node time or a request fails, except for a stream that was
+under way when its server was lost.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class Trial:
     def __init__(self, folder: Path, cluster: local_cluster.ClusterState, command: str) -> None:
         self.folder, self.cluster, self.command, self.port = folder, cluster, command, local_cluster.free_port()
         self.client = OpenAI(base_url=f"http://127.0.0.1:{self.port}/v1", api_key="none", max_retries=0)
-        self.phases = [Phase("until the route is proved")]
+        self.phases = [Phase("until the route is certified")]
         self.watch = ServerWatch(NAME)
 
     def deploy(self, revision: int, more: str = "") -> None:
@@ -164,14 +165,14 @@ def run(trial: Trial, per_s: float, usd_per_hour: float) -> bool:
         (Phase("cheap server, kill -9", True), lambda: trial.server("small").kill()),
         (Phase("expensive server, kill -9", True), lambda: trial.server("large").kill()),
         (Phase("expensive server frozen", True), lambda: trial.server("large").suspend()),
-        (Phase("a machine taken away", True), trial.take_machine),
+        (Phase("a node removed", True), trial.take_machine),
         (Phase("a broken command deployed"), trial.deploy_broken),
-        (Phase("a changed model deployed, without a spare machine"), lambda: trial.deploy(2)),
+        (Phase("a changed model deployed, without a spare node"), lambda: trial.deploy(2)),
     ]
     trial.deploy(1)
     since_s = min(status.since_s for status in trial.ready())
     print(
-        "| | answered | by the cheap tier | failed | streams cut | slowest | over after |\n|---|--:|--:|--:|--:|--:|--:|"
+        "| | answered | by the cheap tier | failed | streams cut | slowest | recovered after |\n|---|--:|--:|--:|--:|--:|--:|"
     )
     with trial.load(per_s):
         trial.report_when(lambda: trial.phases[0].cheap, time.monotonic())
@@ -185,7 +186,7 @@ def run(trial: Trial, per_s: float, usd_per_hour: float) -> bool:
     report = gateway_bills.report(project)
     billed_s = 3600 * sum(server.usd for server in report.servers) / usd_per_hour
     failed = [error for phase in trial.phases for error in phase.failed]
-    print(f"\nBilled: {billed_s:.0f} s of two machines; by the clock: {clock_s:.0f} s.", *failed, sep="\n")
+    print(f"\nBilled: {billed_s:.0f} s of two nodes; elapsed: {clock_s:.0f} s.", *failed, sep="\n")
     print(gateway_bills.in_words(report))
     return not failed and abs(billed_s - clock_s) < MAX_UNBILLED_S
 
@@ -193,7 +194,7 @@ def run(trial: Trial, per_s: float, usd_per_hour: float) -> bool:
 def main() -> int:
     """Run it on a cluster of its own."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--serve", required=True, help="the command of a small server, with {port}")
+    parser.add_argument("--serve", required=True, help="command that starts a small server; must contain {port}")
     parser.add_argument("--load", type=float, default=1.0, help="requests per second")
     args = parser.parse_args()
     offer = machines.offers([MACHINE]).offers[0]

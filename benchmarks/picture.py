@@ -1,8 +1,9 @@
-"""The README's picture, from a project that has run: who answers what, on which machines, and the bill.
+"""Draw the README's diagram from a project: the share of queries per tier, the instance types, and the monthly cost.
 
     python -m benchmarks.picture FOLDER -o docs/cascade.svg
 
-FOLDER has a coe.yaml. After `coe up` and `coe bench` shares and dollars are metered; before, they are the plan's.
+FOLDER holds a coe.yaml. After `coe up` and `coe bench`, shares and dollars are metered; before that, they come from the
+plan.
 """
 
 from __future__ import annotations

@@ -1,14 +1,16 @@
-"""The optimiser: exact, cheaper than simpler ways of placing, and how its time grows.
+"""Check that the placement solver is exact, compare it with simpler strategies, and measure how its run time grows.
 
-    python -m benchmarks.placement [--data ../shared/data] [--quick] [--json OUT] [--plot SVG]
+    python -m benchmarks.placement [--data DATA] [--quick] [--json OUT] [--plot SVG]
 
-exact    random small problems (spot floors, node loss and fees among them): the search against trying every placement.
-melange  one model on real rental prices: against Mélange's formulation with PuLP/CBC, on the same columns.
-ways     cascades of ImageNet models on real prices: greedy per member, and everything on the fastest accelerator.
-scale    3 tiers, 9 members, 5 batch sizes, 4 shares; then more offers, more members, and 50 candidate cascades.
+exact    Random small problems, including spot floors, node loss and fees, against exhaustive enumeration.
+melange  One model at real rental prices, against Mélange's formulation in PuLP/CBC with the same columns.
+ways     Cascades of ImageNet models at real prices, against a greedy choice per model and against the fastest GPU for
+         everything.
+scale    3 tiers, 9 models, 5 batch sizes and 4 GPU shares; then more offers, more models, and 50 candidate cascades.
 
-`--data` holds prices_cloud, throughput_mlperf and vision_imagenet; without it only `exact` runs. Ratios are dollars per hour
-over those of `coe`, for problems that both solve; a plan that breaks a promise does not count as one.
+DATA holds prices_cloud, throughput_mlperf and vision_imagenet; without it, only `exact` runs. A ratio is the
+competitor's hourly cost divided by that of `coe`, over the problems that both solve. A plan that violates a constraint
+is not a solution.
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ def exact(count: int) -> list[dict[str, Any]]:
                 "equal": equal,
                 "infeasible": infeasible,
                 "median s": float(np.median(seconds)),
-                "trying all, median s": float(np.median(tried_s)),
+                "exhaustive, median s": float(np.median(tried_s)),
             }
         )
     return rows
@@ -273,7 +275,7 @@ def against_other_ways(machines: Hardware, data: Path, count: int) -> list[dict[
             "least ratio": float(np.min(ratios)),
             "coe median s": float(np.median(seconds)),
         }
-        for name, ratios in (("everything on the biggest GPU", one_gpu), ("greedy per member", by_greed))
+        for name, ratios in (("everything on the largest GPU", one_gpu), ("greedy per model", by_greed))
     ]
 
 
@@ -425,7 +427,7 @@ def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path)
-    parser.add_argument("--quick", action="store_true", help="a twentieth of the problems, to see that it works")
+    parser.add_argument("--quick", action="store_true", help="smoke test with a twentieth of the problems")
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument("--plot", metavar="SVG")
     args = parser.parse_args()

@@ -1,8 +1,8 @@
 """Recorded answers of language models as requests and replies of OpenAI's protocol, with what each cost and whether it was right.
 
-Reads folders in the format of ``llm_tools_bfcl``, ``llm_zeroeval``, ``llm_mmlu_pro`` and ``llm_qa_human``: tables of questions,
-of answers and of completion tokens, with a row per item and a column per model; ``models.csv`` with prices; and who was right, as
-a table or as the questions' column ``gold``.
+Reads folders in the format of ``llm_tools_bfcl``, ``llm_zeroeval``, ``llm_mmlu_pro`` and ``llm_qa_human``: tables of
+questions, of answers and of completion tokens, with a row per item and a column per model; ``models.csv`` with prices;
+and who was right, as a table or as the questions' column ``gold``.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ TYPES = {"dict": "object", "float": "number", "tuple": "array"}
 """Python's names of types in recorded tools -> those of JSON schema."""
 HIDES_TOKENS = ("o1-", "openai/o1-", "fid")
 """Models that bill reasoning or retrieved passages which the records do not count."""
+SUBSET = ", two thirds"
+"""The suffix of the name of a random subset."""
 MAX_MISSING = 0.05
 """A model that was not run on more of the items than that is left out."""
 
@@ -88,7 +90,7 @@ class Recorded:
         models, items = len(self.models), len(self.questions)
         drawn = np.sort(rng.choice(items, round(2 / 3 * items), replace=False)).tolist()
         chosen = [self.models[i].on(drawn) for i in rng.choice(models, round(2 / 3 * models), replace=False)]
-        return Recorded(f"{self.name}, two thirds", self.kind, tuple(self.questions[i] for i in drawn), tuple(chosen))
+        return Recorded(self.name + SUBSET, self.kind, tuple(self.questions[i] for i in drawn), tuple(chosen))
 
     def request(self, item: int) -> dict[str, Any]:
         """The chat request of an item, as a client sends it."""

@@ -1,14 +1,14 @@
-"""The error of an estimate on a device that was not measured: every device of two published tables is left out in turn.
+"""Measure the error of speed estimates for unmeasured devices, leaving out each device of two published tables in turn.
 
-    python -m benchmarks.roofline [--data FOLDER] [--quick] [--json OUT]
+    python -m benchmarks.roofline [--data DATA] [--quick] [--json OUT]
 
-Example: COE_DATA=../shared/data python -m benchmarks.roofline --json roofline.json
+timm      Images/s of about 1,450 models at their largest batch, on two GPUs in fp16 (PyTorch 2.4) and on one CPU in
+          fp32.
+MLPerf    Median throughput per accelerator in six benchmarks (Inference v3.0 and v4.1, closed division, offline).
 
-timm: images per second of about 1,450 models at their largest batch, on two GPUs in fp16 (PyTorch 2.4) and on one CPU in
-fp32. MLPerf Inference (v3.0 and v4.1, closed, offline): median throughput per accelerator of six benchmarks. "anchored"
-estimates know the model's speed on the other devices, the rest know only its FLOPs, bytes and parameters. "factor" is the
-one within which nine of ten estimates are. "CPU time" estimates know what a model took on the CPU and how fast the GPU is beside
-it (the median of all models): what `coe check` rests on where no GPU is at hand.
+"anchored" estimates use the model's speed on the other devices; the others use only its FLOPs, bytes and parameters.
+"CPU time" estimates use the model's time on the CPU and the GPU's median speedup over all models, as `coe check` does
+without a GPU. 90% of the estimates are within "factor" of the measurement.
 """
 
 from __future__ import annotations

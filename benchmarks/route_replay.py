@@ -4,7 +4,8 @@
     client.send(20_000)
     client.usd / client.alone_usd
 
-Everything is billed, watching and checking too. Where an agreed reply differs, the recorded judgement says whether it is worse.
+Everything is billed, watching and checking too. Where an agreed reply differs, the recorded judgement says whether it
+is worse.
 """
 
 from __future__ import annotations
@@ -60,10 +61,12 @@ class Client:
     """One client's requests, drawn at random from a set, and what they have led to."""
 
     def __init__(self, recorded: Recorded, rng: np.random.Generator, worse: float = WORSE) -> None:
-        """Raises ValueError where no model costs less than a third of the expensive one."""
+        """Raises ValueError if too few models cost less than a third of the expensive one."""
         dear, cheap = models_of(recorded)
         if not cheap:
             raise ValueError("no model costs less than a third")
+        if recorded.kind == "text" and len(cheap) < 2:
+            raise ValueError("comparing facts needs two cheap models")
         self.recorded = recorded.of([dear, *cheap])
         self.dear, *self.cheap = self.recorded.models
         answers = FACTS if recorded.kind == "text" else None
@@ -165,7 +168,7 @@ def replay(recorded: Recorded, requests: int, rng: np.random.Generator) -> Row:
         "accuracy, points": float(100 * (client.right - client.alone_right) / requests),
         "answered early": client.early / requests,
         "judged": client.judged,
-        "what happened": happened or ("never proved" if proofs else "nothing to compare"),
+        "what happened": happened or ("never certified" if proofs else "nothing to compare"),
         "advice": advice,
     }
 

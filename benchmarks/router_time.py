@@ -1,19 +1,17 @@
-"""The processor time of a router, for a query and for each call of a member, and of the proxy before it.
+"""Measure a router's CPU time per query and per model call, and that of the proxy in front of it.
 
-    python -m benchmarks.router_time [--seconds 3] [--turns 5] [--json OUT]
+    python -m benchmarks.router_time [--seconds 3] [--turns 5] [--bodies] [--json OUT]
 
-The router's web server, queues and ledger run in one process, replicas that compute nothing in another, and clients in a third,
-behind the proxy that Ray Serve uses; without a cluster. The same queries are sent in batches of at most 64 and of 1: with few
-calls and with many. All are asked in turns, since a machine's speed changes, and medians count. `coe.cost.capacity` has the
-figures with which routers are planned.
+There is no cluster. One process runs the router's web server, queues and ledger, a second runs replicas that compute
+nothing, and a third runs the clients, which connect through Ray Serve's proxy. The same queries are sent with batch
+sizes of up to 64 and of 1, to vary the number of calls. Measurements alternate, and the table has medians.
+`coe.cost.capacity` holds the values that plans use.
 
-Two parts of the web server are written by hand: `DirectProtocol`, which leaves out tasks and ASGI, and `fast_routes`, which leave
-out FastAPI for all other queries. They are measured against the libraries by leaving out the first, and both.
+Two parts of the web server are custom: `DirectProtocol` bypasses tasks and ASGI, and `fast_routes` bypasses FastAPI for
+all other queries. They are compared with the libraries by disabling the first, and then both.
 
-    python -m benchmarks.router_time --bodies
-
-All processor time of a query by the size of its body, beside that of an echo, and of an echo that reads the numbers: the least
-that any service of a model has to do.
+--bodies measures the total CPU time per query by body size, compared with an echo server and with one that parses the
+numbers, which is the least that any model server must do.
 """
 
 from __future__ import annotations
@@ -83,9 +81,9 @@ backend routers
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each turn")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each round")
     parser.add_argument("--turns", type=int, default=5)
-    parser.add_argument("--bodies", action="store_true", help="the time by the size of the body, beside two echoes")
+    parser.add_argument("--bodies", action="store_true", help="measure CPU time by body size")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
     if args.bodies:

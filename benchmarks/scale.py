@@ -1,15 +1,15 @@
-"""The limits of a service: processor time and memory of its parts, and what they add up to at 100,000 queries a second.
+"""Measure the CPU time and memory of each part of a service, and extrapolate to 100,000 queries/s.
 
     python -m benchmarks.scale [--only routers replicas gateway ledger] [--turns 9] [--json OUT]
 
-routers: the processor time of a query beside HAProxy's for passing it on. Then one and two routers, each held to the same small
-share of a core, before models that do nothing; the simulator predicts both from the times of two more, with smaller batches.
-These are held, too, since a router that is stopped again and again needs more time for a query. Where it is right within 15%, the
-same simulation of a plan for 100,000 queries a second counts. Routers run without Ray, in turns.
-
-replicas: the time to choose one, and a router's memory for each, beside HAProxy's for a server.
-
-gateway and ledger are `benchmarks.scale_gateway` and `benchmarks.scale_ledger`.
+routers   CPU time per query, compared with HAProxy forwarding it. Then the throughput of one and two routers, each
+          throttled to the same small share of a core, in front of models that compute nothing. The simulator predicts
+          both from two other runs with smaller batches, which are also throttled, since throttling raises the CPU time
+          per query. If it is within 15%, its simulation of a plan for 100,000 queries/s is taken as valid. Routers run
+          without Ray, and measurements alternate.
+replicas  The time to choose a replica, and a router's memory per replica, compared with HAProxy's per server.
+gateway   See `benchmarks.scale_gateway`.
+ledger    See `benchmarks.scale_ledger`.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     parser.add_argument("--turns", type=int, default=9)
-    parser.add_argument("--json", metavar="OUT", type=Path, help="each part gets a file with its name in this one's")
+    parser.add_argument("--json", metavar="OUT", type=Path, help="write one file per part, named after this one")
     args = parser.parse_args()
     for part in args.only:
         out = args.json and str(args.json.with_stem(f"{args.json.stem}_{part}"))
@@ -99,10 +99,10 @@ def routers(turns: int) -> Iterator[Row]:
     yield {
         "what": "one core",
         "measured per s": round(free.per_s),
-        "µs a query": 1e6 * free.router_s,
+        "µs/query": 1e6 * free.router_s,
         "HAProxy, µs": 1e6 * free.proxy_s,
     }
-    yield {"what": "for the simulator", "µs a query": 1e6 * query_s, "µs a call": 1e6 * call_s}
+    yield {"what": "for the simulator", "µs/query": 1e6 * query_s, "µs/call": 1e6 * call_s}
     errors = []
     for count, seen in enumerate(held, start=1):
         with patch.multiple(capacity, ROUTER_QUERY_S=query_s / SHARE, ROUTER_CALL_S=call_s / SHARE):
@@ -111,7 +111,7 @@ def routers(turns: int) -> Iterator[Row]:
         yield {
             "what": f"{count} x {SHARE} core",
             "measured per s": round(seen.per_s),
-            "µs a query": 1e6 * seen.router_s,
+            "µs/query": 1e6 * seen.router_s,
             "times one": seen.per_s / held[0].per_s,
             "simulated per s": round(simulated),
             "off by": f"{errors[-1]:.1%}",

@@ -1,9 +1,9 @@
-"""The gateway at scale: open streams beside HAProxy, the memory of a team, and many processes at one shared state.
+"""Measure the gateway at scale: memory per open stream and per team, and many processes that share state.
 
     python -m benchmarks.scale_gateway [--streams 100000] [--only streams teams sharing] [--json OUT]
 
-Streams are real connections through `coe gateway --processes N`. For sharing, real processes keep one route's state in one
-folder, and count requests there without HTTP, which would need a core each.
+The streams are real connections through `coe gateway --processes N`. For sharing, real processes keep one route's state
+in one folder and count requests there without HTTP, which would need a core per process.
 """
 
 from __future__ import annotations
@@ -101,10 +101,10 @@ def open_streams(name: str, streams: int, folder: Path) -> Row:
     return {
         "what": name,
         "processes": command[-1] if "--processes" in command else 1,
-        "streams asked for": streams,
+        "streams requested": streams,
         "open at once": still_open,
-        "KiB a stream": 1024 * (after_mib - before_mib) / still_open,
-        "MiB in all": round(after_mib),
+        "KiB/stream": 1024 * (after_mib - before_mib) / still_open,
+        "MiB total": round(after_mib),
     }
 
 
@@ -195,7 +195,7 @@ def shared_state(name: str, most_routine: int, folder: Path) -> Row:
         "requests": sum(requests),
         "requests in the report": states_in(folder).popitem()[1].bill.months["1970-01"].requests - at_first,
         "longest s without a turn": max(gaps_s),
-        "processor ms a request": 1000 * sum(processor_s) / sum(requests),
+        "CPU ms/request": 1000 * sum(processor_s) / sum(requests),
     }
 
 
@@ -214,9 +214,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
         for name, streams in (("coe gateway", args.streams), ("HAProxy", FEW)) if "streams" in args.only else ():
             if name == "HAProxy" and shutil.which("haproxy") is None:
-                print("haproxy is not installed, and is left out", file=sys.stderr)
+                print("haproxy: skipped, not installed", file=sys.stderr)
                 continue
-            rows.append(open_streams(name, streams, folder()) | {"processor ms a request": request_ms(name, folder())})
+            rows.append(open_streams(name, streams, folder()) | {"CPU ms/request": request_ms(name, folder())})
         if "teams" in args.only:
             rows.append(teams())
         if "sharing" in args.only:

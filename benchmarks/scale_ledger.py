@@ -1,13 +1,12 @@
-"""The ledger at scale: processor time and memory per million lines, and the bill of a month at 100,000 queries a second.
+"""Measure the ledger's CPU time and memory per million records, and the cost report of a month at 100,000 queries/s.
 
     python -m benchmarks.scale_ledger [--routers 30] [--quick] [--json OUT]
-    Example: python -m benchmarks.scale_ledger --quick
 
-Each step runs in a process of its own. Seconds are those of a processor, without imports; memory is the largest resident set. The
-opponents are the standard library's JSON for writing, and a bill that reads every line.
+Each step runs in its own process. Times are CPU seconds without imports, and memory is the peak resident set. The
+baselines are the standard library's JSON encoder for writing, and a report that reads every record.
 
-The month is simulated: the sums of real records are multiplied up to a router's hour, with response times in every bucket from
-1 ms to 10 s, and stored by the service's own writer for each hour and router. The bill of these files is measured.
+The month is synthetic. The sums of real records are scaled up to one router-hour, with latencies in every bucket from 1
+ms to 10 s, and the service's own writer stores them for each hour and router. The report over these files is measured.
 """
 
 from __future__ import annotations
@@ -134,7 +133,7 @@ def row(name: str, count: int, step: Callable[[], float | None], stored: Path, p
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--routers", type=int, default=30, help="that share the month's load")
+    parser.add_argument("--routers", type=int, default=30, help="number of routers that share the month's load")
     parser.add_argument("--quick", action="store_true", help="100,000 lines, and a day in place of the month")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()

@@ -1,10 +1,10 @@
-"""The effect of failures and changing load on a plan: ImageNet models on rented GPUs, simulated with the router's own code.
+"""Simulate failures and load changes for a plan of ImageNet models on rented GPUs, with the router's own code.
 
-    python -m benchmarks.scenarios --data ../shared/data [--json OUT] [--quick]
+    python -m benchmarks.scenarios --data DATA [--json OUT] [--quick]
 
-One cascade (the cheapest of a few, one point of accuracy given up), planned for 400 queries per second within 0.2 s. Nodes need
-90 s to start. "recovers" is how long after the fault 95% of the queries of every ten seconds are again answered within the
-promise.
+The cascade is the cheapest of a few that lose at most 1 point of accuracy, planned for 400 queries/s within 0.2 s.
+Nodes take 90 s to start. "recovers" is the time from the fault until 95% of the queries in every 10 s window meet the
+latency SLO again.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def main() -> None:
     parser.add_argument(
         "--data", type=Path, required=True, help="holds vision_imagenet, prices_cloud, throughput_mlperf"
     )
-    parser.add_argument("--quick", action="store_true", help="a quarter of the load, to see that it works")
+    parser.add_argument("--quick", action="store_true", help="smoke test at a quarter of the load")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
     rate = RATE_PER_S / (4 if args.quick else 1)
@@ -137,7 +137,7 @@ def varying(
     candidates = poisson(rng, most_per_s, duration_s)
     rates = rate_at(candidates)
     if np.any(rates > most_per_s * (1 + 1e-9)) or np.any(rates < 0):
-        raise InvalidInput(Problem("rate", f"must lie between 0 and {most_per_s:g} per second", f"{rates.max():g}"))
+        raise InvalidInput(Problem("rate", f"must be between 0 and {most_per_s:g} per second", f"{rates.max():g}"))
     kept: FloatArray = candidates[rng.random(len(candidates)) * most_per_s < rates]
     return kept
 
@@ -161,7 +161,7 @@ def _row(case: Case, run: RouterRun) -> dict[str, Any]:
         "what": case.what,
         "how": case.how,
         "queries": run.figures.queries,
-        "within the promise %": 100 * run.figures.goodput,
+        "within the SLO %": 100 * run.figures.goodput,
         "refused %": 100 * run.figures.refused,
         "lost %": 100 * (run.figures.unanswered - run.figures.refused),
         "degraded %": 100 * run.figures.degraded,

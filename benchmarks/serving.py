@@ -1,15 +1,20 @@
-"""The overhead of serving: an echo on Ray Serve, the composition that a Serve user would write, and `coe`, side by side.
+"""Compare the serving overhead of `coe` with an echo deployment and with a hand-written model composition on Ray Serve.
 
     python -m benchmarks.serving [--json OUT] [--seconds 8] [--clients 1,32,128] [--bodies]
 
-The echo is a Serve deployment; the composition an ingress that asks three members per request through `@serve.batch` and a
-fourth where they disagree (three items of ten); `coe` serves the same members. Members are lookups, so that only the serving is
-measured. The relay is an echo that asks as many bare processes, and does nothing else; it is there for a single client, as the
-least that this takes. The reader is an echo that also reads the numbers in the body, as every service of a model has to; for
-long lists that is most of the work. All run in one cluster and are asked in short turns, since the speed of a shared machine
-changes. Once with Serve's settings for throughput, which `coe` needs, and the composition once more at Serve's defaults. Closed
-loop at several numbers of clients and body sizes, open loop at half of what `coe` reached. Processor time is counted by
-process. At last the same rows and members twice, as lists of 20 numbers and as objects with 20 columns.
+echo         A Serve deployment that replies at once.
+reader       An echo that also parses the numbers in the body, as every model server must.
+relay        An echo that calls as many bare processes as the cascade has models: a lower bound, measured with one
+             client.
+composition  An ingress that calls three models per request through `@serve.batch`, and a fourth for the 30% where they
+             disagree.
+coe          The same cascade, served by `coe`.
+
+The models are lookups, so only serving is measured. All applications run in one cluster, and the measurements alternate
+in short rounds. They use Serve's throughput settings, which `coe` needs; the composition is also measured with Serve's
+defaults. The load is a closed loop with several client counts and body sizes, then an open loop at half of the
+throughput of `coe`. CPU time is counted per process. The last rows compare lists of 20 numbers with objects of 20 named
+columns.
 """
 
 from __future__ import annotations
@@ -86,9 +91,9 @@ DAY = "2026-11-01"
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=8.0, help="of each measurement")
-    parser.add_argument("--clients", default="1,32,128")
-    parser.add_argument("--bodies", action="store_true", help="only the large bodies, beside the two echoes")
+    parser.add_argument("--seconds", type=float, default=8.0, help="duration of each measurement")
+    parser.add_argument("--clients", default="1,32,128", help="comma-separated client counts")
+    parser.add_argument("--bodies", action="store_true", help="measure only large bodies, against echo and reader")
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument("--phase", choices=PHASES, help=argparse.SUPPRESS)
     args = parser.parse_args()

@@ -1,65 +1,85 @@
-"""The simulator beside a live service: the same plan, items and arrivals at 30%, 60% and 80% of the plan's capacity.
+"""Compare the simulator with a live service: the same plan, items and arrivals at 30%, 60% and 80% of the plan's capacity.
 
-    make serve
-    python -m benchmarks.simulator_fidelity --work .coe/digits [--url http://127.0.0.1:8700] [--json OUT]
+    python -m benchmarks.simulator_fidelity [--parts 0.3,0.6,0.8] [--json OUT]
 
-Answers and tiers are compared item by item; latencies of the client (from the moment a query was due) with those simulated: by
-the compiled engine, and by the router's own code with the processor time that the live router took per query. The capacity is
-the load at which the busiest deployment works all the time in full batches.
+The service is the digits example, started from a temporary copy on a local cluster with simulated GPUs. Answers and
+tiers are compared item by item. The client's latencies, counted from the time a query was due, are compared with those
+of the compiled engine, and with those of the router's own code given the live router's CPU time per query. The capacity
+is the load at which the busiest deployment is fully utilized with full batches.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+import coe
 from benchmarks.figures import publish
 from coe.cascade.evaluate import route
-from coe.data.dataset import read_data
+from coe.cli.console import quiet_solver
+from coe.deploy.local_cluster import free_port
 from coe.project.classifiers.load_test import drive
 from coe.simulator.compiled_run import run_compiled_load
 from coe.simulator.figures import Simulated
 from coe.simulator.network import QueryLoad
 from coe.simulator.router_run import run_routers
-from coe.storage import files
 from coe.types import Plan, Profiles, Scenario
 from coe.types.records import Bench
 from coe.types.tables import PredictionTable
 
 PARTS = (0.3, 0.6, 0.8)
 SEEDS = 5
-SPLIT = "test"
+SPLIT = "certification"
+EXAMPLE = Path(__file__).parents[1] / "deployments/digits"
 
 
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument(
-        "--work", type=Path, required=True, help="folder of the plan, its profiles, predictions and data"
-    )
-    parser.add_argument("--url", default="http://127.0.0.1:8700")
-    parser.add_argument("--parts", default=",".join(map(str, PARTS)), help="of the plan's capacity")
+    parser.add_argument("--parts", default=",".join(map(str, PARTS)), help="loads, as shares of the plan's capacity")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
-    plan, profiles = files.read(args.work / "plan.yaml", Plan), files.read(args.work / "profiles.yaml", Profiles)
-    table = files.read_predictions(args.work / "predictions.npz").split(SPLIT)
+    parts = [float(part) for part in args.parts.split(",")]
+    with tempfile.TemporaryDirectory(prefix="coe-fidelity-") as folder, quiet_solver():
+        project = _digits(Path(folder))
+        try:
+            rows = list(_rows(project, project.up().url, parts))
+        finally:
+            project.down()
+    publish("Simulated and measured latency", rows, args.json)
+
+
+def _digits(folder: Path) -> coe.Project:
+    """The digits example with trained networks, on a free port."""
+    shutil.copy(EXAMPLE / "models.py", folder)
+    service = f"service: {{port: {free_port()}}}\n"
+    (folder / "coe.yaml").write_text((EXAMPLE / "coe.yaml").read_text() + service)
+    subprocess.run([sys.executable, "models.py"], cwd=folder, check=True)
+    return coe.open(folder)
+
+
+def _rows(project: coe.Project, url: str, parts: list[float]) -> Iterator[dict[str, Any]]:
+    """One row per load, each after a warm-up at that load."""
+    plan, profiles = project.plan(), project.profiles()
+    table, items = project.predictions().split(SPLIT), project.data.split(SPLIT)
     capacity = plan.workload.rate_per_s / max(p.utilisation for p in plan.placements)
-    rows = []
-    for number, part in enumerate(float(p) for p in args.parts.split(",")):
-        rate = part * capacity
-        items = read_data(args.work / "data.npz").split(SPLIT)
-        drive(args.url, items, rate_per_s=rate, seed=99)
+    for number, part in enumerate(parts):
+        drive(url, items, rate_per_s=part * capacity, seed=99)
         before_s = _router_cpu_s()
-        seen = drive(args.url, items, rate_per_s=rate, seed=number, source=f"data.npz:{SPLIT}")
-        router_s = (_router_cpu_s() - before_s) / len(seen.answers)
-        rows.append(_row(part, plan, profiles, table, seen, router_s))
+        seen = drive(url, items, rate_per_s=part * capacity, seed=number)
+        yield _row(part, plan, profiles, table, seen, (_router_cpu_s() - before_s) / len(seen.answers))
         time.sleep(2)
-    publish("simulator_fidelity", rows, args.json)
 
 
 def _router_cpu_s() -> float:
@@ -67,7 +87,7 @@ def _router_cpu_s() -> float:
     ticks = 0
     for process in Path("/proc").glob("[0-9]*"):
         try:
-            if b"ServeReplica:coe:router" in (process / "cmdline").read_bytes():
+            if re.search(rb"ServeReplica:[^:]+:router", (process / "cmdline").read_bytes()):
                 fields = (process / "stat").read_text().rpartition(")")[2].split()
                 ticks += int(fields[11]) + int(fields[12])
         except OSError:
@@ -110,10 +130,10 @@ def _compared(
 ) -> dict[str, float]:
     """One quantile as the client saw it and as both engines say."""
     seen = float(np.quantile(latency, quantile))
-    result = {f"{name} seen s": seen}
+    result = {f"{name} measured s": seen}
     for engine, runs in (("compiled", compiled), ("router", routed)):
         simulated = float(np.mean([getattr(f, f"latency_{name}_s") for f in runs]))
-        result[f"{name} {engine} off %"] = 100 * (simulated / seen - 1)
+        result[f"{name} {engine} error %"] = 100 * (simulated / seen - 1)
     return result
 
 

@@ -1,11 +1,11 @@
-"""The speed of the simulator: against SimPy on the same three-tier cascade, with a million queries, and for 10,000 replicas.
+"""Measure the simulator's speed: against SimPy on the same three-tier cascade, with a million queries, and with 10,000 replicas.
 
     python -m benchmarks.simulator_speed [--quick] [--json OUT]
 
-The cascade has three members in its first tier, two in its second and one in its last, batches of up to 16 within 5 ms, and
-passes on 40% from tier to tier. SimPy runs the same rules (a store per tier, a resource per member, the slowest member ends a
-batch) on fewer queries; compared is the time per query in the same run. The large fleet has members 31 times as slow. Compiling
-is not counted; it takes some seconds once.
+The tiers have three, two and one models, batch up to 16 queries within 5 ms, and escalate 40% each. SimPy runs the same
+rules on fewer queries, with a store per tier and a resource per model; the slowest model ends a batch. The table
+compares the time per query in the same run. The large fleet's models are 31 times as slow. The one-time compilation of
+a few seconds is not counted.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ def in_simpy(net: Network, queries: QueryLoad) -> np.ndarray:
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--quick", action="store_true", help="smaller runs, to see that it works")
+    parser.add_argument("--quick", action="store_true", help="smoke test with smaller runs")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
     part = 50 if args.quick else 1

@@ -1,9 +1,9 @@
-"""The simulator beside queueing theory: mean wait and tail of queues whose answers are known.
+"""Compare the simulator with queueing theory, on queues whose mean and tail waiting times are known.
 
     python -m benchmarks.simulator_theory [--runs 10] [--queries 200000] [--json OUT]
 
-Each queue is run with several seeds, the first tenth left out; shown are theory, the simulated mean with its 95% interval, and
-how far off it is. The same comparisons are tests (tests/simulator/test_simulator_theory.py).
+Each queue runs with several seeds, and the first tenth of each run is discarded as warm-up. The table has the
+theoretical value, the simulated mean with its 95% interval, and the error.
 """
 
 from __future__ import annotations

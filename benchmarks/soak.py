@@ -1,13 +1,14 @@
-"""A service under steady load for some time: does it grow?
+"""Run a service under steady load, and check it for leaks.
 
-    python -m benchmarks.soak --minutes 10 [--rate 100] [--json OUT] [--plot soak.png]
-    python -m benchmarks.soak --quick
+    python -m benchmarks.soak [--minutes 10 | --quick] [--rate 100] [--json OUT] [--plot soak.png]
 
-Members that take five milliseconds per item, so that each can answer two hundred per second; queries arrive at half of that,
-whatever the service does. Every few seconds: memory, open files and threads of router, members, controller, proxy and Ray, tasks
-of the router, size of the ledger, whose files rotate at 1 MiB. Exit code 1 if a process surely grows by more than `--bound` bytes
-per query in the second half, if more than one query of a hundred is refused, if an answer or a record is missing, or if files or
-tasks pile up. In less than five minutes processes still warm up: growth is shown then, and not judged.
+Each model takes 5 ms per item, so the capacity is 200 queries/s. Queries arrive in an open loop at half of that. Every
+few seconds the benchmark samples the memory, open files and threads of the router, models, controller, proxy and Ray,
+the router's tasks, and the size of the ledger, whose files rotate at 1 MiB.
+
+The exit code is 1 if a process grows significantly by more than --bound bytes per query in the second half, if more
+than 1% of the queries are rejected, if an answer or a record is missing, or if open files or tasks accumulate. In runs
+under five minutes the processes are still warming up, so growth is shown but not checked.
 """
 
 from __future__ import annotations
@@ -67,9 +68,9 @@ def main() -> int:
     """Run, publish, judge."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=10.0)
-    parser.add_argument("--quick", action="store_true", help="one minute; growth is not judged")
+    parser.add_argument("--quick", action="store_true", help="one minute; growth is not checked")
     parser.add_argument("--rate", type=float, default=0.5 / SECONDS_PER_ITEM, help="queries per second")
-    parser.add_argument("--every", type=float, default=3.0, help="seconds between looks")
+    parser.add_argument("--every", type=float, default=3.0, help="seconds between samples")
     parser.add_argument("--bound", type=float, default=200.0, help="bytes per query that count as growth")
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument("--plot", type=Path, metavar="PNG")

@@ -1,11 +1,14 @@
-"""Students of one model: the cost that is certified without labels, how often the certificate is wrong, and the training time.
+"""Measure students of one model: the cost certified without labels, the share of wrong certificates, and the training time.
 
-python -m benchmarks.students --data DATA [--splits 3] [--draws 100] [--only NAME ...] [--json FILE]
+    python -m benchmarks.students --data DATA [--splits 3] [--draws 100] [--only NAME ...] [--json FILE]
 
-Each split draws 3,000 rows as a project would get them. The students train on half, and the threshold's path is laid on 15%. The
-certificate is then drawn many times, with 1,050 rows each, from all rows that did neither. These are the population, so the
-true share of differing answers is known. Cost is CPU time at batch size 32 on one thread, without serving; the reference is 1.
-The hosted model's answers are recorded ones, and its row shows the share of the requests that the students take.
+Each split imitates a project with 3,000 rows. The students train on 1,500, and 450 fix the sequence of thresholds. The
+certificate is then computed many times, each from 1,050 rows drawn from the remaining ones. These are the population,
+so the true disagreement rate is known. The cost is CPU time at batch size 32 on one thread, without serving, relative
+to the reference model. "early" is the share of queries that students answer, which is the saving for the hosted model;
+its answers are recorded.
+
+embeddings and fine_tuned download models from the Hugging Face Hub.
 """
 
 from __future__ import annotations
@@ -228,7 +231,7 @@ def certified(
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, required=True)
     parser.add_argument("--splits", type=int, default=3)
     parser.add_argument("--draws", type=int, default=100, help="certificates for each split")
@@ -236,7 +239,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path)
     args, every = parser.parse_args(), []
     print(
-        f"{'reference':<12}{'differs':>8}{'cost':>6}{'range':>12}{'taken':>7}{'broken':>8}{'training':>10}  most frequent cascade"
+        f"{'reference':<12}{'differs':>8}{'cost':>6}{'range':>12}{'early':>7}{'wrong':>8}{'training':>10}  most frequent cascade"
     )
     for name in args.only:
         with tempfile.TemporaryDirectory() as folder, threadpool_limits(1):

@@ -1,14 +1,16 @@
-"""Planned against measured CPU time per query, for six projects that are planned for this machine and served on it.
+"""Compare planned and measured CPU time per query, for six projects that are planned for this machine and served on it.
 
     python -m benchmarks.timings [--seconds 20] [--only NAME ...] [--out FILE]
 
-Each project is planned twice from nothing, with its rows sorted by class and shuffled. The first plan is served at its load.
+Each project is planned twice from scratch, with its rows sorted by class and shuffled. The first plan is served at its
+load.
 
-    planned    the busy time of all replicas per query, as the plan has it
-    measured   the CPU time that the operating system counts for the replicas' processes under load, less that while they are idle
+planned   The busy time of all replicas per query, according to the plan.
+measured  The CPU time of the replicas' processes under load, minus their CPU time while idle.
 
-A batch of a forest costs about as much as one row, so its CPU time per query depends on the size of the batches, and these grow
-where other work delays a replica. "At the served batches" takes the plan's timings at the batch sizes in the ledger.
+A forest takes about as long for a batch as for one row, so its CPU time per query depends on the batch size, which
+grows when other work delays a replica. "error at the served batches" uses the plan's timings at the batch sizes in the
+ledger.
 """
 
 from __future__ import annotations
@@ -137,8 +139,8 @@ def _free_port() -> int:
 
 def main() -> None:
     """Plan and serve the projects one after the other, and print the table."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--seconds", type=float, default=20.0, help="of load on each project")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, default=20.0, help="duration of the load on each project")
     parser.add_argument("--only", nargs="+", choices=PROJECTS, default=list(PROJECTS))
     parser.add_argument("--out")
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""Published data sets, which are not in the repository: in the folder `COE_DATA`, by default `../shared/data`."""
+"""Published data sets that are not in the repository. `COE_DATA` names their folder; benchmarks/README.md has its layout."""
 
 from __future__ import annotations
 

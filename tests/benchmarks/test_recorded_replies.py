@@ -6,12 +6,14 @@ import csv
 import gzip
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from benchmarks.recorded_replies import read_sets
+from benchmarks.one_address import over_subsets
+from benchmarks.recorded_replies import SUBSET, read_sets
 from benchmarks.route_replay import replay
 from coe.errors import InvalidInput
 
@@ -60,6 +62,22 @@ def test_where_no_model_is_cheaper_nothing_is_asked(tmp_path: Path) -> None:
     row = replay(recorded.of(recorded.models[:1]), 10, np.random.default_rng(0))
     assert row["share of its bill"] == 1.0
     assert "no model" in row["what happened"]
+
+
+def test_facts_with_one_cheap_model_stay_with_the_expensive_model(tmp_path: Path) -> None:
+    write_set(tmp_path / "tools")
+    (recorded,) = read_sets(tmp_path)
+    row = replay(replace(recorded.of(recorded.models[:2]), kind="text"), 10, np.random.default_rng(0))
+    assert row["share of its bill"] == 1.0
+    assert "two cheap models" in row["what happened"]
+
+
+def test_the_spread_over_subsets_leaves_out_the_whole_set() -> None:
+    bills = {"tools": [0.1], "tools" + SUBSET: [0.2, 0.4, 0.9]}
+    rows = [{"set": name, "share of its bill": b, "accuracy, points": b} for name in bills for b in bills[name]]
+    assert over_subsets(rows) == [
+        {"set": "tools", "bill, mean": "50.0%", "bill, range": "20.0% to 90.0%", "accuracy, points": "+0.20 to +0.90"}
+    ]
 
 
 def test_a_set_of_which_nothing_is_known_is_refused(tmp_path: Path) -> None:
