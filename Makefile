@@ -5,7 +5,8 @@
 #   make test-newest   the Ray tests, with the newest allowed dependencies
 #   make test-gpu      the model runners on this machine's GPU, or on a stand-in if it has none
 #   make lint    ruff and strict mypy
-#   make bench   every figure that README and docs quote
+#   make bench   run the commands of docs/benchmarks.md; DATA=folder adds those that need data, ONLY=name selects some
+#   make bench-digits  measure one saving, in minutes and without data
 #   make docs    regenerate the reference and build the documentation in build/site
 #   make prices  update the bundled price list
 #   make release build the distributions; fails if the prices are too old
@@ -21,7 +22,7 @@ INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-u
 # Some container images disable bytecode caching, which makes every process recompile its imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo serve stop test test-slow test-all test-gpu test-kubernetes test-timm test-newest newest lint format docs bench constraints prices release clean
+.PHONY: setup demo serve stop test test-slow test-all test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-digits constraints prices release clean
 
 setup: .venv/dev
 
@@ -120,7 +121,10 @@ format: setup
 	$(BIN)/ruff check --fix .
 
 bench: setup
-	$(BIN)/python -m benchmarks.run
+	$(BIN)/python -m benchmarks.run $(if $(DATA),--data "$(DATA)") $(if $(ONLY),--only $(ONLY))
+
+bench-digits: .venv/demo
+	@$(BIN)/python -m benchmarks.run --only digits
 
 # Ray stays at the oldest version that pyproject.toml allows, because `make test-newest` covers the newest. torch is a very large
 # download, so it is upgraded manually.

@@ -114,8 +114,8 @@ def _compared(title: str, pairs: Sequence[tuple[float, float]]) -> Figures:
     return {
         "Mélange with": title,
         "problems": len(ratios),
-        "ours cheaper": int((ratios < 1 - 1e-6).sum()),
-        "ours dearer": int((ratios > 1 + 1e-6).sum()),
+        "coe cheaper": int((ratios < 1 - 1e-6).sum()),
+        "coe more expensive": int((ratios > 1 + 1e-6).sum()),
         "coe / competitor": ratios.mean(),
         "least": ratios.min(),
         "most": ratios.max(),

@@ -168,7 +168,7 @@ def main() -> None:
         for card in (*CARDS.values(), "all")
     }
     errors = [
-        {"card": name, "runs": len(ratios), "median error": median_error(ratios), "in the range": in_range(ratios)}
+        {"GPU": name, "runs": len(ratios), "median error": median_error(ratios), "in the range": in_range(ratios)}
         for name, ratios in (lines | {"fitted, held out": held_out(steady)}).items()
     ]
     extras = {count: regrets(steady, count) for count in (1, 2)}

@@ -1,69 +1,132 @@
-"""Every benchmark, one after the other.
+"""Run the commands that docs/benchmarks.md quotes, one after another. `make bench` calls this.
 
-python -m benchmarks.run [--out FOLDER] [--data FOLDER]
+    python -m benchmarks.run [--data FOLDER] [--only NAME ...] [--list] [--out FOLDER]
+
+The commands are the lines of the page's `sh` blocks. A command is skipped if a data folder, a package or an environment
+variable that it needs is missing. The summary lists what passed, what was skipped and why, and what failed. The exit
+code is 1 if a command failed.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
+import re
+import shlex
 import subprocess
 import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
+from string import Template
 
-BENCHMARKS = (
-    "decide",
-    "coverage",
-    "audits",
-    "placement",
-    "simulator_speed",
-    "simulator_theory",
-    "calls",
-    "http_client",
-    "serving",
-    "timings",
-    "startup",
-    "overload",
-    "chaos",
-    "soak",
-    "ledger_report",
-    "scale",
-)
-WITH_DATA = {
-    "placement": "",
-    "heterogeneous": "",
-    "gpu_estimates": "",
-    "edge_cloud": "",
-    "scenarios": "",
-    "search_speed": "vision_imagenet",
-    "cascades": "vision_imagenet",
-    "freeze": "images_cifar10",
-    "check": "tabular_letter",
-    "hub": "text_banking77",
-    "students": "",
-    "llm_speed": "",
-    "llm_placement": "",
+ROOT = Path(__file__).parents[1]
+PAGE = ROOT / "docs/benchmarks.md"
+PREFIX = ["python", "-m"]
+
+_PLACEMENT = ("vision_imagenet", "prices_cloud", "throughput_mlperf")
+FOLDERS: Mapping[str, tuple[str, ...]] = {
+    "edge_cloud": ("vision_cifar10", *_PLACEMENT),
+    "freeze": ("images_cifar10", "models_cifar10"),
+    "gpu_estimates": ("throughput_timm",),
+    "heterogeneous": _PLACEMENT,
+    "learned": ("vision_imagenet",),
+    "llm_placement": ("trace_azure_llm", "llm_zeroeval"),
+    "llm_speed": ("llm_speed",),
+    "one_address": ("llm_tools_bfcl", "llm_zeroeval", "llm_mmlu_pro", "llm_qa_human"),
+    "placement": _PLACEMENT,
+    "roofline": ("throughput_timm", "throughput_mlperf"),
+    "scenarios": _PLACEMENT,
+    "students": ("text_teachers", "tabular_letter", "tables"),
 }
-"""Benchmarks that take --data, and the folder within it."""
+"""The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""
+PACKAGES: Mapping[str, tuple[str, ...]] = {
+    "llm_placement": ("pulp",),
+    "placement": ("pulp",),
+    "students": ("lightgbm",),
+}
+"""Packages that a benchmark needs beyond those of `make demo`."""
 
 
-def main() -> int:
-    """Run all; non-zero if one fails."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--out", type=Path, default=Path(".coe/benchmarks"))
+@dataclass(frozen=True)
+class Command:
+    """One line of the page."""
+
+    line: str
+
+    @property
+    def words(self) -> list[str]:
+        """The arguments, with variables not yet expanded."""
+        return shlex.split(self.line, comments=True)
+
+    @property
+    def name(self) -> str:
+        """The benchmark's module, without its package."""
+        return self.words[2].rpartition(".")[2]
+
+    def missing(self, variables: Mapping[str, str]) -> list[str]:
+        """The variables, data folders and packages that this command needs and does not find."""
+        used = dict.fromkeys(name for word in self.words for name in Template(word).get_identifiers())
+        missing = [f"{name} is not set" for name in used if not variables.get(name)]
+        if data := variables.get("DATA"):
+            folders = [word.removeprefix("$DATA/") for word in self.words if word.startswith("$DATA/")]
+            folders += FOLDERS.get(self.name, ()) if "$DATA" in self.words else ()
+            missing += [f"no folder {Path(data, name)}" for name in folders if not Path(data, name).is_dir()]
+        return missing + [f"{name} is not installed" for name in PACKAGES.get(self.name, ()) if not find_spec(name)]
+
+    def run(self, variables: Mapping[str, str], log: Path) -> int:
+        """Run with this interpreter, copy the standard output to `log`, and return the exit code."""
+        arguments = [sys.executable, "-u", *(Template(word).substitute(variables) for word in self.words[1:])]
+        with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process, log.open("w") as file:
+            assert process.stdout is not None
+            file.write(f"$ {self.line}\n")
+            for line in process.stdout:
+                print(line, end="", flush=True)
+                file.write(line)
+        return process.returncode
+
+
+def commands(page: str) -> list[Command]:
+    """The `python -m` lines of a page's `sh` blocks, in order, each once."""
+    blocks = re.findall(r"^```sh\n(.*?)^```", page, flags=re.MULTILINE | re.DOTALL)
+    lines = (line.strip() for block in blocks for line in block.splitlines())
+    return [Command(line) for line in dict.fromkeys(lines) if line.split()[:2] == PREFIX]
+
+
+def main(argv: list[str] | None = None, page: Path = PAGE) -> int:
+    """Run the page's commands and print the summary."""
+    every = commands(page.read_text(encoding="utf-8"))
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--data", type=Path, help="the value of $DATA: the folder that holds the data sets")
     parser.add_argument(
-        "--data", type=Path, help="folder of published data; without it those that need it are left out"
+        "--only", nargs="+", metavar="NAME", choices=sorted({c.name for c in every}), help="run only these benchmarks"
     )
-    args = parser.parse_args()
-    args.out.mkdir(parents=True, exist_ok=True)
-    codes = []
-    for name in dict.fromkeys((*BENCHMARKS, *WITH_DATA)):
-        data = [] if args.data is None or name not in WITH_DATA else ["--data", args.data / WITH_DATA[name]]
-        if not data and name not in BENCHMARKS:
-            print(f"{name}: left out, it needs --data", file=sys.stderr)
+    parser.add_argument("--list", action="store_true", help="only list what would run and what would be skipped")
+    parser.add_argument("--out", type=Path, default=Path(".coe/benchmarks"), help="folder for each command's output")
+    args = parser.parse_args(argv)
+    variables = {**os.environ, **({"DATA": str(args.data)} if args.data else {})}
+    if variables.get("DATA") and not Path(variables["DATA"]).is_dir():
+        parser.error(f"DATA must be a folder, got {variables['DATA']}; benchmarks/README.md describes its layout")
+
+    passed, skipped, failed = list[str](), list[str](), list[str]()
+    for number, command in enumerate(every, 1):
+        if args.only and command.name not in args.only:
             continue
-        command = [sys.executable, "-m", f"benchmarks.{name}", *data, "--json", args.out / f"{name}.json"]
-        codes.append(subprocess.run(command, check=False).returncode)
-    return max(codes)
+        if missing := command.missing(variables):
+            skipped.append(f"{command.line}\n      {'; '.join(missing)}")
+        elif args.list:
+            passed.append(command.line)
+        else:
+            print(f"\n$ {command.line}", flush=True)
+            args.out.mkdir(parents=True, exist_ok=True)
+            if code := command.run(variables, args.out / f"{number:02}-{command.name}.txt"):
+                failed.append(f"{command.line}\n      exit code {code}")
+            else:
+                passed.append(command.line)
+    for title, lines in (("Would run" if args.list else "Passed", passed), ("Skipped", skipped), ("Failed", failed)):
+        print(f"\n{title}: {len(lines)}", *lines, sep="\n  ")
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ so the true disagreement rate is known. The cost is CPU time at batch size 32 on
 to the reference model. "early" is the share of queries that students answer, which is the saving for the hosted model;
 its answers are recorded.
 
-embeddings and fine_tuned download models from the Hugging Face Hub.
+The cases with texts download models from the Hugging Face Hub.
 """
 
 from __future__ import annotations

@@ -79,7 +79,9 @@ def test_nothing_is_certified_on_items_that_learned_cascades_have_seen(
     table = factories.table(members=("small", "large"))
     samples = table.split(train), table.split(searched)
     found = learned_front(*samples, constant(COST), "large", lambda name, gate: save(tmp_path / f"{name}.gate", gate))
-    with pytest.raises(InvalidInput, match="must not contain items that were used to select the cascades, got 200 of 200"):
+    with pytest.raises(
+        InvalidInput, match="must not contain items that were used to select the cascades, got 200 of 200"
+    ):
         calibrate(found[-1], table, "large", 0.1, 0.05)
 
 

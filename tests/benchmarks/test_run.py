@@ -1,0 +1,128 @@
+"""`make bench` runs the commands of the benchmarks page, and reports what it skipped and what failed."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks import run
+from benchmarks.run import FOLDERS, PAGE, ROOT, Command, commands, main
+
+QUOTED = commands(PAGE.read_text(encoding="utf-8"))
+TOOLS = {"run", "picture", "networks", "llama_cpp_server", "open_streams", "replay_provider", "slow_link"}
+"""Programs in benchmarks/ that measure nothing themselves."""
+PARTS_OF_SCALE = {"scale_gateway", "ledger_report"}
+SAMPLE = """
+Prose with `python -m ignored`.
+
+```sh
+make bench
+python -m echo one "two words"   # a comment
+python -m fail
+python -m echo --data $DATA/present
+python -m echo --data $DATA/absent
+python -m echo --program $PROGRAM
+python -m echo one "two words"   # a comment
+```
+
+```python
+python -m ignored
+```
+"""
+
+
+@pytest.fixture
+def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A page whose benchmarks print their arguments or fail, in a working directory with one data folder."""
+    (tmp_path / "echo.py").write_text("import sys; print('got', sys.argv[1:])")
+    (tmp_path / "fail.py").write_text("raise SystemExit(3)")
+    (tmp_path / "my data/present").mkdir(parents=True)
+    (tmp_path / "page.md").write_text(SAMPLE)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("DATA", raising=False)
+    monkeypatch.delenv("PROGRAM", raising=False)
+    return tmp_path / "page.md"
+
+
+def test_it_continues_after_a_failure_and_lists_every_outcome(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--data", "my data", "--out", "out"], page) == 1
+    output = capsys.readouterr().out
+    assert re.findall("got .*", output) == ["got ['one', 'two words']", "got ['--data', 'my data/present']"]
+    assert output[output.index("Passed") :].splitlines() == [
+        "Passed: 2",
+        '  python -m echo one "two words"   # a comment',
+        "  python -m echo --data $DATA/present",
+        "",
+        "Skipped: 2",
+        "  python -m echo --data $DATA/absent",
+        "      no folder my data/absent",
+        "  python -m echo --program $PROGRAM",
+        "      PROGRAM is not set",
+        "",
+        "Failed: 1",
+        "  python -m fail",
+        "      exit code 3",
+    ]
+    assert "two words']" in Path("out/01-echo.txt").read_text()
+
+
+def test_skipping_for_lack_of_data_is_no_failure(
+    page: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PROGRAM", "server --port {port}")
+    assert main(["--only", "echo"], page) == 0
+    output = capsys.readouterr().out
+    assert output.count("DATA is not set") == 2
+    assert "got ['--program', 'server --port {port}']" in output
+
+
+def test_listing_runs_nothing(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--list"], page) == 0
+    output = capsys.readouterr().out
+    assert "Would run: 2" in output
+    assert "got" not in output
+
+
+def test_a_mistyped_data_folder_is_an_error(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["--data", "nowhere"], page)
+    assert "DATA must be a folder, got nowhere" in capsys.readouterr().err
+
+
+def test_missing_folders_and_packages_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run, "PACKAGES", {"llm_placement": ("no_such_package",)})
+    (tmp_path / "llm_zeroeval").mkdir()
+    assert Command("python -m benchmarks.llm_placement --data $DATA").missing({"DATA": str(tmp_path)}) == [
+        f"no folder {tmp_path / 'trace_azure_llm'}",
+        "no_such_package is not installed",
+    ]
+
+
+def test_the_page_quotes_no_benchmark_that_is_not_run() -> None:
+    assert PAGE.read_text(encoding="utf-8").count("python -m benchmarks.") == len(QUOTED)
+
+
+def test_every_benchmark_is_on_the_page() -> None:
+    programs = {path.stem for path in (ROOT / "benchmarks").glob("*.py") if '"__main__"' in path.read_text()}
+    assert programs - TOOLS - PARTS_OF_SCALE == {command.name for command in QUOTED}
+
+
+def test_every_data_folder_is_known_and_documented() -> None:
+    assert {command.name for command in QUOTED if "$DATA" in command.words} == set(FOLDERS)
+    named = {word.split("/")[1] for command in QUOTED for word in command.words if word.startswith("$DATA/")}
+    for document in (PAGE, ROOT / "benchmarks/README.md"):
+        text = document.read_text(encoding="utf-8")
+        assert [folder for folder in named.union(*FOLDERS.values()) if f"`{folder}`" not in text] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", sorted({command.name for command in QUOTED}))
+def test_the_quoted_options_exist(name: str) -> None:
+    program = [sys.executable, "-m", f"benchmarks.{name}", "--help"]
+    usage = subprocess.run(program, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    options = {word for command in QUOTED if command.name == name for word in command.words if word.startswith("--")}
+    assert options <= set(re.findall(r"--[\w-]+", usage))
