@@ -77,7 +77,7 @@ class LanguageModel(ExtendedModel):
     added: ClassVar = ("set", "drop", "server")
 
     openai: Annotated[str, Field(min_length=1)]
-    """The model name on the provider's server."""
+    """The provider's model name."""
     at: Annotated[
         tuple[Annotated[str, BeforeValidator(_address)], ...],
         BeforeValidator(_several),
@@ -85,18 +85,18 @@ class LanguageModel(ExtendedModel):
     ] = (OPENAI,)
     """One or more base URLs, in failover order."""
     key: Annotated[str, BeforeValidator(_place_of_key)] | None = None
-    """The environment variable or file that contains the API key, never the key itself."""
+    """The environment variable or file with the API key, never the key itself."""
     timeout_s: Positive = 600.0
     """Read timeout in seconds, before and during a reply. The default matches the OpenAI client."""
     price: TokenPrice | None = None
-    """Token prices, such as {usd_per_million_prompt_tokens: 0.15, usd_per_million_completion_tokens: 0.6}. Defaults to the
-    bundled price list."""
+    """Token prices, such as `usd_per_million_prompt_tokens` and `usd_per_million_completion_tokens`, which the model's
+    entry also accepts directly. Defaults to the bundled price list."""
     usd_per_hour: NotNegative | None = None
     """The hourly cost of a self-hosted model, instead of `price`."""
     set: Annotated[dict[str, Any], AfterValidator(_fields)] = Field(default={})
-    """Fields to override in every chat completion request, such as {reasoning_effort: low}."""
+    """Fields to override in every chat completion request, such as `{reasoning_effort: low}`."""
     drop: Annotated[tuple[str, ...], BeforeValidator(_several), AfterValidator(_fields)] = ()
-    """Fields to remove from every chat completion request, such as [store]."""
+    """Fields to remove from every chat completion request, such as `[store]`."""
     server: str | None = None
     """Written by `coe` for a model with `serve`: the fingerprint of its command and files."""
 

@@ -50,13 +50,14 @@ class Route(ExtendedModel):
 
     name: Annotated[str, Field(min_length=1)]
     ask: Annotated[tuple[Tier, ...], Field(min_length=1)]
-    """Ensembles of cheap models that may answer, in order of preference. Their proofs share `delta`."""
+    """The cheap models, such as `[mini, llama]`, or several such lists. Every pair and trio in a list is a candidate
+    ensemble."""
     expensive: Annotated[Name, Field(alias="otherwise")]
     """The expensive model, against which the cheap models are compared."""
     worse: OpenFraction = 0.03
-    """The guarantee: the maximum share of comparable requests that get a worse reply than the expensive model's."""
+    """The maximum share of comparable requests that get a worse reply than the expensive model's, such as `at most 2%`."""
     delta: OpenFraction = 0.05
-    """The maximum probability that cheap models are ever enabled although they violate the guarantee."""
+    """The maximum probability, for each task separately, of ever enabling an ensemble that violates `worse`."""
     judge: str | None = None
     """The judge of differing replies: ``outcomes`` reported by the application, ``person``, another model's name, or a
     function ``package.module:name``. Without a judge, every differing reply counts as worse."""
@@ -69,12 +70,13 @@ class Route(ExtendedModel):
     """Free-text fields that may differ between equivalent replies."""
     confirm: bool = False
     """Keep each proved task in shadow mode until an operator approves it on the dashboard."""
-    any_tools: bool = False
-    """Written as ``tools: any``. Requests share one proof even if they offer different tools."""
+    any_tools: bool = False  # `tools: any` in coe.yaml
+    """``any`` lets requests share one proof even if they offer different tools."""
     models: dict[Name, str] = Field(default_factory=dict)
     """Name of each model -> fingerprint of its entry; also of those that judge for `tasks`."""
     tasks: dict[str, Route] = {}  # noqa: RUF012  # pydantic copies it, and `added` needs a default
-    """Per-task overrides, keyed by a team or by the first or last words of the prompts."""
+    """Per-task overrides of `answers`, `judge`, `worse`, `watch_only` and `tools`, keyed by a team or by the first or last
+    words of the prompts."""
 
     def of(self, task: str) -> Route:
         """The route for one of `tasks`; itself for any other name."""
