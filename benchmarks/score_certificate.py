@@ -1,6 +1,6 @@
 """The cost and the coverage of the certificate of `coe score`, on the recorded outputs of ImageNet models.
 
-python -m benchmarks.score_certificate --data DATA [--runs 400] [--differs 0.02]
+python -m benchmarks.score_certificate --data DATA/vision_imagenet [--runs 400] [--differs 0.02]
 
 Each run draws new pilot and certification samples. Its cost counts every call, those of both samples included.
 """
@@ -31,7 +31,7 @@ def measured(folder: Path, names: tuple[str, ...], differs: float, runs: int) ->
     theirs, rows = table.outputs([REFERENCE]).answers[:, 0], len(table)
     scores = cache(lambda members, rule: scored(members, rule, table.outputs(members)))
     costs, shares = [], []
-    for seed in range(runs):
+    for seed in range(1000, 1000 + runs):  # the sample sizes were chosen with lower seeds
         pilot, rest = np.split(np.random.default_rng(seed).permutation(rows), [pilot_size(rows, len(usd), differs)])
         goal = Goal.of(rows, len(pilot), differs, 0.95)
         cost, is_cheap, wrong = len(pilot) * sum(usd.values()), np.zeros(len(rest), dtype=bool), 0
@@ -58,14 +58,14 @@ def measured(folder: Path, names: tuple[str, ...], differs: float, runs: int) ->
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--data", type=Path, required=True, help="the folder that holds vision_imagenet")
+    parser.add_argument("--data", type=Path, required=True, help="the folder vision_imagenet")
     parser.add_argument("--runs", type=int, default=400)
     parser.add_argument("--differs", type=float, default=0.02)
     parser.add_argument("--json", type=Path)
     args = parser.parse_args()
     results = {}
     for title, names in (("Xception", (RIVAL, REFERENCE)), ("chosen on the pilot sample", ())):
-        results[title] = row = measured(args.data / "vision_imagenet", names, args.differs, args.runs)
+        results[title] = row = measured(args.data, names, args.differs, args.runs)
         print(
             f"first tier {title} ({row['models']} models): cost {row['cost']:.3f} of the reference's "
             f"({row['cost_p5']:.2f} to {row['cost_p95']:.2f} in 90% of runs), {row['differing']:.2%} of rows differ, "
