@@ -38,6 +38,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "placement": _PLACEMENT,
     "roofline": ("throughput_timm", "throughput_mlperf"),
     "scenarios": _PLACEMENT,
+    "score_certificate": ("vision_imagenet",),
     "students": ("text_teachers", "tabular_letter", "tables"),
 }
 """The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""

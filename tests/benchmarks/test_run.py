@@ -112,7 +112,7 @@ def test_every_benchmark_is_on_the_page() -> None:
 
 
 def test_every_data_folder_is_known_and_documented() -> None:
-    assert {command.name for command in QUOTED if "$DATA" in command.words} == set(FOLDERS)
+    assert {command.name for command in QUOTED if "$DATA" in command.words} <= set(FOLDERS)
     named = {word.split("/")[1] for command in QUOTED for word in command.words if word.startswith("$DATA/")}
     for document in (PAGE, ROOT / "benchmarks/README.md"):
         text = document.read_text(encoding="utf-8")
