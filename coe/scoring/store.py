@@ -130,6 +130,17 @@ class Store:
         with self._transaction():
             return [file_id for (file_id,) in self._db.execute("SELECT file_id FROM batches")]
 
+    def forget_errors(self) -> None:
+        """Forget the rows that failed, so that a later job tries them again. For a model without probabilities."""
+        with self._transaction():
+            query = "SELECT rowid, rows, answers FROM outputs WHERE errors != '{}'"
+            for key, own_rows, own_answers in self._db.execute(query).fetchall():
+                rows, answers = np.frombuffer(own_rows, "<i8"), np.frombuffer(own_answers, "<i4")
+                kept = (each[answers != MISSING_VOTE].tobytes() for each in (rows, answers))
+                self._db.execute(
+                    "UPDATE outputs SET rows = ?, answers = ?, errors = '{}' WHERE rowid = ?", (*kept, key)
+                )
+
     def clear(self) -> None:
         """Forget all outputs."""
         with self._transaction():

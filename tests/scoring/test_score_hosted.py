@@ -114,6 +114,9 @@ def test_a_refused_row_gets_an_error(provider: Provider) -> None:
     write_project(provider.address, [*texts(600), "an endless text"], "big")
     assert score(deadline="24h").job.errors == 1
     assert "maximum context length" in parquet.read_table("scored.parquet")["error"][600].as_py()
+    before = provider.direct.total()
+    assert score(overwrite=True).job.errors == 1
+    assert 0 < provider.direct.total() - before <= 2, "a later job tries that row again, and no other"
 
 
 def test_answers_are_reused_by_a_later_job_but_not_for_another_prompt(provider: Provider) -> None:

@@ -101,13 +101,15 @@ class Pilot:
             confirm(quote)
         for member in sites.pool.members:
             self._answer(member.name, self.items_of(member.name, reference))
-        for student in self._students(sites.pool.member(reference), state.students) if len(self.training) else ():
+        for student in self._students(state) if len(self.training) else ():
             if isinstance(student, str):
                 sites.tell(student)
                 continue
             sites.pool = sites.pool.model_copy(update={"members": (student, *sites.pool.members)})
             self._open(state, student)
             self._answer(student.name, self.shared)
+        if state.job.first_tier is not None and not state.stores.keys() >= {*state.job.first_tier.members}:
+            state.undecide()
 
     def known(self) -> Known:
         """The outputs for the rows that all models answer."""
@@ -127,7 +129,8 @@ class Pilot:
         state.open_store(member)
         if self._has_changed(member.name):
             self.sites.tell(f"{member.name} no longer gives its stored answers, so they are discarded.")
-            state.discard(member.name)
+            state.undecide()
+            state.stores[member.name].clear()
 
     def _quote(self, members: Sequence[Member], reference: str) -> Estimate | None:
         """The price of the requests to hosted models that are still needed; None where there are none."""
@@ -174,29 +177,26 @@ class Pilot:
             first = Items(self.shared.rows[:size], self.shared.x[:size], {})
             return not _are_alike(score(first), self._stored(model, first))
 
-    def _students(self, reference: Member, place: str) -> Iterator[Member | str]:
-        """The students of the reference model, trained in a subfolder of this name; and sentences on those that were not."""
-        project, pool, taught = self.sites.project, self.sites.pool, self._stored(reference.name, self.training)
+    def _students(self, state: JobState) -> Iterator[Member | str]:
+        """The students of the reference model, and sentences on those that were not trained."""
+        project, pool, job = self.sites.project, self.sites.pool, state.job
+        reference, taught = pool.member(job.reference), self._stored(job.reference, self.training)
         x, answers = self.training.x[taught.answers >= 0], taught.answers[taught.answers >= 0]
         recipes = recipes_for(reference, pool, project.file.recipes)
         if len(x) < MIN_TRAINING_ROWS or len(np.unique(answers)) < 2 or not recipes:
             yield "No student was trained: no recipe applies, or the sample has only one class."
             return
-        is_here = not project.on_cluster and self.sites.price(reference.name) is None
-        alone_s = (
-            min(each.seconds for each in self.sites.passes(reference.name, self.run.source.rows))
-            if is_here
-            else math.inf
-        )
-        if alone_s < WORTH_TRAINING_S:
-            yield f"No student was trained, because {reference.name} alone needs only about {duration(alone_s)}."
-            return
+        if job.first_tier is None and not project.on_cluster and self.sites.price(reference.name) is None:
+            (alone,) = self.sites.passes(reference.name, job.rows)
+            if alone.seconds < WORTH_TRAINING_S:
+                yield f"No student was trained, because {reference.name} alone needs only about {duration(alone.seconds)}."
+                return
         probs = None if taught.probs is None else taught.probs[taught.answers >= 0]
         ask = None if reference.runner in REMOTE else self._teacher(reference.name)
         lesson = Lesson.of(reference, pool, project.folder, x, answers, probs, ask)
         facts = fingerprint(reference, project.folder), *self.training.rows, *answers
         started_s = time.time()
-        yield from students(lesson, digest(*facts), recipes, project.progress, place)
+        yield from students(lesson, digest(*facts), recipes, project.progress, state.students)
         self.run.meter.rent(self.sites.here, 1, started_s, time.time())
         none = self.training.rows[:0]
         self.run.meter.call("(training)", HERE, None, Scores(none, none, busy_s=time.time() - started_s))

@@ -71,18 +71,16 @@ class JobState:
         path = records.ledger_folder(self._project, self.job) / f"{time.time_ns()}.jsonl"
         return Meter(self._stack.enter_context(closing(Ledger(path, self.job.id, time.time()))), spent_usd)
 
-    def open_store(self, member: Member) -> Store:
+    def open_store(self, member: Member) -> None:
         """Open a model's store. With an empty one, the cascade has to be chosen and certified again."""
         store = Store(self._folder / f"{self._key(member)[:16]}.sqlite", self._classes)
         self.stores[member.name] = self._stack.enter_context(closing(store))
         if not store.count():
-            self.discard(member.name)
-        return store
+            self.undecide()
 
-    def discard(self, model: str) -> None:
-        """Forget a model's outputs, and what was decided from them."""
+    def undecide(self) -> None:
+        """Forget the choice of the cascade, and its certificate."""
         self.update(first_tier=None, cascade=None, certificate=None)
-        self.stores[model].clear()
 
     def update(self, **changes: Any) -> None:
         """Change the record, and write it."""
@@ -97,6 +95,8 @@ class JobState:
     def clean_up(self, pool: Pool) -> None:
         """Delete what a finished job no longer needs. The answers of hosted models stay for other jobs on this table."""
         for member in pool.members:
+            if member.runner == HOSTED_RUNNER:
+                self.stores[member.name].forget_errors()
             self.stores[member.name].close(delete=member.runner != HOSTED_RUNNER)
         shutil.rmtree(self._project.folder / self.students, ignore_errors=True)
         with suppress(OSError):
