@@ -185,7 +185,7 @@ def test_the_claim_fails_in_at_most_delta_of_all_samples(items: int) -> None:
 
 
 def test_an_unknown_reference_is_named() -> None:
-    with pytest.raises(InvalidInput, match="'giant' is not in the predictions; known: small"):
+    with pytest.raises(InvalidInput, match="'giant' is not in the predictions; available: small"):
         certify_path([factories.cascade()], factories.table().split("certification"), "giant", EPSILON, DELTA)
 
 

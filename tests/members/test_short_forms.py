@@ -141,7 +141,10 @@ def test_a_language_model_says_where_it_is_and_which_variable_has_the_key(
         ({"onnx": "trees.onnx", "outputt": "x"}, "models.m.outputt: is not a valid key .*did you mean output"),
         ({"torch": "nets:small", "weigths": "x"}, "models.m.weigths: .*did you mean weights"),
         ({"torch": "nets:small", "width": 8}, "arguments for your own code go under options"),
-        ({"runner": "onnx", "weight": "x"}, "models.m.weight: extra inputs are not permitted.*known: name, runner"),
+        (
+            {"runner": "onnx", "weight": "x"},
+            "models.m.weight: extra inputs are not permitted.*valid keys: name, runner",
+        ),
         (7, "is not a valid model entry, got 7; write a file"),
     ],
 )

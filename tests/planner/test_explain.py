@@ -19,7 +19,7 @@ from coe.types import Offer, Prices, Profiles
 from tests import factories
 from tests.plan_case import planned
 
-WORDS = {"latency SLO": "latency", "quotas": "quota", "replicas": "replicas", "load that": "rate"}
+WORDS = {"latency promise": "latency", "quotas": "quota", "replicas": "replicas", "load that": "rate"}
 
 
 def problem_of(quotas: dict[str, int] | None = None, members: tuple[str, ...] = (), **work: float) -> PlacementProblem:

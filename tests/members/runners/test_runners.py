@@ -226,7 +226,7 @@ def test_a_table_with_some_of_the_probabilities_is_refused(tmp_path: Path) -> No
         table(None, [2, 0]), probs=np.full((2, 2, 1), 0.6, np.float32), top=np.array([[[0], [2]], [[0], [0]]])
     )
     with pytest.raises(
-        InvalidInput, match="model 'm': .* every class, or only answers, got probabilities for 1 of 3; import"
+        InvalidInput, match="model 'm': .* every class, or only answers, got probabilities for 1 of 3 classes; import"
     ):
         table_runner(tmp_path, some)
 
