@@ -333,7 +333,7 @@ def test_a_rare_class_is_promised_certified_and_saved(tmp_path: Path) -> None:
     assert model.certificate_ is not None
     (own,) = model.certificate_.classes
     assert (own.name, own.epsilon) == ("no", 0.05)
-    assert "finds at most 5 points less of 'no'" in model.certificate_.explain()
+    assert "recall of 'no' at most 5 points lower" in model.certificate_.explain()
     promise = coe.open(model.save(tmp_path)).file.promise
     assert promise is not None
     assert promise.each_class == {"no": 0.05}

@@ -97,10 +97,10 @@ def test_students_never_train_on_rows_that_choose_or_certify(folder, monkeypatch
 def test_a_rerun_trains_and_asks_nothing_even_without_the_cache(folder):
     steps = []
     coe.open(folder, lambda step, *_: steps.append(step)).check()
-    assert not [step for step in steps if step.startswith(("train", "ask"))]
+    assert not [step for step in steps if step.startswith(("training", "running"))]
     shutil.rmtree(folder / ".coe")
     assert len(coe.open(folder, lambda step, *_: steps.append(step)).pool.members) == 4
-    assert "ask large" in steps
+    assert "running large" in steps
     assert not [step for step in steps if step.startswith("train")]
     record = json.loads((folder / "coe-students/mlp/student.json").read_text())
     assert (record["recipe"], record["seed"], record["reference"]) == ("mlp", 0, "large")

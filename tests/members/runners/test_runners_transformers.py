@@ -161,7 +161,7 @@ def test_a_checkpoint_without_its_tokenizer_is_refused_until_the_remedy_has_run(
 
 
 @pytest.mark.parametrize(
-    ("takes", "found"), [(20, "takes 20 tokens, got one of 8"), (6, "takes 6 tokens, got number 7, 'money'")]
+    ("takes", "found"), [(20, "has 20 tokens, got one with 8"), (6, "has 6 tokens, got token id 7, 'money'")]
 )
 def test_a_tokenizer_of_another_model_is_refused(folder: Path, tmp_path: Path, takes: int, found: str) -> None:
     copied(folder, "text", tmp_path / "m", "model", "config")
