@@ -1,6 +1,6 @@
 """Check that the placement solver is exact, compare it with simpler strategies, and measure how its run time grows.
 
-    python -m benchmarks.placement [--data DATA] [--quick] [--json OUT] [--plot SVG]
+    python -m benchmarks.placement [--data DATA] [--only PART ...] [--quick] [--json OUT] [--plot SVG]
 
 exact    Random small problems, including spot floors, node loss and fees, against exhaustive enumeration.
 melange  One model at real rental prices, against Mélange's formulation in PuLP/CBC with the same columns.
@@ -42,6 +42,7 @@ from coe.planner.problem import PlacementProblem, Solution, build_problem
 from coe.types import Cascade, CascadeStats, Prices, Profiles, Tier, TokenLengths, TokenRate, Workload
 from tests.planner.test_placement_oracles import random_problem, with_markets_and_sites
 
+PARTS = ("exact", "melange", "ways", "scale")
 EXACT, MELANGE, WAYS, SCALE, CANDIDATES = 500, 200, 200, 10, 50
 
 
@@ -169,7 +170,7 @@ def _melange_row(
         "inputs": name,
         "problems": len(problems),
         "both solve": len(ratios),
-        "coe dearer": dearer,
+        "coe more expensive": dearer,
         "least ratio": float(np.min(ratios)),
         "mean ratio": float(np.mean(ratios)),
         "largest ratio": float(np.max(ratios)),
@@ -427,26 +428,30 @@ def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path)
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="scale can take an hour")
     parser.add_argument("--quick", action="store_true", help="smoke test with a twentieth of the problems")
     parser.add_argument("--json", metavar="OUT")
     parser.add_argument("--plot", metavar="SVG")
     args = parser.parse_args()
     part = 20 if args.quick else 1
-    with quiet_solver():
-        tables = [exact(max(20, EXACT // part))]
-        if args.data is not None:
-            machines = hardware(args.data)
-            tables.append(against_melange(machines, args.data, MELANGE // part))
-            tables.append(against_other_ways(machines, args.data, WAYS // part))
-            tables.append(scale(args.data, max(2, SCALE // part), max(5, CANDIDATES // part)))
-    if args.data is None:
-        print("without --data only the part `exact` runs", file=sys.stderr)
-    for rows in tables:
-        publish(str(rows[0]["part"]), rows, None)
-    everything = [row for rows in tables for row in rows]
+    parts = {
+        "exact": lambda: exact(max(20, EXACT // part)),
+        "melange": lambda: against_melange(hardware(args.data), args.data, MELANGE // part),
+        "ways": lambda: against_other_ways(hardware(args.data), args.data, WAYS // part),
+        "scale": lambda: scale(args.data, max(2, SCALE // part), max(5, CANDIDATES // part)),
+    }
+    everything = []
+    for name in args.only:
+        if args.data is None and name != "exact":
+            print(f"{name}: skipped, it needs --data", file=sys.stderr)
+            continue
+        with quiet_solver():
+            rows = parts[name]()
+        publish(name, rows, None)
+        everything += rows
     if args.json:
         Path(args.json).write_text(json.dumps({"benchmark": "placement", "rows": everything}, indent=1) + "\n")
-    if args.plot and args.data is not None:
+    if args.plot and args.data is not None and "scale" in args.only:
         plotted(everything, args.plot)
 
 
