@@ -283,6 +283,7 @@ def fleet(services: int = 1) -> Fleet:
         update={
             "node_type": "box",
             "accelerator": "X",
+            "market": "simulated",  # otherwise replicas refuse to start without a real GPU
             "accelerators_per_node": 4,
             "accelerator_memory_gib": 16,
             "vcpus": 8,
