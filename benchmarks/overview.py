@@ -32,7 +32,7 @@ def overview(plan: Plan, month: Monthly, reach: Sequence[float] | None = None) -
     for t, tier in enumerate(tiers):
         left = MARGIN + GAP + t * (width + GAP)
         parts += _arrow(
-            left - GAP + 8, left - 8, TOP + height / 2, f"{reach[t]:.0%}", "queries" if t == 0 else "passed on"
+            left - GAP + 8, left - 8, TOP + height / 2, f"{reach[t]:.0%}", "queries" if t == 0 else "escalated"
         )
         parts += _tier(plan, t, left, width, height)
         answered = reach[t] - (reach[t + 1] if t + 1 < len(tiers) else 0.0)
@@ -54,7 +54,7 @@ def _tier(plan: Plan, t: int, left: float, width: float, height: float) -> list[
     """A box with a line for each member: its name, and the machines that it runs on."""
     tier = plan.cascade.tiers[t]
     colour = TIERS[t % len(TIERS)]
-    heading = "asked together" if len(tier.members) > 1 else "asked first" if t == 0 else "asked last"
+    heading = "ensemble" if len(tier.members) > 1 else "first tier" if t == 0 else "last tier"
     box = (
         f'<rect x="{left:.1f}" y="{TOP}" width="{width:.1f}" height="{height}" rx="8" fill="none" '
         f'stroke="var(--{colour})" stroke-width="2"/>'

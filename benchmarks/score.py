@@ -26,6 +26,8 @@ from pyarrow import parquet
 
 COLUMNS = [f"x{number}" for number in range(32)]
 PART_ROWS, BATCH_ROWS, TRAINING_ROWS = 250_000, 8192, 20_000
+MAX_RAY_ROWS = 1_000_000
+"""Ray Data would take several minutes for a larger table."""
 HIDDEN = {"small": (32,), "large": (1024, 1024)}
 
 
@@ -139,7 +141,6 @@ def measured(folder: Path, count: int, rivals: list[str]) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--rows", type=int, nargs="+", default=[1_000_000, 10_000_000])
-    parser.add_argument("--rivals", nargs="*", choices=["loop", "ray"], default=["loop", "ray"])
     parser.add_argument("--json", type=Path)
     parser.add_argument("--step", nargs=4, help=argparse.SUPPRESS)
     args = parser.parse_args()
@@ -154,7 +155,9 @@ def main() -> None:
         return steps[step]()
     with tempfile.TemporaryDirectory() as folder:
         timed([sys.executable, "-m", __spec__.name, "--step", "project", folder, "", ""])
-        results = [measured(Path(folder), count, args.rivals) for count in args.rows]
+        results = [
+            measured(Path(folder), count, ["loop", "ray"] if count <= MAX_RAY_ROWS else ["loop"]) for count in args.rows
+        ]
     if args.json:
         args.json.write_text(json.dumps(results, indent=1))
     return None

@@ -135,7 +135,7 @@ class Source:
         ascending, tables, missing = np.sort(rows), list[Table](), dict[str, set[str]]()
         for block in self.blocks():
             low, high = np.searchsorted(ascending, [block.rows[0], block.rows[-1] + 1])
-            tables += [block.take(ascending[low:high] - block.rows[0])] if high > low else []
+            tables += [_detached(block.take(ascending[low:high] - block.rows[0]))] if high > low else []
             for name, texts in block.missing():
                 missing.setdefault(name, set()).update(texts)
         places = [table.place(row) for table in tables for row in range(len(table))]
@@ -269,6 +269,14 @@ def rows_of(table: Table, at: IntArray) -> Table:
         for name, cells in table.columns.items()
     }
     return replace(table, columns=columns, place=lambda row: table.place(positions[row]))
+
+
+def _detached(table: Table) -> Table:
+    """A copy of a few rows that does not keep their block in memory."""
+    columns = {
+        name: np.copy(cells) if isinstance(cells, np.ndarray) else cells for name, cells in table.columns.items()
+    }
+    return replace(table, columns=columns, place=[table.place(row) for row in range(len(table))].__getitem__)
 
 
 def _table_in(path: Path) -> Table:

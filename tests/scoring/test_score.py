@@ -17,6 +17,7 @@ from pyarrow import parquet
 import coe
 from coe.cli.main import run
 from coe.project.classifiers.scoring.pilot import TIMED_RUNS
+from coe.scoring.source import Source
 from tests.scoring import case
 from tests.scoring.case import FLAGS, OPTIONS, assert_scored, calls, write_parts
 
@@ -187,6 +188,20 @@ def test_two_processes_do_not_score_one_table() -> None:
 
     with pytest.raises(coe.Unavailable, match="is being scored by another process"):
         coe.score(write_parts(Path("reviews"), ROWS), "scored/", **OPTIONS, confirm=confirm)
+
+
+def test_drawing_a_sample_keeps_no_block_in_memory(tmp_path: Path) -> None:
+    source = Source(write_parts(tmp_path / "reviews", case.table(100_000), parts=50))
+    before, held, blocks = arrow.total_allocated_bytes(), [], source.blocks
+
+    def watched():
+        for block in blocks():
+            held.append(arrow.total_allocated_bytes() - before)
+            yield block
+
+    source.blocks = watched
+    assert len(source.sample(np.arange(0, 100_000, 2000))[0]) == 50
+    assert max(held) < 3 * held[1]
 
 
 def test_a_small_table_goes_to_the_reference_alone(log: Path) -> None:
