@@ -8,6 +8,7 @@ import importlib
 import importlib.util
 import json
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from importlib.machinery import ModuleSpec
@@ -189,10 +190,15 @@ def _with_imports(sources: list[Path], folder: Path) -> list[Path]:
     return list(found)
 
 
+_parsing = threading.Lock()
+"""In some releases of Python 3.11, `ast.parse` raises `SystemError` when two threads call it at once."""
+
+
 def _imports(source: Path, folder: Path) -> Iterator[Path]:
     """Files of the folder that a module imports anywhere in its code."""
     try:
-        code = ast.parse(source.read_bytes())
+        with _parsing:
+            code = ast.parse(source.read_bytes())
     except (OSError, SyntaxError, ValueError):  # reported when the file is loaded
         return
     for node in ast.walk(code):

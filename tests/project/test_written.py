@@ -221,7 +221,7 @@ def test_a_cheaper_model_is_a_decision(folder: Path, capsys) -> None:
     assert re.search(
         r"is not certified\. .* accuracy is 9\d\.\d% \(large: 100\.0%\), and its recall of class '\w+' \d+%", text
     )
-    assert "The reference, large, has no price, because no plan for it satisfies the latency SLO" in text
+    assert "The reference, large, has no price, because no plan for it satisfies the latency promise" in text
     assert run(["check", str(folder)]) == 0
     assert "next: choose in coe.yaml" in capsys.readouterr().err
     accuracy, cascade = re.search(r"write `accuracy: (.*?)` and `cascade: \[(.*?)\]`", text).groups()
