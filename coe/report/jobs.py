@@ -6,12 +6,13 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from coe.cost.machines import HERE
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.report import formatting
 from coe.report.sections import Section, Table, TableRow
 from coe.report.text import in_text
 from coe.types.billing import Charge
-from coe.types.jobs import API, BATCH_API, HERE, Job, Pass
+from coe.types.jobs import API, BATCH_API, Job, Pass
 from coe.types.records import NodeSpan
 from coe.types.sums import CallSums
 

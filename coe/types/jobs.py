@@ -9,8 +9,6 @@ from coe.types.cascades import Cascade
 
 API, BATCH_API = "API", "batch API"
 """The `node_type` of a hosted model's pass."""
-HERE = "here"
-"""That of a pass on the machine that runs the job."""
 
 
 class Pass(FrozenModel):

@@ -82,7 +82,7 @@ def _policy(*statements: dict[str, Any]) -> dict[str, Any]:
 
 
 def _rights(plan: AnyPlan) -> list[dict[str, Any]]:
-    """What the head may do. It cannot give rights to the machines that it starts, since that needs iam:PassRole."""
+    """The head node's IAM permissions. It cannot give roles to the nodes that it starts, since that needs iam:PassRole."""
     own = {"StringEquals": {f"aws:ResourceTag/{RAY_TAG}": cluster_name(plan)}}
     here = {"Fn::Sub": "arn:${AWS::Partition}:ec2:${AWS::Region}:*:*"}
     started = {"StringEquals": {"ec2:CreateAction": "RunInstances"}}

@@ -217,7 +217,7 @@ def _base(plan: AnyPlan, setup: ClusterSetup) -> str:
 
 
 def _image_use(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
-    """How the image is built, and how the same base is had each time."""
+    """Instructions for building the image and pinning its base image."""
     base, own = _base(plan, setup), own_image(plan, setup)
     name = base.partition(":")[0]
     yield f"  docker build -t {own} . && docker push {own}"
@@ -293,7 +293,7 @@ def _access_text(plan: AnyPlan, provider: Fields) -> dict[str, str]:
 
 
 def _access_use(plan: AnyPlan, provider: Fields) -> tuple[str, ...]:
-    """How network and rights are made, before the first start."""
+    """Instructions for creating the network and permissions before the first start."""
     why = "    # once: network and permissions; only ADDRESS can use SSH"
     if provider["type"] == "gcp":
         return (f"  sh {GCP_ACCESS} PROJECT ADDRESS/32{why}",)

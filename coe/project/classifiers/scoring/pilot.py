@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.cascade.table_certificate import pilot_size
+from coe.cost.machines import HERE
 from coe.data.dataset import DataSet
 from coe.members.asked_again import FEW_ROWS, ROUNDING
 from coe.members.code import fingerprint
@@ -35,7 +36,6 @@ from coe.scoring.workers import InThisProcess
 from coe.students.recipe import Lesson
 from coe.students.training import recipes_for, students
 from coe.types import IntArray, Member
-from coe.types.jobs import HERE
 
 T = TypeVar("T")
 

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from coe.cost import machines
 from coe.cost.capacity import fits, on_node, service_s
+from coe.cost.machines import HERE
 from coe.cost.tokens import TokenUsage, call_usd, tier_price
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
@@ -30,7 +31,7 @@ from coe.scoring.source import BLOCK_BYTES, BLOCK_ROWS
 from coe.scoring.store import Store
 from coe.scoring.workers import InThisProcess, ModelCall, Workers
 from coe.types import ApiPrice, Member, Offer, Pool, Profile, Profiles
-from coe.types.jobs import API, BATCH_API, HERE, Pass
+from coe.types.jobs import API, BATCH_API, Pass
 
 TASK_S = 2.0
 """The intended duration of a task, and so the work that a worker loses in a crash."""
@@ -152,7 +153,7 @@ class Sites:
     def here(self) -> Offer:
         """This machine, whole."""
         own = self.project.file.machines
-        parts = machines.offers(own if machines.is_here(own) else [machines.HERE], here=local_hardware.hardware).offers
+        parts = machines.offers(own if machines.is_here(own) else [HERE], here=local_hardware.hardware).offers
         whole = sum(part.usd_per_hour for part in parts)
         return parts[-1].model_copy(update={"node_type": HERE, "usd_per_hour": whole})
 
