@@ -477,6 +477,9 @@ def test_beside_a_replica_behind_a_firewall_serve_takes_only_the_calls_that_find
     async def seen(world: World) -> None:
         world.out_of_reach.add("b")
         await world.settled()
+        async with asyncio.timeout(20):  # a busy machine needs longer to connect
+            while not world.lines._open[NAME] or "cannot be reached" not in caplog.text:
+                await asyncio.sleep(0.01)
         assert await world.ask(2) == ["a", "a"]
         await asyncio.gather(*[world.lines.call(MEMBER, BATCH) for _ in range(4)])
         assert world.lines.calls == {"direct": 4, "serve": 2}
