@@ -13,6 +13,24 @@ theme:
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: indigo}
 plugins:
   - search
+  - redirects:
+      redirect_maps:                # page names of earlier releases
+        beside-others.md: litellm-vllm-ollama.md
+        bill.md: cost-reports.md
+        clients.md: http-grpc-apis.md
+        does-it-pay.md: estimate-savings.md
+        failures.md: high-availability.md
+        finance.md: cost-allocation.md
+        how-it-decides.md: accuracy-guarantee.md
+        hub.md: hugging-face.md
+        one-address.md: llm-routing.md
+        own-hardware.md: on-premises.md
+        own-servers.md: self-hosted-llms.md
+        plan.md: cost-model.md
+        running.md: deploy.md
+        scale.md: autoscaling.md
+        server-plans.md: self-hosted-planning.md
+        students.md: distillation.md
   - mkdocstrings:
       handlers:
         python:
@@ -37,41 +55,41 @@ nav:
   - Quickstart: quickstart.md
   - Guides:
       - Serve a cascade: first-cascade.md
-      - Estimate savings: does-it-pay.md
+      - Estimate savings: estimate-savings.md
       - Describe your load: load.md
       - Write your own cascade and placement: placement.md
-      - Start from one model: students.md
+      - Start from one model: distillation.md
       - Score a table: score.md
-      - Hugging Face models: hub.md
+      - Hugging Face models: hugging-face.md
       - GPUs: gpus.md
-      - Your own hardware: own-hardware.md
+      - Your own hardware: on-premises.md
       - One machine: one-machine.md
-      - Deploy and monitor: running.md
+      - Deploy and monitor: deploy.md
       - AWS, Google Cloud and Kubernetes: cluster-files.md
       - Extend coe: extending.md
   - LLM gateway:
       - LLM gateway: gateway.md
-      - LLM routing and its guarantee: one-address.md
+      - LLM routing and its guarantee: llm-routing.md
       - Agents and prompt caching: agents.md
-      - LiteLLM, vLLM and Ollama: beside-others.md
-      - Plan self-hosted LLMs: server-plans.md
-      - Run self-hosted LLMs: own-servers.md
+      - LiteLLM, vLLM and Ollama: litellm-vllm-ollama.md
+      - Plan self-hosted LLMs: self-hosted-planning.md
+      - Run self-hosted LLMs: self-hosted-llms.md
   - Concepts:
-      - Cascades and the accuracy guarantee: how-it-decides.md
-      - Placement and cost model: plan.md
+      - Cascades and the accuracy guarantee: accuracy-guarantee.md
+      - Placement and cost model: cost-model.md
       - Methods from the literature: papers.md
   - Operations:
-      - Autoscaling and throughput: scale.md
-      - High availability: failures.md
+      - Autoscaling and throughput: autoscaling.md
+      - High availability: high-availability.md
       - Security: security.md
-      - Cost reports: bill.md
+      - Cost reports: cost-reports.md
       - Ledger: ledger.md
-      - Cost allocation and FOCUS: finance.md
+      - Cost allocation and FOCUS: cost-allocation.md
       - Troubleshooting: troubleshooting.md
   - Reference:
       - Command and configuration reference: reference.md
       - Python API: python-api.md
-      - HTTP and gRPC APIs: clients.md
+      - HTTP and gRPC APIs: http-grpc-apis.md
       - Model and data formats: formats.md
       - Compatibility and upgrading: compatibility.md
   - Benchmarks: benchmarks.md

@@ -42,7 +42,7 @@ NOT_WRITTEN = {"kind", "version", "name", "models", "server"}
 """Fields that are implied when the model is nested in coe.yaml."""
 SHARED_OPTIONS = ("--json", "--yes")
 """Options that are described once, above the commands."""
-LINKS = {"deferral rule": "how-it-decides.md#deferral-rules", "recipes": "students.md#student-recipes"}
+LINKS = {"deferral rule": "accuracy-guarantee.md#deferral-rules", "recipes": "distillation.md#student-recipes"}
 """Term in a key's description -> the section that explains it."""
 KEYS_OF_ALL_KINDS = ("description", "threshold", "columns", "precision", "engine", "weights", "options")
 LATENCY_HISTOGRAM = ("`coe_request_latency_seconds`", "histogram", "–", "Time from a query's arrival to its answer.")

@@ -42,6 +42,11 @@ def test_python_lines_give_what_is_printed_below_them(page: Path) -> None:
     assert result.failed == 0
 
 
+def redirects() -> dict[str, str]:
+    plugins = yaml.safe_load((ROOT / "mkdocs.yml").read_text(encoding="utf-8"))["plugins"]
+    return next(plugin["redirects"]["redirect_maps"] for plugin in plugins if "redirects" in plugin)
+
+
 def anchors(page: Path) -> set[str]:
     text = page.read_text(encoding="utf-8")
     titles = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
@@ -54,7 +59,7 @@ def anchors(page: Path) -> set[str]:
 )
 def test_links_to_the_released_guide_keep_working(line: str) -> None:
     page, *released = line.split()
-    assert set(released) <= anchors(ROOT / "docs" / page)
+    assert set(released) <= anchors(ROOT / "docs" / redirects().get(page, page))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
@@ -216,7 +221,7 @@ def printed_by_first_commands(name: str, folder: Path) -> str:
 
 @pytest.mark.slow
 def test_a_stranger_gets_a_certified_cascade_from_recorded_answers(tmp_path: Path) -> None:
-    printed = printed_by_first_commands("does-it-pay.md", tmp_path)
+    printed = printed_by_first_commands("estimate-savings.md", tmp_path)
     assert "per 1,000 queries instead of $4.00 for large alone" in printed
     assert "At most 1.00% less accurate than large, with 95% confidence" in printed
 

@@ -3,7 +3,7 @@
 Another team's application runs on the same cluster.
 
 Each host has its own network, processes and disk (`tests.faults.hosts`). Ray runs there from the units that
-`coe plan --write cluster` writes. All addresses are those of docs/failures.md, and so is HAProxy's configuration.
+`coe plan --write cluster` writes. All addresses are those of docs/high-availability.md, and so is HAProxy's configuration.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ START_S = 120.0
 AWAY_S = 20.0
 """Seconds until a lost machine starts again."""
 PATH = {"PATH": f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"}
-GUIDE = Path(__file__).resolve().parents[2] / "docs/failures.md"
+GUIDE = Path(__file__).resolve().parents[2] / "docs/high-availability.md"
 
 ONE_OF_EACH = """
 models:

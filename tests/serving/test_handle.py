@@ -24,7 +24,7 @@ from tests.serving.test_service import Live, settled, table_plan
 
 pytestmark = pytest.mark.serving
 
-GUIDE = Path(__file__).parents[2] / "docs/clients.md"
+GUIDE = Path(__file__).parents[2] / "docs/http-grpc-apis.md"
 ROWS = np.arange(40, dtype=np.float32)[:, None]
 BURST = 20
 TRANSPORTS = pytest.mark.parametrize("by_reference", [True, False], ids=["default", "throughput-optimized"])
