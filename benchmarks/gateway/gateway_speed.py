@@ -33,9 +33,10 @@ from typing import Any
 import httpx
 import yaml
 
+from benchmarks.closed_loop import closed_loop
 from coe.deploy.local_cluster import free_port
 from coe.web.http_client import HttpConnectionPool
-from coe.web.load import closed_loop, request_bytes
+from coe.web.load import request_bytes
 
 CLIENTS = (1, 32, 128)
 ROUNDS = 3

@@ -17,7 +17,8 @@ import argparse
 import csv
 import gzip
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
@@ -28,7 +29,18 @@ from coe.cost.accelerators import find
 from coe.errors import InvalidInput
 from coe.profiling.importers.options import ProfileOptions
 from coe.profiling.importers.timm import rows_of, work_of
-from coe.profiling.roofline import MeasuredBatch, WorkPerItem, left_out_errors, peak_of
+from coe.profiling.roofline import (
+    MeasuredBatch,
+    WorkPerItem,
+    check_measurements,
+    conformal_factor,
+    left_out_log_errors,
+    peak_of,
+)
+from coe.types import FloatArray
+
+IN_TURN = "each in turn"
+"""The device name in the row of all predictions together."""
 
 AMORTISED = 64
 """MLPerf does not publish batch sizes; weights are counted as if read once per so many items."""
@@ -98,6 +110,46 @@ def from_cpu_time(measured: list[MeasuredBatch]) -> Iterator[dict[str, object]]:
             "median error": float(np.exp(np.median(off)) - 1),
             "factor": float(np.exp(np.quantile(off, 0.9))),
         }
+
+
+@dataclass(frozen=True)
+class LeftOut:
+    """The prediction error of one device that was left out of the fit."""
+
+    device: str
+    anchored: bool
+    predictions: int
+    bias: float
+    """Median of predicted / measured."""
+    median_error: float
+    """Median of |predicted / measured - 1|."""
+    factor: float
+    """Nine of ten predictions are within this factor of the measurement."""
+
+
+def left_out_errors(measured: Sequence[MeasuredBatch], anchored: bool) -> tuple[LeftOut, ...]:
+    """Each device predicted from the others, and last all of these predictions together.
+
+    Anchored predictions are of members that the others measured, too.
+    """
+    check_measurements(measured)
+    logs = {d: left_out_log_errors(measured, d, anchored) for d in dict.fromkeys(m.peak.device for m in measured)}
+    rows = [_left_out(device, anchored, log) for device, log in logs.items() if len(log)]
+    if not rows:
+        return ()
+    return (*rows, _left_out(IN_TURN, anchored, np.concatenate(list(logs.values()))))
+
+
+def _left_out(device: str, anchored: bool, log_errors: FloatArray) -> LeftOut:
+    ratio = np.exp(log_errors)
+    return LeftOut(
+        device=device,
+        anchored=anchored,
+        predictions=len(ratio),
+        bias=float(np.median(ratio)),
+        median_error=float(np.median(np.abs(ratio - 1))),
+        factor=conformal_factor(log_errors),
+    )
 
 
 def main() -> None:

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import numpy as np
 
+from benchmarks.recorded.columns import column_of
 from coe.errors import InvalidInput, Problem
 from coe.members.recorded.common import (
     PredictionOptions,
     Recorded,
     arrays_of,
-    column_of,
     drawn_splits,
     finished,
     member_names,

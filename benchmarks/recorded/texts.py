@@ -15,12 +15,12 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from benchmarks.recorded.columns import column_of
 from coe.data.dataset import content_hashes
 from coe.errors import InvalidInput, Problem
 from coe.members.recorded.common import (
     PredictionOptions,
     Recorded,
-    column_of,
     drawn_splits,
     each_once,
     finished,

@@ -43,6 +43,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import Receive, Scope, Send
 
+from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.serving_apps import MAX_PER_BATCH, first_tier
@@ -57,7 +58,7 @@ from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
 from coe.simulator.arrivals import poisson, stream
 from coe.types import Access, Placement, Plan
-from coe.web.load import closed_loop, open_loop
+from coe.web.load import open_loop
 from coe.web.serve_bypass import ServeBypass
 from coe.web.web_server import ALLOCATIONS
 

@@ -38,6 +38,7 @@ from typing import Any
 
 import numpy as np
 
+from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service.serving_apps import CLASSES, ESCALATED, MAX_PER_BATCH
 from coe.cluster.labels import SERVE_ENV
@@ -60,7 +61,7 @@ from coe.types import (
 )
 from coe.types.pool import Column
 from coe.types.tables import PredictionTable
-from coe.web.load import Load, closed_loop, open_loop, request_bytes
+from coe.web.load import Load, open_loop, request_bytes
 
 MEMBERS = ("first", "second", "third")
 OPTIONS = {"first": 0, "second": 1, "third": 2, "last": 0}

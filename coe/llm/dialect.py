@@ -115,11 +115,6 @@ class Dialect:
         """The rules learned so far, in a form that can be stored."""
         return tuple(self._rewrites)
 
-    @property
-    def rule_descriptions(self) -> tuple[str, ...]:
-        """A sentence for each learned rule, without its subject, which is the model's name."""
-        return tuple(rewrite.description for rewrite in self._rewrites.values())
-
     def add_rules(self, rules: Iterable[Rule]) -> None:
         """Add rules that were learned before a restart or by another gateway."""
         for rule in rules:

@@ -34,9 +34,6 @@ COVERED = 0.9
 ENOUGH = 9
 """With fewer predictions the largest error is taken instead of the quantile."""
 
-IN_TURN = "each in turn"
-"""The device name in the row of all predictions together."""
-
 _WIDEST = np.log(1000.0)
 """The widest range that is searched: no efficiency is below one in a thousand."""
 
@@ -105,21 +102,6 @@ class Roofline:
         return self.anchored_error_factor if member in self.member_factor else self.error_factor
 
 
-@dataclass(frozen=True)
-class LeftOut:
-    """The prediction error of one device that was left out of the fit."""
-
-    device: str
-    anchored: bool
-    predictions: int
-    bias: float
-    """Median of predicted / measured."""
-    median_error: float
-    """Median of |predicted / measured - 1|."""
-    factor: float
-    """Nine of ten predictions are within this factor of the measurement."""
-
-
 def peak_of(accelerator: Accelerator, precision: Precision) -> Peak:
     """Datasheet rates of an accelerator; `InvalidInput` where its maker publishes none at that precision."""
     flops, bandwidth = accelerator.peak_flops_per_s(precision), accelerator.bandwidth_bytes_per_s
@@ -135,52 +117,27 @@ def fit(measured: Sequence[MeasuredBatch]) -> Roofline:
     Raises `InvalidInput` for measurements that are not positive, and where fewer than two devices were measured: the error of
     an estimate on a third could not be known.
     """
-    _check(measured)
+    check_measurements(measured)
     devices = tuple(dict.fromkeys(m.peak.device for m in measured))
     if len(devices) < 2:
         rule = "must come from at least two devices, so that the error on an unseen device can be estimated"
         remedy = "also import a public table for another device"
         raise InvalidInput(Problem("measurements", rule, ", ".join(devices) or "none", remedy))
     factors = _fitted(measured)
-    cold = np.concatenate([_log_errors(measured, d, anchored=False) for d in devices])
-    anchored = np.concatenate([_log_errors(measured, d, anchored=True) for d in devices])
-    cold_factor = _factor(cold)
+    cold = np.concatenate([left_out_log_errors(measured, d, anchored=False) for d in devices])
+    anchored = np.concatenate([left_out_log_errors(measured, d, anchored=True) for d in devices])
+    cold_factor = conformal_factor(cold)
     return Roofline(
         compute_efficiency=float(1 / factors[1]),
         memory_efficiency=float(1 / factors[2]),
         overhead_s=float(factors[0]),
         member_factor=_member_factors(measured, factors),
         error_factor=cold_factor,
-        anchored_error_factor=_factor(anchored) if len(anchored) else cold_factor,
+        anchored_error_factor=conformal_factor(anchored) if len(anchored) else cold_factor,
         devices=devices,
         measurements=len(measured),
         left_out=len(cold),
         anchored_left_out=len(anchored),
-    )
-
-
-def left_out_errors(measured: Sequence[MeasuredBatch], anchored: bool) -> tuple[LeftOut, ...]:
-    """Each device predicted from the others, and last all of these predictions together.
-
-    Anchored predictions are of members that the others measured, too.
-    """
-    _check(measured)
-    logs = {d: _log_errors(measured, d, anchored) for d in dict.fromkeys(m.peak.device for m in measured)}
-    rows = [_left_out(device, anchored, log) for device, log in logs.items() if len(log)]
-    if not rows:
-        return ()
-    return (*rows, _left_out(IN_TURN, anchored, np.concatenate(list(logs.values()))))
-
-
-def _left_out(device: str, anchored: bool, log_errors: FloatArray) -> LeftOut:
-    ratio = np.exp(log_errors)
-    return LeftOut(
-        device=device,
-        anchored=anchored,
-        predictions=len(ratio),
-        bias=float(np.median(ratio)),
-        median_error=float(np.median(np.abs(ratio - 1))),
-        factor=_factor(log_errors),
     )
 
 
@@ -289,7 +246,7 @@ def _member_factors(measured: Sequence[MeasuredBatch], factors: FloatArray) -> d
     }
 
 
-def _log_errors(measured: Sequence[MeasuredBatch], device: str, anchored: bool) -> FloatArray:
+def left_out_log_errors(measured: Sequence[MeasuredBatch], device: str, anchored: bool) -> FloatArray:
     """log(predicted / measured) of the measurements on `device`, predicted from all other devices."""
     others = [m for m in measured if m.peak.device != device]
     own = [m for m in measured if m.peak.device == device]
@@ -307,13 +264,13 @@ def _log_errors(measured: Sequence[MeasuredBatch], device: str, anchored: bool) 
     return np.asarray(np.log(predicted) - np.log([m.seconds for m in own]))
 
 
-def _factor(log_errors: FloatArray) -> float:
+def conformal_factor(log_errors: FloatArray) -> float:
     """The conformal quantile: of n errors the ceil(0.9 (n + 1))-th smallest, or the largest where n is too small."""
     rank = int(np.ceil(COVERED * (len(log_errors) + 1)))
     return float(np.exp(np.sort(np.abs(log_errors))[min(rank, len(log_errors)) - 1]))
 
 
-def _check(measured: Sequence[MeasuredBatch]) -> None:
+def check_measurements(measured: Sequence[MeasuredBatch]) -> None:
     """Raise `InvalidInput` for figures that no measurement can have."""
     problems = [
         Problem(f"measurement of {m.member} on {m.peak.device}", f"{what} must be > 0", f"{value:g}")

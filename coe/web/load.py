@@ -3,8 +3,6 @@
 `open_loop` sends requests at given moments, even if the service falls behind. Latency counts from the moment a request was due,
 so a slow service cannot hide its delays by holding up the client (no coordinated omission). The generator's own delay is
 measured, too: `Load.late_p99_s`.
-
-In `closed_loop` each client sends its next request when the last one is answered.
 """
 
 from __future__ import annotations
@@ -78,14 +76,9 @@ def open_loop(
     requests: at least as many; each is taken from the iterator while there is time before it is due.   connections: the most
     requests in flight at once; others leave late.   timeout_s: of each request; by default `TIMEOUT_S`.
     """
-    return _run(
+    return run_load(
         lambda: _open_loop(HttpConnectionPool(url, IDLE_S), iter(requests), due_s, connections, take, timeout_s)
     )
-
-
-def closed_loop(url: str, requests: Iterable[bytes], clients: int, seconds: float) -> Load:
-    """Let `clients` clients send requests for `seconds`."""
-    return _run(lambda: _closed_loop(HttpConnectionPool(url, IDLE_S), iter(requests), clients, seconds))
 
 
 async def _open_loop(
@@ -96,7 +89,7 @@ async def _open_loop(
     take: Take | None,
     timeout_s: float | None,
 ) -> Load:
-    loop, tally, slots = asyncio.get_running_loop(), _Tally(), asyncio.Semaphore(connections)
+    loop, tally, slots = asyncio.get_running_loop(), Tally(), asyncio.Semaphore(connections)
     late_s = np.zeros(len(due_s))
     under_way: set[asyncio.Task[None]] = set()
     begun_s = perf_counter()
@@ -104,7 +97,7 @@ async def _open_loop(
     async def one(number: int, request: bytes) -> None:
         async with slots:
             late_s[number] = perf_counter() - begun_s - due_s[number]
-            status, body = await _answer(pool, request, timeout_s)
+            status, body = await send_request(pool, request, timeout_s)
         latency_s = perf_counter() - begun_s - float(due_s[number])
         tally.add(status, latency_s)
         if take is not None:
@@ -122,21 +115,7 @@ async def _open_loop(
     return tally.load(perf_counter() - begun_s, late_s)
 
 
-async def _closed_loop(pool: HttpConnectionPool, requests: Iterator[bytes], clients: int, seconds: float) -> Load:
-    tally = _Tally()
-    begun_s = perf_counter()
-
-    async def client() -> None:
-        while (sent_s := perf_counter()) < begun_s + seconds:
-            status, _ = await _answer(pool, next(requests))
-            tally.add(status, perf_counter() - sent_s)
-
-    await asyncio.gather(*(client() for _ in range(clients)))
-    pool.close()
-    return tally.load(perf_counter() - begun_s, np.empty(0))
-
-
-class _Tally:
+class Tally:
     """Counts of the responses so far."""
 
     def __init__(self) -> None:
@@ -144,15 +123,17 @@ class _Tally:
         self._latency_s: list[float] = []
 
     def add(self, status: int, latency_s: float) -> None:
+        """Count one response."""
         self._statuses[status] += 1
         if status == 200:
             self._latency_s.append(latency_s)
 
     def load(self, seconds: float, late_s: FloatArray) -> Load:
+        """Return the result of a run that took `seconds`."""
         return Load(self._statuses[200] / seconds, np.array(self._latency_s), dict(self._statuses), late_s)
 
 
-async def _answer(pool: HttpConnectionPool, request: bytes, timeout_s: float | None = None) -> tuple[int, bytes]:
+async def send_request(pool: HttpConnectionPool, request: bytes, timeout_s: float | None = None) -> tuple[int, bytes]:
     """Status and body of the response; status 0 where none comes."""
     try:
         response = await pool.send(request, timeout_s=timeout_s or TIMEOUT_S)
@@ -161,7 +142,7 @@ async def _answer(pool: HttpConnectionPool, request: bytes, timeout_s: float | N
         return 0, b""
 
 
-def _run(work: Callable[[], Coroutine[Any, Any, Load]]) -> Load:
+def run_load(work: Callable[[], Coroutine[Any, Any, Load]]) -> Load:
     """Run on a new event loop; in a thread where this one has a loop already, as in notebooks."""
     with _no_garbage_collection():
         try:

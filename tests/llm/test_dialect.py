@@ -127,7 +127,7 @@ def test_rejected_field_is_omitted_or_rewritten(
     assert dialect.learn_from_rejection(request, request, 422, json.dumps(body).encode()) == {**ASKED, **gets}, (
         "sent before that"
     )
-    assert len(caplog.records) == len(dialect.rule_descriptions), "and shown once"
+    assert len(caplog.records) == len(dialect.rules), "and shown once"
     assert dialect.learn_from_rejection(request, dialect.adapt(request), 400, json.dumps(body).encode()) is None
 
 

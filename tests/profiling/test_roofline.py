@@ -9,10 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from benchmarks.planning.roofline import IN_TURN, left_out_errors, mlperf, timm
 from coe.cost.accelerators import accelerator
 from coe.cost.capacity import service_s
 from coe.errors import InvalidInput
-from coe.profiling.roofline import IN_TURN, MeasuredBatch, Peak, WorkPerItem, estimate, fit, left_out_errors, peak_of
+from coe.profiling.roofline import MeasuredBatch, Peak, WorkPerItem, estimate, fit, peak_of
 from tests.published_data import DATA, needs_data
 
 PEAKS = (Peak("slow", 50e12, 300e9), Peak("fast", 300e12, 1500e9), Peak("lean", 100e12, 1500e9))
@@ -149,8 +150,6 @@ def test_one_device_is_too_few() -> None:
 @needs_data("throughput_timm")
 def test_published_devices_are_predicted_from_each_other() -> None:
     """On one in twenty of the timm models: anchored estimates from one GPU are much closer than those from the work alone."""
-    from benchmarks.planning.roofline import mlperf, timm
-
     measured = list(timm(DATA / "throughput_timm/timm_infer.csv.gz", gpus=True, quick=True))
     anchored = left_out_errors(measured, anchored=True)[-1]
     cold = left_out_errors(measured, anchored=False)[-1]

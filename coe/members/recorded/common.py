@@ -126,14 +126,6 @@ def rows_of(path: Path) -> tuple[list[str], list[list[str]]]:
     return header, rows
 
 
-def column_of(path: Path, header: Sequence[str], *names: str) -> int:
-    """Position of the first of `names` that occurs; `InvalidInput` where none does."""
-    for name in names:
-        if name in header:
-            return header.index(name)
-    raise InvalidInput(Problem(str(path), f"needs a column {' or '.join(names)}", ", ".join(header)))
-
-
 def arrays_of(path: Path, *needed: str) -> dict[str, NDArray[np.generic]]:
     """The arrays of an NPZ file; `InvalidInput` where one of `needed` is missing."""
     from coe.storage.files import read_npz
