@@ -79,7 +79,8 @@ def test_shown_parts_of_coe_yaml_are_valid(page: Path) -> None:
     for text in re.findall(r"```yaml\n(.*?)```", page.read_text(encoding="utf-8"), flags=re.DOTALL):
         shown = yaml.safe_load(text)
         if isinstance(shown, dict) and shown.keys() <= ProjectFile.model_fields.keys():
-            ProjectFile.model_validate({"models": {"large": "large.onnx"}, **shown})
+            keys = {key: value for key, value in shown.items() if value is not None}  # null removes a changed key
+            ProjectFile.model_validate({"models": {"large": "large.onnx"}, **keys})
 
 
 def test_commits_of_the_hub_are_shown_in_full() -> None:
@@ -145,6 +146,8 @@ def command_lines(text: str) -> Iterator[list[str]]:
     fenced = re.findall(r"^```(\w*)\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
     blocks = [block for language, block in fenced if language in ("", "sh", "bash")]
     lines = [line for block in blocks for line in re.sub(r"\\\n\s*", " ", block).splitlines()]
+    sessions = "".join(block for language, block in fenced if language == "console")
+    lines += re.findall(r"^\$ (.*)", re.sub(r"\\\n\s*", " ", sessions), flags=re.MULTILINE)
     prose = re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL)
     for line in [*lines, *re.findall(r"`([^`\n]+)`", prose)]:
         for part in re.split(r"&&|\|\||[;|]|\$\(", line):

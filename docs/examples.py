@@ -1,0 +1,299 @@
+"""Run the examples of the guide, and write their output into its pages.
+
+    python -m docs.examples [--check] [PAGE ...]
+
+Each page runs from top to bottom in an empty folder. These parts of a page take effect:
+
+- A `console` block. Its lines that start with `$ ` are commands, and the lines below a command are its standard
+  output, followed by its error message if it fails. A command that must fail ends with `# exits with code N`.
+  A line `...` stands for omitted lines. To add an excerpt, write a few words of its first and of its last line.
+- A block whose first line is `# NAME.EXT` is written to that file. With `# NAME.yaml (changed keys)`, it replaces
+  top-level keys of the file, and `null` removes a key.
+- An image in `plots/` is copied from the file of that name that an earlier command wrote.
+- `<!-- example: starter -->` enters a fresh copy of the quickstart's project, as `coe check` leaves it.
+- `<!-- example: run COMMAND -->` runs a command without showing it.
+- `<!-- example: skip -->` leaves out the next block.
+- `<!-- example: varies -->` compares only the words of the next block, since its figures depend on timings.
+
+Dates and line breaks are never compared. Show no line whose words depend on the speed of the machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import difflib
+import io
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import yaml
+
+from coe.cli import main as cli
+from coe.cli.console import for_terminal
+
+DOCS = Path(__file__).resolve().parent
+COLUMNS = 100
+OMITTED = "..."
+
+_PART = re.compile(
+    r"^<!-- example: (?P<directive>\w+)\s(?P<argument>.*?)-->$"
+    r"|^```(?P<language>\w*)\n(?P<block>.*?)^```$"
+    r"|\]\((?P<plot>plots/[\w.-]+)\)",
+    flags=re.MULTILINE | re.DOTALL,
+)
+_FILE_NAME = re.compile(r"# (?P<name>[\w./-]+\.\w+)(?P<is_partial> \(changed keys\))?\n")
+_COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n", flags=re.MULTILINE)
+_DATE = re.compile(r"\d{4}-\d\d-\d\d")
+_FIGURE = re.compile(r"\d+(?:[.,:]\d+)*(?:e[-+]\d+)?(?: (?:µs|ms|s|min|h)\b)?")
+
+
+class ExampleError(Exception):
+    """A command of a page ended with another exit code than the page states."""
+
+
+# --- Output -----------------------------------------------------------------------------------------------------------
+
+
+def _mask(text: str, *, varies: bool) -> str:
+    text = _DATE.sub("DATE", text)
+    return _FIGURE.sub("N", text) if varies else text
+
+
+def _excerpts(shown: str) -> list[list[str]]:
+    """Split the shown output at its `...` lines. The first or last excerpt is empty if that end is omitted."""
+    parts = re.split(rf"^{re.escape(OMITTED)}$", shown, flags=re.MULTILINE)
+    return [[line for line in part.splitlines() if line.strip()] for part in parts]
+
+
+def is_current(shown: str, printed: str, *, varies: bool = False) -> bool:
+    """Return whether the shown output consists of whole lines of the printed output, in their order."""
+    patterns = []
+    for excerpt in _excerpts(_mask(shown, varies=varies)):
+        words = " ".join(excerpt).split()
+        patterns.append(r"^\s*" + r"\s+".join(map(re.escape, words)) + r"\s*$" if words else "")
+
+    printed = _mask(printed, varies=varies).strip()
+    return re.fullmatch(".*".join(patterns), printed, flags=re.MULTILINE | re.DOTALL) is not None
+
+
+def _closest_line(shown_line: str, lines: list[str], start: int) -> int:
+    """Return the index of the line, from `start` on, that has the most words of a shown line."""
+    words = _mask(shown_line, varies=True).split()
+
+    def similarity(index: int) -> tuple[int, bool]:
+        matcher = difflib.SequenceMatcher(None, words, _mask(lines[index], varies=True).split())
+        common_words = sum(block.size for block in matcher.get_matching_blocks())
+        return common_words, shown_line.strip() in lines[index]
+
+    return max(range(start, len(lines)), key=similarity, default=len(lines))
+
+
+def update_output(shown: str, printed: str) -> str:
+    """Return the printed output as a terminal shows it, without the parts that the shown output omits."""
+    lines = printed.strip("\n").splitlines()
+    excerpts = _excerpts(shown)
+
+    selected: list[str] = []
+    end = 0
+    for number, excerpt in enumerate(excerpts):
+        if not excerpt and len(excerpts) > 1:
+            continue
+        start = 0 if number == 0 else _closest_line(excerpt[0], lines, end)
+        if start > end:
+            selected.append(OMITTED)
+        end = len(lines) if number == len(excerpts) - 1 else _closest_line(excerpt[-1], lines, start) + 1
+        selected += lines[start:end]
+    if end < len(lines):
+        selected.append(OMITTED)
+
+    return "".join(for_terminal(line.rstrip(), COLUMNS, bold=False) + "\n" for line in selected)
+
+
+# --- Commands and files -----------------------------------------------------------------------------------------------
+
+
+def run_command(command: str) -> str:
+    """Run a command in the current folder, and return its output. Plain `coe` commands run in this process."""
+    stated_code = re.search(r"# exits with code (\d+)$", command)
+    expected_code = int(stated_code[1]) if stated_code else 0
+    words = shlex.split(command.replace("\\\n", " "), comments=True)
+    needs_shell = any(word in ("|", ">", ">>", "<", "&&") or word.startswith("2>") for word in words)
+
+    if words[0] == "cd" and not needs_shell:
+        os.chdir(words[1])
+        return ""
+
+    if words[0] == "coe" and not needs_shell:
+        with contextlib.redirect_stdout(io.StringIO()) as stdout, contextlib.redirect_stderr(io.StringIO()) as stderr:
+            code = cli.run(words[1:])
+        output = stdout.getvalue()
+        messages = stderr.getvalue()
+    else:
+        functions = "".join(
+            f'{name}() {{ {shlex.quote(sys.executable)} {options} "$@"; }}\n'
+            for name, options in (("python", ""), ("coe", "-m coe"))
+        )
+        arguments = ["bash", "-c", functions + command]
+        process = subprocess.run(arguments, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        code = process.returncode
+        output = process.stdout
+        messages = process.stderr
+
+    if code != expected_code:
+        raise ExampleError(f"`{command}` exited with code {code}, not {expected_code}:\n{output}{messages}")
+
+    error = re.search(r"^error: .*", messages, flags=re.MULTILINE | re.DOTALL)
+    return output + (error[0] if code and error else "")
+
+
+def _run_console_block(block: str, *, varies: bool) -> str:
+    """Run the commands of a block, and return the block with their current output."""
+    updated, *parts = _COMMAND.split(block)
+    for command, shown in zip(parts[::2], parts[1::2], strict=True):
+        printed = run_command(command)
+        output = shown if is_current(shown, printed, varies=varies) else update_output(shown, printed)
+        updated += f"$ {command}\n{output}"
+    return updated
+
+
+def _write_file(block: str) -> None:
+    """Write a block to the file that its first line names, if it names one."""
+    header = _FILE_NAME.match(block)
+    if header is None:
+        return
+
+    path = Path(header["name"])
+    text = block[header.end() :]
+    if header["is_partial"]:
+        keys = yaml.safe_load(path.read_text(encoding="utf-8")) | yaml.safe_load(text)
+        text = yaml.safe_dump({key: value for key, value in keys.items() if value is not None}, sort_keys=False)
+
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text, encoding="utf-8")
+
+
+def _enter_starter(workspace: Path) -> None:
+    """Enter a copy of the checked starter project. All pages share one run of its models."""
+    starter = workspace / "starter"
+    if not (starter / ".coe" / "plan.yaml").exists():
+        shutil.rmtree(starter, ignore_errors=True)
+        run_command(shlex.join(["coe", "init", str(starter)]))
+        run_command(shlex.join(["coe", "check", str(starter)]))
+
+    os.chdir(shutil.copytree(starter, Path(tempfile.mkdtemp(dir=workspace)) / "try-it"))
+
+
+# --- Pages ------------------------------------------------------------------------------------------------------------
+
+
+def has_examples(page: Path) -> bool:
+    """Return whether a page has a `console` block with a command."""
+    return "```console\n$ " in page.read_text(encoding="utf-8")
+
+
+def run_page(page: Path, workspace: Path) -> dict[Path, str]:
+    """Run the examples of a page in a new folder under `workspace`.
+
+    Returns:
+        The current content of each stale file, which is the page or one of its plots.
+    """
+    text = page.read_text(encoding="utf-8")
+    stale: dict[Path, str] = {}
+    next_block_options: set[str] = set()
+
+    def run_part(part: re.Match[str]) -> str:
+        if part["directive"] == "starter":
+            _enter_starter(workspace)
+        elif part["directive"] == "run":
+            run_command(part["argument"].strip())
+        elif part["directive"] in ("skip", "varies"):
+            next_block_options.add(part["directive"])
+        elif part["directive"]:
+            raise ExampleError(f"unknown directive: {part[0]}")
+        elif part["plot"]:
+            stale.update(_stale_plot(page.parent / part["plot"]))
+        else:
+            options = set(next_block_options)
+            next_block_options.clear()
+            if "skip" in options:
+                return part[0]
+            if part["language"] == "console":
+                return f"```console\n{_run_console_block(part['block'], varies='varies' in options)}```"
+            _write_file(part["block"])
+        return part[0]
+
+    with contextlib.chdir(tempfile.mkdtemp(dir=workspace)):
+        updated = _PART.sub(run_part, text)
+
+    if updated != text:
+        stale[page] = updated
+    return stale
+
+
+def _stale_plot(path: Path) -> dict[Path, str]:
+    drawn = Path(path.name).read_text(encoding="utf-8")
+    stored = path.read_text(encoding="utf-8") if path.exists() else ""
+    return {} if _mask(drawn, varies=False) == _mask(stored, varies=False) else {path: drawn}
+
+
+@contextlib.contextmanager
+def _workspace() -> Iterator[Path]:
+    """Create a temporary folder, and hide this user's settings and downloaded prices from the examples."""
+    with tempfile.TemporaryDirectory(prefix="coe-examples-") as folder:
+        python_path = os.pathsep.join(filter(None, [str(DOCS.parent), os.environ.get("PYTHONPATH")]))
+        os.environ.update(XDG_CONFIG_HOME=folder, XDG_DATA_HOME=folder, PYTHONPATH=python_path)
+        os.environ.update(COE_AGREE="1", NO_COLOR="1", OMP_NUM_THREADS="1")
+        sys.stdin = io.StringIO()  # no command may wait for an answer
+        yield Path(folder)
+
+
+def _print_difference(path: Path, content: str) -> None:
+    stored = path.read_text(encoding="utf-8") if path.exists() else ""
+    for line in difflib.unified_diff(stored.splitlines(), content.splitlines(), path.name, "current", lineterm="", n=1):
+        print(line[:200])
+
+
+def main() -> int:
+    """Update or check the pages, and return the exit code."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("pages", nargs="*", type=Path, help="default: all pages with examples")
+    parser.add_argument("--check", action="store_true", help="change nothing, and fail if a page is stale")
+    arguments = parser.parse_args()
+    pages = [page.resolve() for page in arguments.pages] or list(filter(has_examples, sorted(DOCS.glob("*.md"))))
+
+    has_failed = False
+    with _workspace() as workspace:
+        for page in pages:
+            started_s = time.monotonic()
+            try:
+                stale = run_page(page, workspace)
+            except ExampleError as error:
+                print(f"{page.name}: {error}", flush=True)
+                has_failed = True
+                continue
+
+            for path, content in stale.items():
+                _print_difference(path, content)
+                if arguments.check:
+                    has_failed = True
+                else:
+                    path.parent.mkdir(exist_ok=True)
+                    path.write_text(content, encoding="utf-8")
+
+            state = "current" if not stale else "stale" if arguments.check else "updated"
+            print(f"{page.name}: {state} ({time.monotonic() - started_s:.0f} s)", flush=True)
+
+    return int(has_failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

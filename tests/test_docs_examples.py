@@ -1,0 +1,73 @@
+"""The output and the plots that the guide shows are those of the current code."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from docs.examples import ExampleError, is_current, run_page, update_output
+
+ROOT = Path(__file__).parent.parent
+PRINTED = "Saved $391 on 2026-07-20.\n\nTiers\n  first  100%\n  large  14%\n\nTook 900 ms.\n"
+
+
+@pytest.mark.slow
+def test_the_examples_of_the_guide_are_current():
+    command = [sys.executable, "-m", "docs.examples", "--check"]
+    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2400, check=False)
+    assert process.returncode == 0, f"run: python -m docs.examples\n{process.stdout}{process.stderr}"
+
+
+@pytest.mark.parametrize(
+    ("shown", "expected"),
+    [
+        (PRINTED, True),
+        ("Saved $391\non 2027-01-01.\n...\n", True),
+        ("...\nTiers\n  first 100%\n...\nTook 900 ms.\n", True),
+        ("Saved $392 on 2026-07-20.\n...\n", False),
+        ("Saved $391\n...\n", False),
+        ("Tiers\n...\n", False),
+        ("...\nTiers\n", False),
+        ("...\n  large 14%\n...\nTiers\n...\n", False),
+        ("", False),
+    ],
+)
+def test_shown_output_must_be_whole_printed_lines_in_order(shown, expected):
+    assert is_current(shown, PRINTED) == expected
+
+
+def test_varying_output_is_compared_by_its_words():
+    assert is_current("...\nTook 1.2 s.\n", PRINTED, varies=True)
+    assert not is_current("...\nTook 1.2 s.\n", PRINTED)
+    assert not is_current("...\nLasted 900 ms.\n", PRINTED, varies=True)
+
+
+def test_an_update_keeps_the_omissions():
+    assert update_output("...\nTiers\n  large 20%\n...\n", PRINTED) == "...\nTiers\n  first  100%\n  large  14%\n...\n"
+
+
+def test_a_page_runs_with_its_files_and_plots(tmp_path):
+    text = (
+        "```yaml\n# a.yaml\nx: 1\ny: 2\n```\n"
+        "```yaml\n# a.yaml (changed keys)\nx: null\nz: 3\n```\n"
+        "<!-- example: skip -->\n```console\n$ false\n```\n"
+        "<!-- example: run echo drawn > a.svg -->\n![A plot](plots/a.svg)\n"
+        "```console\n$ cat a.yaml\nold\n```\n"
+    )
+    page = tmp_path / "page.md"
+    page.write_text(text)
+
+    assert run_page(page, tmp_path) == {page: text.replace("old", "y: 2\nz: 3"), tmp_path / "plots/a.svg": "drawn\n"}
+
+
+def test_a_failing_command_must_state_its_exit_code(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text("```console\n$ false  # exits with code 1\n```\n")
+    assert run_page(page, tmp_path) == {}
+
+    page.write_text("```console\n$ false\n```\n")
+    with pytest.raises(ExampleError, match="exited with code 1, not 0"):
+        run_page(page, tmp_path)
