@@ -9,6 +9,7 @@ import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from coe.cluster.nodes import living
+from coe.ledger.unwritten import UNWRITTEN
 from coe.storage.files import write_atomically
 
 PART_BYTES = 32 * 2**20
@@ -28,14 +29,17 @@ def fetch_ledger(folder: str, node_type: str | None, target: Path, every_line: b
 
     def news(known: dict[str, tuple[int, int]]) -> dict[str, tuple[bytes, int]]:
         """Name -> new content and its time, up to `PART_BYTES`. Ray sends a local function along, whatever `coe` a node has."""
-        files = {path: path.stat() for path in sorted(Path(folder).expanduser().glob("[!.]*"))}
+        paths = sorted(Path(folder).expanduser().glob("[!.]*"))
+        markers = [path.name for path in paths if path.suffix == UNWRITTEN]  # only their names matter, which change
+        files = {path: path.stat() for path in paths if path.suffix != UNWRITTEN}
         changed = (path for path, facts in files.items() if known.get(path.name) != (facts.st_size, facts.st_mtime_ns))
         offsets = {path: 0 for path in changed if path.name.endswith(REPLACED)}
         lines = {path: known.get(path.name, (0, 0))[0] for path in files if ".jsonl" in path.name}
         if not every_line and sum(files[path].st_size - size for path, size in lines.items()) > MAX_LINES_BYTES:
             summed = tuple({path.name.rpartition("_")[0] for path in files if path.suffix == ".sums"})
             lines = {path: size for path, size in lines.items() if not path.name.startswith(summed)}
-        found, left = {}, PART_BYTES
+        found = dict.fromkeys(markers, (b"", 0))
+        left = PART_BYTES
         for path, offset in (offsets | lines).items():
             if left > 0 and offset < files[path].st_size:
                 with path.open("rb") as file:

@@ -2,6 +2,7 @@
 
 `writing` is an open ledger of one router, `part` one file of it, `lines` the format of a file. `part_reading` reads one file,
 `reading` one or several ledgers, and reports what is missing from them. `node_time` counts the node time of several routers once.
+`unwritten` marks the records that a full disk has no room for.
 
 `summing` adds records up by the hour, `sums_file` keeps these sums beside the lines, and `stored` finds the files of each ledger.
 `retention` says which lines may go. `archive` copies them to a warehouse as Parquet, in a process that `archiving` starts.

@@ -28,6 +28,7 @@ from coe.ledger.lines import INSTANTS, SAMPLED
 from coe.ledger.part import PLAN, SUMS
 from coe.ledger.stored import StoredLedger, files_in, ledgers_of
 from coe.ledger.sums_file import replace_file
+from coe.ledger.unwritten import UNWRITTEN
 from coe.storage.permissions import private_folder
 from coe.types.billing import DAY_S
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
@@ -75,7 +76,8 @@ class Store:
                 os.utime(path, ns=(found.mtime_ns, found.mtime_ns))
 
         private_folder(folder)
-        listed = [found for found in self._system.get_file_info(self._sums) if found.path.endswith((SUMS, PLAN))]
+        endings = (SUMS, PLAN, UNWRITTEN)
+        listed = [found for found in self._system.get_file_info(self._sums) if found.path.endswith(endings)]
         with ThreadPoolExecutor(DOWNLOADS) as pool:
             list(pool.map(fetch, listed))
 
@@ -88,6 +90,10 @@ def archive(folder: Path, place: str) -> None:
     store, lock = Store(place), os.open(folder, os.O_RDONLY)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
+        # Markers come first, because the progress cannot be saved on a full disk.
+        for path in folder.glob(f"*{UNWRITTEN}"):
+            store.put(f"sums/{path.name}", b"")
+
         progress, damaged = Progress(folder, place), []
         for path in (*folder.glob(f"*{PLAN}"), *sorted(folder.glob(f"*{SUMS}"))):
             if not progress.has(path):

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from itertools import chain, pairwise
 from pathlib import Path
 
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, Unavailable
 from coe.ledger.lines import LostRecords
 from coe.ledger.node_time import node_time_once
 from coe.ledger.part import SUMS, is_ledger, ledger_of, part_path
@@ -19,6 +19,7 @@ from coe.ledger.part_reading import PartReader, deleted_by, plan_in
 from coe.ledger.stored import Reading, StoredLedger, files_at, ledgers_of
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position
+from coe.ledger.unwritten import Unwritten, is_disk_full, plan_prefix, read_markers
 from coe.types.records import NodeSpan, Record
 from coe.types.sums import CallSums, LedgerSums, Period, cut, overlap_s, seconds_in, union
 
@@ -28,6 +29,9 @@ HOLES_NAMED = 5
 NO_SUMS = (
     "an hourly aggregate file is missing or damaged and its records are not available, so the report omits their calls."
 )
+NOT_WRITTEN = "could not be written"
+"""Words of every note on records that the disk rejected."""
+DISK_FULL = f"The ledger's disk is full. Any records that {NOT_WRITTEN} are missing, and their number is unknown."
 SMALL_BYTES = 16 * 2**20
 """Lines that a report reads in about a second."""
 FLUSH_S = 1.0
@@ -65,10 +69,12 @@ class LedgerReader:
         """Raises `InvalidInput` where no ledger is of the plan, and for files that do not begin as a ledger does."""
         path = Path(path)
         self._is_alone = path.is_file()
+        self._folder = path.parent if self._is_alone else path
         if not (files := files_at(path)):
+            refuse_if_unwritten(path)
             remedy = "check that the service was started with this folder"
             raise InvalidInput(Problem(str(path), "contains no ledger (*.jsonl)", remedy=remedy))
-        if not (every := ledgers_of(files, path.parent if self._is_alone else path)):
+        if not (every := ledgers_of(files, self._folder)):
             raise InvalidInput(Problem(str(files[0]), "is empty and has no header"))
         plans = sorted({ledger.header.plan_fingerprint for ledger in every})
         if plan_fingerprint in plans:
@@ -222,7 +228,50 @@ class LedgerReader:
             )
         self.torn_lines = sum(own.torn_lines for own in read)
         self.missing_records = sum(own.missing_records for own in read)
-        return notes
+
+        markers = self._relevant_markers()
+        own_plan = plan_prefix(self.plan_fingerprint)
+        self.missing_records += sum(marker.records for marker in markers if marker.plan == own_plan)
+        if open_ones and not markers and is_disk_full(self._folder):
+            notes.append(DISK_FULL)
+        return [*map(_describe_unwritten, markers), *notes]
+
+    def _relevant_markers(self) -> list[Unwritten]:
+        """Return the markers of this plan's ledgers, and those of ledgers without a line, which no report has."""
+        markers = _current_markers(self._folder, self._every)
+        if self._is_alone:
+            return [marker for marker in markers if marker.ledger == self._ledgers[0].name]
+        return [marker for marker in markers if marker.plan == plan_prefix(self.plan_fingerprint) or not marker.line]
+
+
+def unwritten_notes(folder: Path) -> list[str]:
+    """Describe the records that the ledgers in a folder could not write, whatever their plan."""
+    ledgers = ledgers_of(files_at(folder), folder, skips_others=True)
+    return [_describe_unwritten(marker) for marker in _current_markers(folder, ledgers)]
+
+
+def refuse_if_unwritten(folder: Path) -> None:
+    """Raise `Unavailable` if records could not be written, which explains why there is nothing to report."""
+    if notes := unwritten_notes(folder):
+        raise Unavailable(f"{folder}: {' '.join(notes)}")
+
+
+def _current_markers(folder: Path, ledgers: Sequence[StoredLedger]) -> list[Unwritten]:
+    """Return the markers whose ledger has not been written to since."""
+    return [
+        marker
+        for marker in read_markers(folder)
+        if all(ledger.count_lines() <= marker.line for ledger in ledgers if ledger.name == marker.ledger)
+    ]
+
+
+def _describe_unwritten(marker: Unwritten) -> str:
+    answers = f" ({marker.answers:,} answers)" if marker.answers else ""
+    return (
+        f"{marker.ledger}: {marker.records:,} records{answers} since {_time(marker.since_s)} {NOT_WRITTEN}: "
+        f"{marker.reason}. The reported costs and counts are too low. A running service writes its buffered records "
+        "as soon as the disk accepts them, so do not stop it before then."
+    )
 
 
 def _runs(read: Iterable[tuple[StoredLedger, Reading]]) -> list[tuple[float, float, bool]]:
@@ -289,8 +338,8 @@ def _joined(
     parts = reading.parts
     lost = [*reading.lost, *(line for part in parts for line in part.lost)]
     notes = [
-        f"{name}: {line.records:,} records ({_counts(line)}) from {_time(line.start_s)} to {_time(line.end_s)} could not be"
-        f" written: {line.why}."
+        f"{name}: {line.records:,} records ({_counts(line)}) from {_time(line.start_s)} to {_time(line.end_s)} "
+        f"{NOT_WRITTEN}: {line.why}."
         for line in lost
     ]
     missing, found = _between(name, parts, reading.reached, deleted, is_alone=is_alone)

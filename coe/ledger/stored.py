@@ -63,6 +63,17 @@ class StoredLedger:
         """Its last file of sums; None where there is none, or that is damaged."""
         return read_sums(self.sums[max(self.sums)]) if self.sums else None
 
+    def count_lines(self) -> int:
+        """Return the number of records that its files hold, or held before they were deleted."""
+        sums = self.latest_sums()
+        count = 0 if sums is None else sums.reached.records
+
+        for part in self.parts(0 if sums is None else self._first_unsummed(sums.reached)):
+            for _ in part.records(skip=count - part.records_before):
+                pass
+            count = max(count, part.records_before + part.held)
+        return count
+
     def has_every_line(self) -> bool:
         """False where its sums know more than its lines: these are a sample, deleted, or on another machine."""
         if not self.sums:

@@ -2,6 +2,7 @@
 
 A failing disk never stops the service. Records stay in the buffer up to a limit, and any beyond it are dropped. The
 loss is reported in the log, in `LedgerState` (for metrics), and in the ledger itself as soon as it is writable again.
+Until then, a marker beside the ledger tells its readers what is missing (`coe.ledger.unwritten`).
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import contextlib
 import errno
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -25,9 +27,10 @@ from coe.ledger.part import PATTERNS, PLAN, LedgerPart, is_ledger, ledger_of, pa
 from coe.ledger.retention import expired
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position, SumsWriter, replace_file
+from coe.ledger.unwritten import MarkerFile, Unwritten, plan_prefix
 from coe.storage.permissions import close_file, is_shared, private_folder
 from coe.types import LedgerLimits, Plan
-from coe.types.records import Record
+from coe.types.records import Answer, Record
 from coe.types.sums import add_counts
 
 RECORDS_PER_WRITE = 2000
@@ -119,6 +122,14 @@ class Ledger:
         self._sums = SumsWriter(path, self._header_line(1, 0))
         self._rng = np.random.default_rng()
 
+        # What the disk lacks while writes fail.
+        self._plan_fingerprint = plan_fingerprint
+        self._marker = MarkerFile(path.parent)
+        self._failing_since_s: float | None = None
+        self._error_number = errno.EIO
+        self._only_in_memory: Counter[type] = Counter()
+        """Records that sampling left without a line, and that the saved sums do not cover yet."""
+
         # The current file.
         self._part: LedgerPart | None = None
         self._part_started_s = clock()
@@ -187,7 +198,7 @@ class Ledger:
         if self._background_write is not None and not self._background_write.done():
             return
         self._wait_for_background_write()  # It has finished, but may have an exception to raise.
-        if not self._buffer and not self._write_queue:
+        if not (self._buffer or self._write_queue or self._overflow.records or self._only_in_memory):
             return
 
         self._hand_over_buffer()
@@ -210,6 +221,7 @@ class Ledger:
             last_part = self._part
             self._end_part("closed")
             self._save_sums(last_part, is_closed=True)
+            self._update_marker(last_part)
         except (OSError, TimeoutError) as error:
             log.error("%s could not be closed: %s", self._first_path, error)
 
@@ -242,14 +254,39 @@ class Ledger:
         """Write the queued records until none is left or a write fails, and return the number of lines written."""
         written = 0
         try:
-            while self._write_queue:
+            while self._write_queue or self._unreported_losses.records:
                 self._rotate_if_needed()
                 written += self._write_next_group()
         except OSError as error:
             self._record_error(error)
         else:
             self._save_sums(self._part)
+
+        self._update_marker(self._part)
         return written
+
+    def _update_marker(self, part: LedgerPart | None) -> None:
+        """State in the marker how many records are not on the disk, or remove it if all are."""
+        missing = Counter(map(type, self._write_queue)) + self._only_in_memory
+        records = missing.total() + self._unreported_losses.records
+        if not records:
+            self._failing_since_s = None
+            self._marker.remove()
+            return
+
+        if self._failing_since_s is None:
+            self._failing_since_s = self._clock()
+
+        unwritten = Unwritten(
+            ledger=ledger_of(self._first_path),
+            plan=plan_prefix(self._plan_fingerprint),
+            line=self._state.written,
+            since_s=int(self._failing_since_s),
+            records=records,
+            answers=missing[Answer] + self._unreported_losses.counts.get("A", 0),
+            error=errno.errorcode.get(self._error_number, "EIO"),
+        )
+        self._marker.update(unwritten, None if part is None else part.path)
 
     def _write_next_group(self) -> int:
         """Write the oldest records and return the number of lines. If the write fails, they stay in the queue."""
@@ -258,18 +295,23 @@ class Ledger:
             text, lines, tally = self._encode(records)
         except (TypeError, ValueError):
             # A record that cannot be encoded must not hold back the others.
-            text, lines, tally = self._encode(self._drop_invalid(records))
+            records = self._drop_invalid(records)
+            self._write_queue[:RECORDS_PER_WRITE] = records
+            text, lines, tally = self._encode(records)
 
         self._write_text(text)
 
         self._sums.add(tally)
-        del self._write_queue[:RECORDS_PER_WRITE]
-        self._part_records += lines
-        self._state = replace(self._state, written=self._state.written + lines, write_error="")
-        return lines
+        if len(lines) < len(records):
+            self._only_in_memory += Counter(map(type, records)) - Counter(map(type, lines))
 
-    def _encode(self, records: list[Record]) -> tuple[str, int, Tally]:
-        """Return the text to write, its number of lines, and the sums.
+        del self._write_queue[: len(records)]
+        self._part_records += len(lines)
+        self._state = replace(self._state, written=self._state.written + len(lines), write_error="")
+        return len(lines)
+
+    def _encode(self, records: list[Record]) -> tuple[str, list[Record], Tally]:
+        """Return the text to write, the records that have a line in it, and the sums.
 
         With `one_in`, the text holds only a random sample of the records. The sums always cover all of them.
         """
@@ -282,7 +324,7 @@ class Ledger:
             records = [
                 record for record, draw in zip(records, draws, strict=True) if draw == 0 or type(record) not in SAMPLED
             ]
-        return all_encoded(records), len(records), tally
+        return all_encoded(records), records, tally
 
     def _drop_invalid(self, records: list[Record]) -> list[Record]:
         """Return the records that can be encoded and summed. The others, such as those with NaN, count as lost."""
@@ -327,6 +369,8 @@ class Ledger:
             self._sums.save(Position(self._state.parts, part.bytes, self._state.written, is_closed))
         except OSError as error:
             self._record_error(error)
+        else:
+            self._only_in_memory.clear()
 
     def _record_error(self, error: OSError) -> None:
         """Count a failed write. Only the first of consecutive failures is logged."""
@@ -334,6 +378,7 @@ class Ledger:
             max_waiting = self._limits.max_waiting
             log.error("%s cannot be written (%s); buffering up to %d records", self._first_path, error, max_waiting)
 
+        self._error_number = error.errno or errno.EIO
         self._state = replace(self._state, errors=self._state.errors + 1, write_error=error.strerror or str(error))
 
     # --- Rotation and retention ---------------------------------------------------------------------------------------

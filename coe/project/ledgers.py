@@ -4,16 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from coe.errors import Unavailable
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.archive import Store
+from coe.ledger.reading import unwritten_notes
 from coe.ledger.stored import FROM_STORE
 from coe.project.folder import ProjectFolder
 from coe.report.hourly import sampling_notes
 from coe.types.billing import Charge
 from coe.types.records import NodeSpan
 from coe.types.sums import CallSums, Period
+
+
+class GatewayLedger(NamedTuple):
+    """The content of a gateway's ledgers.
+
+    Attributes:
+        charges: The calls by the hour, and the rent.
+        notes: Their gaps and precision.
+        unaccounted: The number of records that are known to be missing.
+    """
+
+    charges: list[CallSums | NodeSpan]
+    notes: tuple[str, ...]
+    unaccounted: int
 
 
 def fetch_from_store(project: ProjectFolder, folder: Path) -> None:
@@ -26,13 +42,15 @@ def fetch_from_store(project: ProjectFolder, folder: Path) -> None:
             raise Unavailable(f"service.ledger.parquet: {place} cannot be read: {error}") from None
 
 
-def gateway_ledger(project: ProjectFolder, folder: Path) -> tuple[list[CallSums | NodeSpan], tuple[str, ...]]:
-    """The calls by the hour and the rent in a gateway's folder of ledgers, and notes on their gaps and precision."""
+def gateway_ledger(project: ProjectFolder, folder: Path) -> GatewayLedger:
+    """Read a gateway's folder of ledgers."""
     fetch_from_store(project, folder)
     readers = [LedgerReader(folder, plan) for plan in sorted(plans_in(folder))]
     charges = [each for reader in readers for each in reader.charges()]
-    notes = dict.fromkeys(note for reader in readers for note in reader.notes)
-    return charges, (*notes, *sampling_notes((each for each in charges if isinstance(each, CallSums)), {}))
+
+    gaps = dict.fromkeys(note for reader in readers for note in reader.notes) or unwritten_notes(folder)
+    precision = sampling_notes((charge for charge in charges if isinstance(charge, CallSums)), {})
+    return GatewayLedger(charges, (*gaps, *precision), sum(reader.unaccounted for reader in readers))
 
 
 def in_period(charges: Sequence[Charge], period: Period) -> tuple[Charge, ...]:

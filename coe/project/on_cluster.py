@@ -16,10 +16,11 @@ from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Unavailable
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
+from coe.ledger.unwritten import UNWRITTEN
 from coe.project.deployed_files import outdated_notice
 from coe.project.running import RunningService, running
 from coe.storage import files
-from coe.storage.permissions import private_folder
+from coe.storage.permissions import private_folder, private_mode
 from coe.types import Plan
 
 if TYPE_CHECKING:
@@ -124,7 +125,11 @@ def _from_this_machine(project: ProjectFolder) -> None:
     known = plans_in(target)
     for path in sorted(Path(remote_ledger(project)).expanduser().glob("[!.]*")):
         copy = target / path.name
-        if not copy.exists() or copy.stat().st_size < path.stat().st_size or _is_newer(path, copy):
+        if path.suffix == UNWRITTEN:  # Only its name matters, and a running router renames it.
+            project.cache.make_folder()
+            private_folder(target)
+            copy.touch(private_mode(target))
+        elif not copy.exists() or copy.stat().st_size < path.stat().st_size or _is_newer(path, copy):
             project.cache.make_folder()
             private_folder(target)
             shutil.copy2(path, copy)

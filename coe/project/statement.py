@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from coe.cost.sources.exports import read_export
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.ledger.reading import NOT_WRITTEN
 from coe.project.kind import ProjectKind
 from coe.types.billing import PROJECT_TAG, Statement, cost_tags, month_period
 
@@ -24,6 +25,8 @@ def statement(kind: ProjectKind, *, month: str | None = None, exports: Sequence[
     paid = read_export(exports, tags, settings.usd_per_currency) if exports else Statement(())
     found = kind.charges(paid.charges, within)
     if not found.charges:
+        if gaps := [note for note in found.notes if NOT_WRITTEN in note]:
+            raise Unavailable(f"{project.folder}: {' '.join(gaps)}")
         rule, remedy = (f"has no charges in {month}", "remove --month") if month else ("has no charges", "run: coe up")
         raise InvalidInput(Problem(str(project.folder), rule, remedy=remedy))
     return Statement(found.charges, tuple(dict.fromkeys((*paid.notes, *found.notes))))

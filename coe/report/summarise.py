@@ -441,11 +441,12 @@ def _promises(plan: Plan, served: ServedQueries, latency: Latency | None, qualit
             observed=unknown if loss is None else observed_in_words(loss),
             kept=None if loss is None else loss.verdict != "contradicted",
         )
+    is_decided = served.failed or (served.requests and not served.unaccounted)
     yield PromiseResult(
         name="answers",
         promised="every query is answered",
-        observed=f"{served.answered:,} of {served.requests:,}",
-        kept=served.failed == 0 if served.requests else None,
+        observed=f"{served.answered:,} of {served.requests:,}" + (" recorded" if served.unaccounted else ""),
+        kept=served.failed == 0 if is_decided else None,
     )
     yield PromiseResult(
         name="ledger",

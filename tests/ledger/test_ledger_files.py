@@ -232,7 +232,7 @@ def test_ledger_opens_on_a_full_disk_but_not_in_a_forbidden_folder(
         ledger.append(answer(1))
         assert ledger.flush() == 0
         assert ledger.state.write_error == "No space left on device"
-    assert list(tmp_path.iterdir()) == [], "a header that was not written leaves no file"
+    assert list(tmp_path.glob("*.jsonl")) == [], "a header that was not written leaves no file"
     assert ledger.flush() == 1
     ledger.close()
     assert read_ledger(tmp_path).records == (answer(1),)

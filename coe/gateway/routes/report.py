@@ -106,6 +106,8 @@ class RoutesReport(FrozenModel):
     """Month -> everything that was charged, also for models without a route and for servers of one's own that were idle."""
     ledger_notes: tuple[str, ...] = ()
     """What the ledger lacks, in words."""
+    unaccounted: int = 0
+    """The number of records that are known to be missing from the ledger."""
 
     @property
     def sentences(self) -> tuple[str, ...]:
@@ -113,9 +115,16 @@ class RoutesReport(FrozenModel):
         month = max((each.month for each in self.months), default="")
         costs = [each.total for each in self.months if each.month == month]
         if not costs:
-            return ("No requests have been answered yet.", *self._in_all, *self.problems)
+            return (*(self._gap_warning or ("No requests have been answered yet.",)), *self._in_all, *self.problems)
         each = [headline([cost], month, cost.name).sentence for cost in costs] if len(costs) > 1 else []
-        return (headline(costs, month).sentence, *each, *self._in_all, *self.problems)
+        return (headline(costs, month).sentence, *self._gap_warning, *each, *self._in_all, *self.problems)
+
+    @property
+    def _gap_warning(self) -> tuple[str, ...]:
+        """A sentence on missing records, if there are any."""
+        if not self.unaccounted:
+            return ()
+        return (f"{self.unaccounted:,} records are missing from the ledger, so these costs may be too low.",)
 
     @property
     def _in_all(self) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ from coe.cost.machines import MODELS_HERE, is_part_of_here
 from coe.errors import InvalidInput, Problem
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
+from coe.ledger.reading import refuse_if_unwritten
 from coe.project.ledgers import fetch_from_store
 from coe.project.on_cluster import LEDGER, PAST, SERVED, collect
 from coe.report.cloud_lines import cloud_lines
@@ -85,6 +86,7 @@ def past_bills(project: ClassifierProject) -> tuple[Report, ...]:
     """
     bills = [_bill(project, plan, is_standalone=False) for plan, _ in served_plans(project)]
     if not bills:
+        refuse_if_unwritten(project.cache.path(LEDGER))
         raise InvalidInput(Problem(str(project.folder), "has not answered any queries yet", remedy="run: coe up"))
     return tuple(sorted(bills, key=lambda bill: bill.window.start_s))
 

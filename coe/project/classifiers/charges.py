@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from coe.ledger import LedgerReader
+from coe.ledger.reading import unwritten_notes
 from coe.project.classifiers import bills
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.scoring.records import charges_of_jobs
 from coe.project.ledgers import in_period
+from coe.project.on_cluster import LEDGER
 from coe.report import formatting
 from coe.report.charges import as_paid, by_period, by_team, periods_of, service_charges
 from coe.report.hourly import BUCKETED, added_up
@@ -36,7 +38,7 @@ def charges_of(project: ClassifierProject, paid: Sequence[Charge], within: Perio
     paid = in_period(by_period(paid, periods), within)
 
     charges: list[Charge] = []
-    notes: list[str] = []
+    notes = unwritten_notes(project.cache.path(LEDGER))  # also of plans that have no records in this period
     for plan, ledger, sums in served:
         notes += _bill_notes(bills.bill_of_sums(project, plan, ledger, sums), paid)
         at_list_prices = _plan_statement(project, plan, ledger, sums, periods)

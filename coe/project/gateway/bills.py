@@ -40,8 +40,9 @@ def report(project: ProjectFolder) -> RoutesReport:
         raise Unavailable(
             f"no gateway has written to {folder}; run `coe up` here, or run this command on the gateway's node"
         )
-    charges, notes = gateway_ledger(project, folder / "ledger")
+    charges, notes, unaccounted = gateway_ledger(project, folder / "ledger")
     found = routes_report(states, charges, hosted_prices(project.file.models))
+    found = found.model_copy(update={"unaccounted": unaccounted})
     if project.file.service.redis is None or project.file.service.ledger.parquet is not None:
         return found.model_copy(update={"ledger_notes": notes})
     return found.model_copy(update={"ledger_notes": (ON_OTHER_MACHINES, *notes), "ledger_usd": {}})
@@ -55,7 +56,7 @@ def in_words(found: RoutesReport) -> str:
 def charges_of(project: ProjectFolder, paid: Sequence[Charge], within: Period) -> Statement:
     """The charges in a period. paid: the cloud's own charges, which replace list prices."""
     folder, settings = project.cache.path(STATE), project.file.service
-    ledger, notes = gateway_ledger(project, folder / "ledger")
+    ledger, notes, _ = gateway_ledger(project, folder / "ledger")
     entries = {name: entry for name, entry in project.file.models.items() if isinstance(entry, dict)}
     providers = {name: _host(entry.get("at") or OPENAI) for name, entry in entries.items() if "openai" in entry}
     charges = list(gateway_charges(list(retention.states_in(folder).values()), ledger, providers))
