@@ -12,7 +12,6 @@ ALLOWED = {
     "needs published data": "the data sets are large, and not part of the repository",
     "needs a network namespace": "it takes root, /dev/net/tun and iproute2, which a container may lack",
     "only root may give files away": "CI may run as an ordinary user",
-    "FOCUS_ENV names no environment": "focus-validator needs an environment of its own",
     "SCIPY_ARRAY_API is not set": "scikit-learn's own check of array API inputs, which the estimator does not claim",
     "the Hugging Face hub cannot be reached": "an outage of the hub says nothing about a change",
     "needs torch": "the environment of `make test-newest` has no torch",

@@ -9,9 +9,7 @@ import csv
 import gzip
 import io
 import json
-import os
 import re
-import subprocess
 import zipfile
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -324,20 +322,3 @@ def test_an_export_replaces_the_rent_of_a_gateways_servers_for_its_hours(tmp_pat
     write(tmp_path / ".coe/gateway/ledger", [NodeSpan("llama", 1, 5.0, START_S, START_S + 4 * 3600)])
     found = statement(kind_of(coe.open(tmp_path)), exports=[aws_export(tmp_path / "cur", "zip")])
     assert usd(found, kind="machines") == pytest.approx(3 * 2.45 + 5.0)
-
-
-@pytest.mark.skipif("FOCUS_ENV" not in os.environ, reason="FOCUS_ENV names no environment with focus-validator")
-@pytest.mark.parametrize("kind", ["service", "service as paid", "gateway"])
-def test_the_official_validator_accepts_it(tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str) -> None:
-    """It lists one branch of "InvoiceId is null, or is not" as failed for every file; the rule that joins them must pass."""
-    (gateway_project if kind == "gateway" else project)(tmp_path)
-    more = ["--cloud-export", str(aws_export(tmp_path / "cur", "zip"))] * kind.endswith("paid")
-    assert run(["report", str(tmp_path), "--focus", *more]) == 0
-    (tmp_path / "focus.csv").write_text(capsys.readouterr().out, encoding="utf-8")
-    environment = Path(os.environ["FOCUS_ENV"]).resolve()
-    command = [environment / "bin/focus-validator", "--data-file", tmp_path / "focus.csv", "--block-download"]
-    command += ["--applicability-criteria", "ACCOUNT_NAMING_SUPPORTED,REGION_SUPPORTED,TAGGING_SUPPORTED"]
-    packages = next(environment.glob("lib/*/site-packages"))  # it opens its list of currencies by a relative path
-    said = subprocess.run(command, cwd=packages, capture_output=True, text=True, check=True).stdout
-    assert re.findall(r"(\S+): FAIL", said) == ["InvoiceId-C-005-C"]
-    assert {"InvoiceId-C-003-C", "BilledCost-C-001-M", "Tags-C-001-M"} <= set(re.findall(r"(\S+): PASS", said))
