@@ -41,7 +41,7 @@ def test_the_demo_prints_one_screen_and_keeps_its_promises(demo: subprocess.Comp
     """Of accuracy always; of latency where the other tests leave the machine time for it, else the screen says so."""
     text = " ".join(demo.stdout.split())
     if demo.returncode == MISSED:
-        assert re.search(r"Not met: latency: promised [^;]*\. With a GPU for each", text), text
+        assert re.search(r"Not met: latency: target [^;]*\. With a GPU for each", text), text
     else:
         assert demo.returncode == 0, demo.stderr[-4000:] + demo.stdout[-2000:]
         assert "All requirements were met." in text

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -65,12 +66,24 @@ class Case:
         wait_until(lambda: not self.route.is_busy)
 
 
-def wait_until(is_true: Callable[[], object], within_s: float = 10.0) -> None:
-    """Wait for something that happens soon."""
+def wait_until(is_true: Callable[[], object], within_s: float = 60.0) -> None:
+    """Wait for a condition. The limit only ends a test that hangs."""
     deadline_s = time.monotonic() + within_s
     while not is_true():
         assert time.monotonic() < deadline_s, "it did not happen"
         time.sleep(0.005)
+
+
+def abandon_request(url: str, body: Mapping[str, Any], once: Callable[[], object], key: str = "sk-client") -> None:
+    """Send a chat request, and disconnect without reading the reply as soon as `once` returns true."""
+    content = json.dumps(body).encode()
+    head = (
+        f"POST /v1/chat/completions HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {key}\r\n"
+        f"content-type: application/json\r\ncontent-length: {len(content)}\r\n\r\n"
+    )
+    with socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2]))) as connection:
+        connection.sendall(head.encode() + content)
+        wait_until(once)
 
 
 def config(address: str, folder: Path | None = None, **route: Any) -> dict[str, Any]:

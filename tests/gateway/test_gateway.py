@@ -35,6 +35,7 @@ from tests.gateway.gateway_case import (
     DEAR_USD,
     SUM,
     Case,
+    abandon_request,
     behind,
     config,
     ledger,
@@ -470,8 +471,8 @@ def test_requests_without_a_complete_reply_are_billed(case: Case, saves: bool, h
     before = sum(month.usd for month in case.route.state.bill.months.values())
     if has_gone:
         case.provider.pauses_s = {"gpt-4o": 10.0}
-        with pytest.raises(openai.APITimeoutError):
-            case.client.with_options(timeout=0.5).chat.completions.create(**SUM)
+        calls_before = case.provider.models().count("gpt-4o")
+        abandon_request(case.url, SUM, once=lambda: case.provider.models().count("gpt-4o") > calls_before)
     else:
         case.provider.faults = ["ok", "ok", "cut stream"] if saves else ["cut stream"]
         with pytest.raises(openai.APIConnectionError):

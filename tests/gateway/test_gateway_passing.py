@@ -20,7 +20,7 @@ from coe.gateway.gateway import Gateway
 from coe.types import Access
 from coe.types.records import BatchRun
 from coe.web.serve_bypass import ServeBypass
-from tests.gateway.gateway_case import Case, config, ledger, served, wait_until
+from tests.gateway.gateway_case import Case, abandon_request, config, ledger, served, wait_until
 from tests.gateway.provider_case import Provider
 from tests.gateway.provider_case import running as running_app
 
@@ -230,8 +230,7 @@ def test_broken_stream_breaks_for_the_client(case: Case) -> None:
 
 def test_client_disconnect_cancels_the_provider_call(case: Case) -> None:
     case.provider.pauses_s = {"gpt-4o": 10.0}
-    with pytest.raises(openai.APITimeoutError):
-        case.client.with_options(timeout=0.2).chat.completions.create(**ASK)
+    abandon_request(case.url, ASK, once=case.provider.models)
     wait_until(case.calls)
     assert [call["status"] for call in case.calls()] == ["cancelled"]
 

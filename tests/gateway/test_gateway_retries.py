@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
-import time
+import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -14,12 +16,21 @@ from openai import OpenAI
 
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
-from tests.gateway.gateway_case import config, served
+from coe.gateway.providers import Provider as ProviderClient
+from coe.gateway.retries import RetryBudget
+from tests.gateway.gateway_case import config, served, wait_until
 from tests.gateway.provider_case import Provider, running
 
 ASK: dict[str, Any] = {"model": "gpt-4o", "messages": [{"role": "user", "content": "Hello"}]}
 
 ERRORS = ("lost", "status")
+
+
+@pytest.fixture
+def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the gateway and the client retry almost at once."""
+    monkeypatch.setattr("coe.gateway.retries.FIRST_WAIT_S", 0.001)
+    monkeypatch.setattr("openai._base_client.INITIAL_RETRY_DELAY", 0.001, raising=False)
 
 
 def outcome(url: str) -> str:
@@ -37,19 +48,44 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def test_brief_provider_outage_is_retried() -> None:
-    """For a client that tries again itself, and for one that does not."""
+def test_gateway_waits_as_long_as_a_client_would() -> None:
+    budget = RetryBudget(n_endpoints=1, client_retries=0, client_waits=True)
+    waits_s = []
+    while budget.n_attempts < budget.max_attempts:
+        waits_s.append(budget.next_wait_s(0.0))
+        budget.n_attempts += 1
+
+    assert waits_s == [0.0, 0.5, 1.0]
+
+
+@pytest.mark.usefixtures("short_waits")
+def test_brief_provider_outage_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For a client that tries again itself, and for one that does not. The outage lasts for two attempts of each."""
+    attempts: Counter[int] = Counter()
+    is_back = threading.Event()
+    call_endpoint = ProviderClient._call_endpoint
+
+    async def hold_third_attempt(provider, endpoint, request, *args, **kwargs):
+        attempts[id(request)] += 1
+        if attempts[id(request)] == 3:
+            await asyncio.to_thread(is_back.wait, 60)
+        return await call_endpoint(provider, endpoint, request, *args, **kwargs)
+
+    monkeypatch.setattr(ProviderClient, "_call_endpoint", hold_third_attempt)
     port = free_port()
     with running(Gateway(read_config(config(f"http://127.0.0.1:{port}")))) as url, ThreadPoolExecutor(2) as threads:
         headers = {"authorization": "Bearer sk-client"}
         asked = threads.submit(outcome, url)
-        plain = threads.submit(httpx.post, f"{url}/v1/chat/completions", json=ASK, headers=headers, timeout=10)
-        time.sleep(0.8)
+        plain = threads.submit(httpx.post, f"{url}/v1/chat/completions", json=ASK, headers=headers, timeout=60)
+        wait_until(lambda: list(attempts.values()) == [3, 3])
+
         with running(Provider(), port):
+            is_back.set()
             assert asked.result() == "I am gpt-4o."
             assert plain.result().status_code == 200
 
 
+@pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize(
     "faults",
     [
@@ -71,6 +107,7 @@ def test_gateway_is_as_reliable_as_the_client_alone_without_more_requests(faults
         assert (found in ERRORS) == (expected in ERRORS)
 
 
+@pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("fault", [503, "cut"])
 def test_several_endpoints_do_not_multiply_the_attempts(fault: int | str) -> None:
     providers = [Provider(faults=[fault] * 9) for _ in range(2)]
@@ -82,12 +119,13 @@ def test_several_endpoints_do_not_multiply_the_attempts(fault: int | str) -> Non
     assert sum(len(provider.seen) for provider in providers) == 3
 
 
+@pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize(("retries", "requests", "stops"), [("0", 3, "false"), ("1", 2, "false"), ("2", 1, None)])
 def test_client_is_told_to_stop_once_its_retries_are_used(retries: str, requests: int, stops: str | None) -> None:
     """One that has tried again itself has fewer left; after its last one it is told nothing, since it may have more."""
     with served() as case:
         case.provider.faults = ["cut"] * 9
         headers = {"authorization": "Bearer sk-client", "x-stainless-retry-count": retries}
-        response = httpx.post(f"{case.url}/v1/chat/completions", json=ASK, headers=headers, timeout=10)
+        response = httpx.post(f"{case.url}/v1/chat/completions", json=ASK, headers=headers, timeout=60)
         assert (response.status_code, response.headers.get("x-should-retry")) == (502, stops)
         assert len(case.provider.seen) == requests

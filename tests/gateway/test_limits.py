@@ -16,7 +16,7 @@ from tritonclient.utils import InferenceServerException
 from coe.gateway.replication.spending import SharedSpending
 from coe.types import Access
 from coe.web.limits import CLIENTS_KEPT, ClientLimits, OverLimit
-from tests.gateway.gateway_case import DEAR_USD, SUM, wait_until
+from tests.gateway.gateway_case import DEAR_USD, SUM, abandon_request, wait_until
 from tests.gateway.tenants_case import STRANGERS, tenants
 from tests.serving import test_grpc, web_case
 from tests.serving.web_case import NAME, item, items
@@ -55,15 +55,10 @@ def test_a_team_spends_no_more_than_its_dollars_a_day(tmp_path: Path) -> None:
 def test_a_client_that_leaves_before_the_end_pays_all_the_same(tmp_path: Path) -> None:
     """The cost of a stream that was broken off is unknown, and must not be a way around the limit."""
     with tenants(tmp_path, usd_per_day=0.01) as case:
-        case.hosted.pauses_s["gpt-4o"] = 1.8  # the gateway looks after its clients once a second
-        statuses = []
-        for _ in range(3):
-            try:
-                statuses.append(case.ask(case.tokens["anna"], timeout=0.2).status_code)
-            except httpx.TimeoutException:
-                statuses.append(0)
-            case.settle()
-        assert statuses == [0, 429, 429]
+        case.hosted.pauses_s["gpt-4o"] = 10.0
+        abandon_request(case.url, SUM, once=case.hosted.models, key=case.tokens["anna"])
+        case.settle()
+        assert [case.ask(case.tokens["anna"]).status_code for _ in range(2)] == [429, 429]
 
 
 def test_a_clients_own_key_is_its_own_money(tmp_path: Path) -> None:

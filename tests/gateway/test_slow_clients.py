@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import select
 import socket
 import time
 from collections.abc import Iterator
@@ -31,9 +32,8 @@ def connected(case: Case, head: str, body: bytes = b"") -> socket.socket:
 def test_a_body_that_comes_byte_by_byte_is_refused(case: Case, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coe.gateway.exchange.BODY_S", 0.5)
     with connected(case, f"/v1/files HTTP/1.1\r\ncontent-type: {kind}\r\ncontent-length: 1000000") as link:
-        for _ in range(4):
+        while not select.select([link], [], [], 0.05)[0]:
             link.sendall(b" ")
-            time.sleep(0.1)
         told = b""
         while b"}" not in told:
             told += link.recv(10_000)
@@ -43,7 +43,7 @@ def test_a_body_that_comes_byte_by_byte_is_refused(case: Case, kind: str, monkey
 
 def test_a_large_body_has_more_time(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coe.gateway.exchange.BODY_S", 0.2)
-    monkeypatch.setattr("coe.gateway.exchange.SLOWEST_BYTES_PER_S", 1_000)
+    monkeypatch.setattr("coe.gateway.exchange.SLOWEST_BYTES_PER_S", 50)
     body = json.dumps({**SUM, "user": "x" * 9_000}).encode()
     head = f"/v1/chat/completions HTTP/1.1\r\nconnection: close\r\ncontent-length: {len(body)}"
     with connected(case, head, body[:5_000]) as link:

@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
@@ -61,20 +60,52 @@ def test_nothing_survives_a_killed_supervisor(tmp_path: Path) -> None:
     wait_until(lambda: all(map(is_gone, processes)), 30)
 
 
-def test_only_a_server_without_progress_is_given_up(tmp_path: Path) -> None:
+class ManualClock:
+    """A stand-in for the `time` module, which stands still between the test's steps."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.readings = 0
+
+    def monotonic(self) -> float:
+        self.readings += 1
+        return self.now_s
+
+    def advance(self, seconds: float) -> None:
+        """Move forward, and wait until the supervisor has acted on the new time."""
+        self.now_s += seconds
+        target = self.readings + 3
+        wait_until(lambda: self.readings >= target)
+
+
+def wait_for_new_output(running: Supervisor) -> None:
+    before = running.status.detail
+    wait_until(lambda: running.status.detail != before)
+
+
+def test_only_a_server_without_progress_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = ManualClock()
+    monkeypatch.setattr(server, "time", clock)
     (tmp_path / "downloading").touch()
-    with Supervisor(spec(stall_s=1.5), tmp_path) as running:
-        time.sleep(2)
+    with Supervisor(spec(stall_s=120), tmp_path) as running:
         wait_until(lambda: str(running.status).startswith("m on here: starting, weights 1"))
+        for _ in range(8):
+            wait_for_new_output(running)
+            clock.advance(30)
         (tmp_path / "downloading").unlink()
         running.wait_until_ready()
+
         for name in ("busy", "hang"):
             (tmp_path / f"{name}-{running.status.pid}").touch()
-        time.sleep(2)
+        for _ in range(12):
+            clock.advance(20)
         assert running.status.restarts == 0, "it responds to nothing, but its tokens progress"
+
         (tmp_path / f"busy-{running.status.pid}").unlink()
-        wait_until(lambda: is_replaced(running), 30)
-        assert "no token for 1.5 s" in running.status.last_failure
+        for _ in range(4):  # The first step still sees a change of the counter.
+            clock.advance(50)
+        wait_until(lambda: is_replaced(running))
+        assert "no token for 120 s" in running.status.last_failure
 
 
 def dying(text: str) -> str:

@@ -111,7 +111,7 @@ def test_a_process_that_outlives_its_leader_is_found_by_its_mark(tmp_path: Path)
         _write_state(tmp_path, "mark-of-a-test")
         assert local_cluster.current(tmp_path) is None
         assert local_cluster.down(tmp_path) == 0
-        assert orphan.wait(5) == -signal.SIGKILL
+        assert orphan.wait(60) == -signal.SIGKILL
     finally:
         orphan.kill()
 

@@ -39,8 +39,8 @@ def test_a_model_that_wants_to_exit_fails_one_batch_and_answers_the_next() -> No
         for ask, error in ((server.predict, RuntimeError), (router.predict, MemberError)):
             for item, told in ((0, "had enough"), (1, "StopIteration")):
                 with pytest.raises(error, match=told):
-                    await asyncio.wait_for(ask(np.full((1, 1), item)), 5)
-            assert (await asyncio.wait_for(ask(np.full((1, 1), 2)), 5)).probs == 2
+                    await asyncio.wait_for(ask(np.full((1, 1), item)), 60)
+            assert (await asyncio.wait_for(ask(np.full((1, 1), 2)), 60)).probs == 2
         router.close()
         await server.close()
 

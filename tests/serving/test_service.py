@@ -145,7 +145,7 @@ def settled(live: Live, answers: int, timeout_s: float = 10.0) -> tuple[Record, 
 
 def test_early_answers_are_audited_beside_everything_else(live: Live, bench: Bench) -> None:
     """The last tier's answer to each is the one in the table, and page, metrics and ledger agree."""
-    deadline = time.monotonic() + 15
+    deadline = time.monotonic() + 120
     seen = None
     while time.monotonic() < deadline and (seen is None or seen.observed < 20):
         seen = LiveView.model_validate(httpx.get(f"{live.url}/live.json").json()).audits

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from socket import AF_INET, SHUT_RDWR, socket
 from threading import Event
@@ -33,6 +31,8 @@ from coe.types import Placement
 from tests.core_case import placement
 
 HERE = "127.0.0.1"
+TIMEOUT_S = 60.0
+"""Ends a test that hangs."""
 BATCH = np.arange(6, dtype=np.float32).reshape(3, 2)
 
 
@@ -45,8 +45,17 @@ def _loop(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _short_close_grace(monkeypatch: pytest.MonkeyPatch) -> None:
+def _timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coe.serving.replica_server.CLOSE_GRACE_S", 0.2)
+    monkeypatch.setattr("coe.serving.replica_server.SEND_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr("coe.serving.transport.CONNECT_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr("coe.serving.wire.HANDSHAKE_S", 10 * TIMEOUT_S)
+
+
+async def wait_until(is_true: Callable[[], object]) -> None:
+    async with asyncio.timeout(TIMEOUT_S):
+        while not is_true():
+            await asyncio.sleep(0.002)
 
 
 def doubled(batch: np.ndarray) -> MemberReply:
@@ -179,7 +188,7 @@ def test_incomplete_reply_raises_instead_of_hanging(monkeypatch: pytest.MonkeyPa
 
     async def asked(_port: ReplicaServer, line: ReplicaConnection) -> None:
         with pytest.raises(wire.Malformed, match="without ahead"):
-            await asyncio.wait_for(line.predict(BATCH), 5.0)
+            await asyncio.wait_for(line.predict(BATCH), TIMEOUT_S)
 
     def send_message(router: RouterSocket, head: dict[str, Any], array: np.ndarray | None = None) -> None:
         router._write(sent({key: value for key, value in head.items() if key != "ahead"}, array))
@@ -215,6 +224,7 @@ def test_handshake_hides_the_key_and_cannot_be_replayed() -> None:
     async def asked(port: ReplicaServer, _line: ReplicaConnection) -> None:
         there = await port.address(HERE)
         recorded: dict[str, bytes] = {"router": b"", "replica": b""}
+        is_recorded = asyncio.Event()
 
         async def tap(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             onward = await asyncio.open_connection(there.host, there.port)
@@ -226,12 +236,13 @@ def test_handshake_hides_the_key_and_cannot_be_replayed() -> None:
                 to.close()
 
             await asyncio.gather(copy("router", reader, onward[1]), copy("replica", onward[0], writer))
+            is_recorded.set()
 
         between = await asyncio.start_server(tap, HERE, 0)
         line = ReplicaConnection(replace(there, port=between.sockets[0].getsockname()[1]))
         await line.predict(BATCH)
         line.close()
-        await asyncio.sleep(0.02)
+        await wait_until(is_recorded.is_set)
         between.close()
         assert there.key not in recorded["router"] + recorded["replica"]
 
@@ -262,22 +273,27 @@ def test_other_process_on_a_stopped_replicas_port_is_rejected() -> None:
     with_a_port(doubled, asked)
 
 
-def test_silent_peers_are_dropped_without_blocking_routers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_peers_do_not_block_routers() -> None:
     async def asked(port: ReplicaServer, line: ReplicaConnection) -> None:
         there = await port.address(HERE)
         silent = [await asyncio.open_connection(there.host, there.port) for _ in range(MAX_HANDSHAKES + 40)]
-        assert (await asyncio.wait_for(line.predict(BATCH), 1.0)).busy_s == 0.25
+        assert (await asyncio.wait_for(line.predict(BATCH), TIMEOUT_S)).busy_s == 0.25
         assert len(port._in_handshake) <= MAX_HANDSHAKES
-        ended = [asyncio.ensure_future(reader.read()) for reader, _ in silent]
-        done, pending = await asyncio.wait(ended, timeout=5.0)
-        assert not pending
-        for one in done:
-            one.exception()
         for _, writer in silent:
             writer.close()
 
-    monkeypatch.setattr("coe.serving.wire.HANDSHAKE_S", 0.5)
     with_a_port(doubled, asked)
+
+
+def test_silent_peer_is_dropped_at_the_handshakes_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(server: ReplicaServer, _connection: ReplicaConnection) -> None:
+        address = await server.address(HERE)
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+        await wait_until(lambda: reader.at_eof() or reader.exception())
+        writer.close()
+
+    monkeypatch.setattr("coe.serving.wire.HANDSHAKE_S", 0.02)
+    with_a_port(doubled, scenario)
 
 
 def test_oversized_message_is_rejected_by_its_header() -> None:
@@ -319,69 +335,91 @@ def test_closing_server_waits_for_a_router_that_has_not_noticed(monkeypatch: pyt
     with_a_port(doubled, scenario)
 
 
+class HeldModel:
+    """A model that, after `hold`, finishes no batch until `release`."""
+
+    def __init__(self) -> None:
+        self._has_started = Event()
+        self._may_finish = Event()
+        self._may_finish.set()
+
+    def __call__(self, batch: np.ndarray) -> MemberReply:
+        self._has_started.set()
+        self._may_finish.wait(TIMEOUT_S)
+        return MemberReply(2 * batch, 1000.0)
+
+    async def hold(self, connection: ReplicaConnection) -> asyncio.Future[MemberReply]:
+        """Send a batch, and return its future once the model is running it."""
+        self._has_started.clear()
+        self._may_finish.clear()
+        reply = connection.predict(BATCH)
+        await wait_until(self._has_started.is_set)
+        return reply
+
+    def release(self) -> None:
+        self._may_finish.set()
+
+
+async def open_two_sockets(connection: ReplicaConnection) -> None:
+    """After this, two calls are sent at once, without waiting for a handshake."""
+    await asyncio.gather(connection.predict(BATCH), connection.predict(BATCH))
+
+
 def test_closing_server_finishes_queued_batches_and_rejects_new_ones() -> None:
-    go_on = Event()
+    model = HeldModel()
 
-    def answer(batch: np.ndarray) -> MemberReply:
-        go_on.wait(10)
-        return doubled(batch)
+    async def scenario(server: ReplicaServer, connection: ReplicaConnection) -> None:
+        await open_two_sockets(connection)
+        before = await model.hold(connection)
+        closing = asyncio.ensure_future(server.close())
+        await wait_until(lambda: server._model.is_closing)
 
-    async def asked(port: ReplicaServer, line: ReplicaConnection) -> None:
-        before = asyncio.ensure_future(line.predict(BATCH))
-        await asyncio.sleep(0.02)
-        closing = asyncio.ensure_future(port.close())
-        await asyncio.sleep(0.02)
-        after = asyncio.ensure_future(line.predict(BATCH))
-        await asyncio.sleep(0.02)
-        go_on.set()
+        after = connection.predict(BATCH)
+        model.release()
         with pytest.raises(ReplicaClosing):
             await after
-        assert (await before).busy_s == 0.25
-        await closing
-        await asyncio.sleep(0.02)
-        with pytest.raises(ReplicaClosing):
-            await line.predict(BATCH)
+        assert (await before).busy_s == 1000.0
 
-    with_a_port(answer, asked)
+        await closing
+        await wait_until(lambda: all(end.transport.is_closing() for end in connection._idle_sockets))
+        with pytest.raises(ReplicaClosing):
+            await connection.predict(BATCH)
+
+    with_a_port(model, scenario)
 
 
 def test_reply_to_a_canceled_call_does_not_reach_the_next_call() -> None:
-    def answer(batch: np.ndarray) -> MemberReply:
-        time.sleep(float(batch[0, 0]))
-        return doubled(batch)
+    model = HeldModel()
 
-    async def asked(_port: ReplicaServer, line: ReplicaConnection) -> None:
-        with suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(line.predict(np.full((1, 1), 0.05)), 0.01)
-        assert (await line.predict(np.full((1, 1), 0.06))).probs[0, 0] == 0.12
+    async def scenario(_server: ReplicaServer, connection: ReplicaConnection) -> None:
+        canceled = await model.hold(connection)
+        canceled.cancel()
 
-    with_a_port(answer, asked)
+        following = connection.predict(np.full((1, 1), 3.0))
+        model.release()
+        assert (await following).probs.tolist() == [[6.0]]
+
+    with_a_port(model, scenario)
 
 
 def test_connection_counts_other_routers_batches_until_they_should_be_done() -> None:
-    go_on = Event()
+    model = HeldModel()
 
-    def answer(batch: np.ndarray) -> MemberReply:
-        go_on.wait(10)
-        return MemberReply(batch, 10.0)
+    async def scenario(server: ReplicaServer, connection: ReplicaConnection) -> None:
+        other = ReplicaConnection(await server.address(HERE))
+        await open_two_sockets(other)
 
-    async def asked(port: ReplicaServer, line: ReplicaConnection) -> None:
-        other = ReplicaConnection(await port.address(HERE))
-        go_on.set()
-        await asyncio.gather(*(other.predict(BATCH) for _ in range(2)))  # both connections are there
-        go_on.clear()
-        ours = asyncio.ensure_future(line.predict(BATCH))
-        await asyncio.sleep(0.05)
-        theirs = [asyncio.ensure_future(other.predict(BATCH)) for _ in range(2)]
-        await asyncio.sleep(0.05)
-        go_on.set()
+        ours = await model.hold(connection)
+        theirs = [other.predict(BATCH) for _ in range(2)]
+        model.release()
         await ours
+
         now_s = asyncio.get_running_loop().time()
-        assert [line.ahead(now_s), line.ahead(now_s + 19), line.ahead(now_s + 21)] == [2, 2, 0]
+        assert [connection.ahead(now_s + seconds) for seconds in (0, 1900, 2100)] == [2, 2, 0]
         await asyncio.gather(*theirs)
         other.close()
 
-    with_a_port(answer, asked)
+    with_a_port(model, scenario)
 
 
 # --- Which replica is asked ---
@@ -397,6 +435,7 @@ class World:
         self.ports = {name: self._port(name) for name in replicas}
         self.asked: list[str] = []
         self.has_controller = True
+        self.polls = 0
         self.out_of_reach: set[str] = set()
         self.silent: set[str] = set()
         self.told: list[str] = []
@@ -425,18 +464,20 @@ class World:
                 key.fileobj.shutdown(SHUT_RDWR)
 
     async def settled(self) -> None:
-        """Wait until the router has looked at the replicas some times."""
-        await asyncio.sleep(0.1)
+        """Wait until the router has polled the replicas and updated its connections."""
+        target = self.polls + 2  # The second poll begins after the router has acted on the first.
+        await wait_until(lambda: self.polls >= target)
 
     def _port(self, name: str) -> ReplicaServer:
         def answer(batch: np.ndarray) -> MemberReply:
             self.asked.append(name)
-            self.slow.wait(10)
+            self.slow.wait(TIMEOUT_S)
             return MemberReply(batch, 0.0, name)
 
         return ReplicaServer(name, HERE, lambda: answer)
 
     def _running(self) -> Mapping[str, Collection[str]]:
+        self.polls += 1
         if not self.has_controller:
             raise ConnectionError("the controller restarts")
         return {NAME: [*self.ports, *self.silent], "another": ["x"]}
@@ -484,7 +525,7 @@ def test_replica_with_the_shorter_queue_is_preferred() -> None:
         await world.settled()
         world.slow.clear()
         calls = [asyncio.ensure_future(world.lines.call(MEMBER, BATCH)) for _ in range(4)]
-        await asyncio.sleep(0.05)
+        await wait_until(lambda: len(world.asked) == 2)
         world.slow.set()
         await asyncio.gather(*calls)
         assert sorted(world.asked) == ["a", "a", "b", "b"]
@@ -498,9 +539,7 @@ def test_only_overflow_calls_use_serve_if_a_replica_is_unreachable(
     async def seen(world: World) -> None:
         world.out_of_reach.add("b")
         await world.settled()
-        async with asyncio.timeout(20):  # a busy machine needs longer to connect
-            while not world.lines._balancers[NAME] or "cannot be reached" not in caplog.text:
-                await asyncio.sleep(0.01)
+        await wait_until(lambda: world.lines._unreachable[NAME])
         assert await world.ask(2) == ["a", "a"]
         await asyncio.gather(*[world.lines.call(MEMBER, BATCH) for _ in range(4)])
         assert world.lines.calls == {"direct": 4, "serve": 2}
@@ -512,11 +551,9 @@ def test_only_overflow_calls_use_serve_if_a_replica_is_unreachable(
 def test_silent_replica_is_isolated_and_only_new_addresses_are_fetched() -> None:
     async def seen(world: World) -> None:
         world.silent.add("lost")
-        for count, name in enumerate("ab", start=1):
+        for name in "ab":
             world.start(name)
-            async with asyncio.timeout(20):
-                while len(world.lines._balancers[NAME]) < count:
-                    await asyncio.sleep(0.01)
+            await world.settled()
         await asyncio.gather(*[world.lines.call(MEMBER, BATCH) for _ in range(8)])
         assert world.lines.calls == {"direct": 8, "serve": 0}
         assert [name for name in world.told if name != "lost"] == ["a", "b"]
@@ -529,7 +566,7 @@ def test_replica_failure_fails_only_its_in_flight_calls() -> None:
         await world.settled()
         world.slow.clear()
         calls = [asyncio.ensure_future(world.lines.call(MEMBER, BATCH)) for _ in range(2)]
-        await asyncio.sleep(0.02)
+        await wait_until(lambda: len(world.asked) == 2)
         world.cut_off("a")
         world.slow.set()
         said = await asyncio.gather(*calls, return_exceptions=True)

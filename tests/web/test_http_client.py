@@ -37,9 +37,9 @@ def test_connection_is_not_reused_after_a_partial_upload(length: tuple[tuple[byt
     async def ask_twice() -> list[int]:
         server = await asyncio.start_server(refuse_at_once, "127.0.0.1", 0)
         pool = HttpConnectionPool(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
-        upload = await pool.request(b"POST", b"/v1/files", length, half_a_file(), timeout_s=2)
+        upload = await pool.request(b"POST", b"/v1/files", length, half_a_file(), timeout_s=60)
         await upload.read()
-        other = await pool.request(b"GET", b"/v1/models", (), timeout_s=2)
+        other = await pool.request(b"GET", b"/v1/models", (), timeout_s=60)
         pool.close()
         server.close()
         return [upload.status, other.status]

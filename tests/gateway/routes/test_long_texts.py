@@ -62,9 +62,9 @@ def read_one_of_four(text: str) -> object:
 
 def seconds(read: Callable[[str], object], text: str) -> float:
     """Processor time of one reading."""
-    began_s = time.process_time()
+    began_s = time.thread_time()
     read(text)
-    return time.process_time() - began_s
+    return time.thread_time() - began_s
 
 
 @pytest.mark.parametrize("read", [read_prompt, read_quantity, read_one_of_four])
