@@ -6,6 +6,7 @@ the files and options that the guide of 0.1.0 named. New work begins with a `coe
 
 from __future__ import annotations
 
+import math
 import os
 import shlex
 from pathlib import Path
@@ -13,8 +14,9 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from coe.cli.console import Out, place, say, steps, today, with_common_flags, wrote
+from coe.cli.console import Out, place, refuse_together, say, steps, today, with_common_flags, wrote
 from coe.errors import GateExceeded, InvalidInput, Problem
+from coe.project.traces import Unit
 from coe.storage import files
 from coe.types import (
     Access,
@@ -23,6 +25,7 @@ from coe.types import (
     Claim,
     Costs,
     Fleet,
+    FloatArray,
     Front,
     LedgerLimits,
     Plan,
@@ -88,6 +91,7 @@ def profile(
     from coe.deploy.local_cluster import current
     from coe.deploy.profile import profile_members
 
+    sizes = _parse_batch_sizes(batch_sizes)
     if address is None and (cluster := current()) is not None:
         address = cluster.address
     if address is None:
@@ -99,7 +103,7 @@ def profile(
         pool.resolve().parent,
         files.read_prices(prices),
         address,
-        batch_sizes=sorted({int(size) for size in batch_sizes.split(",")}),
+        batch_sizes=sizes,
         min_runs=min_runs,
         max_s=max_seconds,
         today=today(),
@@ -107,6 +111,14 @@ def profile(
     )
     files.write(out, found, f"Measured on {today()}.")
     wrote(out, f"{len(found.profiles)} profiles")
+
+
+def _parse_batch_sizes(text: str) -> list[int]:
+    """Return the distinct sizes of `--batch-sizes`, in ascending order."""
+    sizes = [size.strip() for size in text.split(",")]
+    if not all(size.isdecimal() and int(size) > 0 for size in sizes):
+        raise InvalidInput(Problem("--batch-sizes", "must be positive integers, such as 1,8,32", text))
+    return sorted({int(size) for size in sizes})
 
 
 # --- Cascades ---------------------------------------------------------------------------------------------------------
@@ -173,7 +185,6 @@ def calibrate(
     """Calibrate thresholds and certify a cascade. Superseded by coe check."""
     from coe.cascade.calibrate import calibrate as choose
     from coe.cascade.certify import certify
-    from coe.cascade.search import search as find
 
     work = None if workload is None else files.read(workload, Workload)
     promise, table, found = (
@@ -181,15 +192,28 @@ def calibrate(
         files.read_predictions(predictions),
         files.read_any(shape),
     )
-    if isinstance(found, Front):  # with the promise of today's call, and rows that the search is known to have seen
-        costs = Costs(unit=found.cost_unit, source=found.cost_source, per_call=found.unit_cost)
-        certified = certify(find(table, costs, *promise, claim=claim), table)
+    if isinstance(found, Front):
+        certified = certify(_front_to_certify(found, table, promise, claim), table)
     elif isinstance(found, Cascade):
         certified = choose(found, table, *promise, claim)
     else:
         raise InvalidInput(Problem(str(shape), "must be a cascade or a front"))
     files.write(out, certified, f"Certified on {today()}.")
     wrote(out, str(certified.certificate))
+
+
+def _front_to_certify(front: Front, table: PredictionTable, promise: tuple[str, float, float], claim: Claim) -> Front:
+    """Return the front, or search again if it is for another guarantee or does not record the rows that it used."""
+    from coe.cascade.search import search as search_front
+    from coe.cascade.space import Space
+
+    is_same_guarantee = (front.reference, front.epsilon, front.delta, front.claim) == (*promise, claim)
+    if is_same_guarantee and front.chosen_on is not None:
+        return front
+
+    costs = Costs(unit=front.cost_unit, source=front.cost_source, per_call=front.unit_cost)
+    has_three_tiers = any(len(point.cascade.tiers) == 3 for point in front.points)
+    return search_front(table, costs, *promise, Space(tiers=3 if has_three_tiers else 2), claim=claim)
 
 
 def _promise(
@@ -224,8 +248,7 @@ def train_gate(
     cascade, part = files.read(shape, Cascade), files.read_predictions(predictions).split(split)
     if costs is None and method != "idk-cross-entropy":
         raise InvalidInput(Problem("--costs", f"is required by method {method}", remedy="--costs small=1,large=12.5"))
-    pairs = [pair.partition("=") for pair in (costs or ",".join(f"{m}=1" for m in cascade.members)).split(",")]
-    stages = stages_of(cascade, part, {name.strip(): float(number) for name, _, number in pairs})
+    stages = stages_of(cascade, part, dict.fromkeys(cascade.members, 1.0) if costs is None else _parse_costs(costs))
     if method == "idk-cost-aware":
         trained = neural_gates.train(stages, trade, objective="cost_aware")
     elif method == "idk-cross-entropy":
@@ -235,6 +258,15 @@ def train_gate(
     out.mkdir(exist_ok=True)
     files.write(out / "cascade.yaml", cascade_of(trained, cascade, part, out), f"Gates trained on {today()}.")
     wrote(out / "cascade.yaml", "calibrate it next")
+
+
+def _parse_costs(text: str) -> dict[str, float]:
+    """Return the cost of a call by model, from the value of `--costs`."""
+    pairs = [pair.partition("=") for pair in text.split(",")]
+    try:
+        return {name.strip(): float(cost) for name, _, cost in pairs}
+    except ValueError:
+        raise InvalidInput(Problem("--costs", "must look like small=1,large=12.5", text)) from None
 
 
 # --- Plans ------------------------------------------------------------------------------------------------------------
@@ -254,11 +286,12 @@ def plan(
 ) -> None:
     """Find the cheapest placement. Superseded by coe plan in a folder with a coe.yaml."""
     from coe.planner.diff import diff, format_diff
-    from coe.planner.what_if import apply_changes
+    from coe.planner.what_if import apply_changes, parse_changes
     from coe.simulator.planning import plan as place_models
 
     if rates is not None:
         raise _gone("gears")
+    changes = {key.removeprefix("price."): value for key, value in parse_changes(what_if or ()).items()}
     table, models = files.read_predictions(predictions), files.read(pool, Pool)
     offers, work = files.read_prices(prices), files.read(workload, Workload)
 
@@ -277,9 +310,8 @@ def plan(
 
     now = found(offers, work)
     if what_if:
-        settings = dict(setting.split("=", 1) for setting in what_if)
         print(
-            format_diff(diff(now, found(*apply_changes(settings, offers, work)), ("current", ", ".join(what_if)))),
+            format_diff(diff(now, found(*apply_changes(changes, offers, work)), ("current", ", ".join(what_if)))),
             end="",
         )
         return
@@ -315,18 +347,29 @@ def diff(
     from coe.planner.diff import diff as compare
     from coe.planner.diff import format_diff
 
+    allowed = None if at_most is None else _parse_increase(at_most)
     found = compare(files.read(before, Plan), files.read(after, Plan), (str(before), str(after)))
     text = format_diff(found)
     print(
         {"text": text, "json": json.dumps(asdict(found), indent=2) + "\n", "markdown": f"```\n{text}```\n"}[form],
         end="",
     )
-    if at_most is not None:
-        allowed = float(at_most.removesuffix("%")) / (100 if at_most.endswith("%") else 1)
-        if found.cost_increase > allowed + 1e-12:
-            raise GateExceeded(
-                [f"the cost per query rose by {found.cost_increase:.1%}, more than the allowed {allowed:.1%}"]
-            )
+    if allowed is not None and found.cost_increase > allowed + 1e-12:
+        raise GateExceeded(
+            [f"the cost per query rose by {found.cost_increase:.1%}, more than the allowed {allowed:.1%}"]
+        )
+
+
+def _parse_increase(text: str) -> float:
+    """Return ``10%`` or ``0.1`` as a fraction."""
+    try:
+        increase = float(text.removesuffix("%")) / (100 if text.endswith("%") else 1)
+    except ValueError:
+        increase = math.nan
+
+    if math.isnan(increase):
+        raise InvalidInput(Problem("--fail-if-cost-increases", "must be a percentage such as 10%", text))
+    return increase
 
 
 def simulate(
@@ -334,32 +377,63 @@ def simulate(
     predictions: Predictions,
     profiles: ProfilesFile,
     rate: Annotated[float | None, typer.Option("--rate", min=1e-6)] = None,
-    duration: Annotated[float, typer.Option("--duration", min=0.001)] = 300.0,
+    arrivals: Annotated[Literal["poisson", "bursty"], typer.Option("--arrivals")] = "poisson",
+    burstiness: Annotated[float, typer.Option("--burstiness", min=0.01)] = 2.0,
+    trace: Annotated[FilePath, typer.Option("--trace")] = None,
+    time_column: Annotated[str, typer.Option("--time-column")] = "t_s",
+    time_unit: Annotated[Unit, typer.Option("--time-unit")] = Unit.s,
+    scale: Annotated[float, typer.Option("--scale", min=1e-6)] = 1.0,
+    duration: Annotated[float | None, typer.Option("--duration", min=0.001)] = None,
     scenario: Annotated[FilePath, typer.Option("--scenario")] = None,
+    audits: Annotated[FilePath, typer.Option("--audits")] = None,
+    breach: Annotated[float | None, typer.Option("--breach", min=1e-6, max=1)] = None,
     split: Annotated[str, typer.Option("--split")] = "test",
     seed: Annotated[int, typer.Option("--seed", min=0)] = 0,
     replications: Annotated[int, typer.Option("--replications", min=1)] = 1,
+    parallel: Annotated[bool, typer.Option("--parallel", help="Has no effect.")] = False,  # noqa: ARG001
     ledger: Annotated[FilePath, typer.Option("--ledger", callback=place)] = None,
     gate: Annotated[bool, typer.Option("--gate")] = False,
 ) -> None:
     """Simulate a plan. Superseded by coe simulate in a folder with a coe.yaml."""
     from coe.ledger import write_ledger
-    from coe.simulator.arrivals import poisson, stream
-    from coe.simulator.trial import Simulation, Trial
+    from coe.project.traces import read_trace
+    from coe.router.audits import with_alert_threshold
+    from coe.simulator.arrivals import gamma, replay, stream
+    from coe.simulator.trial import DURATION_S, Simulation, Trial
 
-    served, table = files.read(plan, Plan), files.read_predictions(predictions).split(split)
-    given = None if scenario is None else files.read(scenario, Scenario)
-    trial, rate_per_s = Trial(served, files.read(profiles, Profiles), table, given), rate or served.workload.rate_per_s
+    refuse_together(trace=trace, rate=rate)
+    if breach is not None and audits is None:
+        raise InvalidInput(Problem("--breach", "applies only to audits", remedy="add --audits FILE"))
+
+    served = files.read(plan, Plan)
+    table = files.read_predictions(predictions)
+    trial = Trial(
+        served,
+        files.read(profiles, Profiles),
+        table.split(split),
+        scenario=None if scenario is None else files.read(scenario, Scenario),
+        audits=None if audits is None else with_alert_threshold(files.read(audits, Audits), served, table),
+    )
+    trace_s = None if trace is None else replay(read_trace(trace, time_column, time_unit)[0], scale)
+
+    def arrival_times(run_seed: int) -> FloatArray:
+        if trace_s is not None:
+            return trace_s if duration is None else trace_s[trace_s < duration]
+
+        rate_per_s = rate or served.workload.rate_per_s
+        variation = burstiness if arrivals == "bursty" else 1.0
+        return gamma(stream(run_seed, "arrivals"), rate_per_s, duration or DURATION_S, variation)
+
     runs = [
-        trial.run(poisson(stream(s, "arrivals"), rate_per_s, duration), seed=s, with_records=ledger is not None)
-        for s in range(seed, seed + replications)
+        trial.run(arrival_times(run_seed), seed=run_seed, with_records=ledger is not None)
+        for run_seed in range(seed, seed + replications)
     ]
     found = Simulation(served, tuple(runs))
     if ledger is not None:
         ledger.unlink(missing_ok=True)
         write_ledger(ledger, served.fingerprint(), 0.0, runs[0].records)
         wrote(ledger, f"{runs[0].figures.queries} queries")
-    print(found)
+    print(f"{found.text(breach)}{found.verdict}")
     if gate and not found.verdict.kept:
         raise GateExceeded([str(found.verdict)])
 
@@ -381,6 +455,10 @@ def build(
     host: Annotated[str, typer.Option("--host")] = "127.0.0.1",
     port: Annotated[int, typer.Option("--port", min=1, max=65535)] = 8000,
     grpc_port: Annotated[int | None, typer.Option("--grpc-port", min=1, max=65535)] = None,
+    image: Annotated[str | None, typer.Option("--image")] = None,
+    machine_image: Annotated[str | None, typer.Option("--machine-image")] = None,
+    zone: Annotated[str | None, typer.Option("--zone")] = None,
+    project: Annotated[str | None, typer.Option("--project")] = None,
     out: Annotated[Path, typer.Option("--out", "-o")] = Path("serve.yaml"),
 ) -> None:
     """Write a plan's serve.yaml or cluster files. Superseded by coe up and coe plan --write DIR."""
@@ -414,7 +492,10 @@ def build(
         files.write_text(out, comment + files.to_yaml(config))
         wrote(out, f"{len(found.placements)} deployments and the router; run it with: serve run {out}")
         return
-    for note in write_folder(found, config, out, setup_here(is_traced=tracing is not None)):
+    setup = setup_here(
+        image=image, machine_image=machine_image, zone=zone, project=project, is_traced=tracing is not None
+    )
+    for note in write_folder(found, config, out, setup):
         say(note)
     wrote(out, ", ".join(sorted(path.name for path in out.glob("*.yaml"))))
 
@@ -510,10 +591,18 @@ def validate(paths: Annotated[list[Path], typer.Argument(metavar="FILE...")]) ->
 
 def prices(
     path: Annotated[Path, typer.Argument(metavar="PRICES")],
+    accelerator: Annotated[list[str] | None, typer.Option("--accelerator")] = None,
     sort: Annotated[Literal["price", "name"], typer.Option("--sort")] = "price",
 ) -> None:
     """List the offers of a price list or fleet. Superseded by coe.machines."""
-    offers = files.read_prices(path).offers
+    from coe.cost.sources.options import PriceOptions
+    from coe.cost.sources.plain import rental
+
+    selection = PriceOptions(accelerators=tuple(accelerator or ()))
+    offers = [offer for offer in files.read_prices(path).offers if selection.keeps(rental(offer))]
+    if accelerator and not offers:
+        raise InvalidInput(selection.nothing_left([path]))
+
     for offer in sorted(offers, key=lambda o: (o.usd_per_hour if sort == "price" else 0.0, o.node_type)):
         what = (
             f"{offer.accelerators_per_node} x {offer.accelerator}" if offer.accelerators_per_node else "no accelerator"

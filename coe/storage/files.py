@@ -14,6 +14,7 @@ from typing import Any
 
 import yaml
 
+from coe.errors import InvalidInput, Problem
 from coe.releases.files import present_form
 from coe.storage.atomic import check_place, write_atomically, write_text
 from coe.storage.parsing import LineNumbers, dotted, parse_mapping, read_text
@@ -181,11 +182,12 @@ def parsed(path: Path) -> dict[str, Any]:
     return data
 
 
-def write(path: str | Path, noun: FrozenModel, comment: str = "") -> None:
+def write(path: str | Path, noun: FrozenModel | PredictionTable, comment: str = "") -> None:
     """Write a plan, cascade or other coe object to a YAML or JSON file.
 
     Args:
-        path: The output file. It is written as JSON if it ends in `.json`, and as YAML otherwise.
+        path: The output file. It is written as JSON if it ends in `.json`, and as YAML otherwise. The file of a
+            `PredictionTable` must end in `.npz`.
         noun: The object to write. Keys follow the order of its fields, and None values are omitted.
         comment: Text for a comment at the top of a YAML file.
 
@@ -193,6 +195,12 @@ def write(path: str | Path, noun: FrozenModel, comment: str = "") -> None:
     >>> coe.read("plan.json") == coe.open(".").plan()
     True
     """
+    if isinstance(noun, PredictionTable):
+        if Path(path).suffix != ".npz":
+            raise InvalidInput(Problem(str(path), "must end in .npz to hold a prediction table"))
+        write_predictions(path, noun)
+        return
+
     data = noun.model_dump(mode="json", exclude_none=True)
 
     if Path(path).suffix == ".json":

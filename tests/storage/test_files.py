@@ -609,3 +609,13 @@ def test_fast_and_strict_yaml_loaders_agree(tmp_path: Path, monkeypatch: pytest.
         path.write_text(f"kind: prices\nrows:\n{rows}{added}", encoding="utf-8")
         with pytest.raises(InvalidInput, match=re.escape(why)):
             files.parsed(path)
+
+
+def test_write_stores_a_prediction_table_that_read_opens(tmp_path):
+    table = factories.table(n=40)
+
+    coe.write(tmp_path / "table.npz", table)
+
+    np.testing.assert_array_equal(coe.read(tmp_path / "table.npz").probs, table.probs)
+    with pytest.raises(InvalidInput, match=r"must end in \.npz"):
+        coe.write(tmp_path / "table.yaml", table)
