@@ -40,6 +40,7 @@ from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier, places_in
 from coe.members.runners.pickled_trees import booster_columns, is_booster, native_runner
 from coe.members.runners.sklearn_categories import begins_with_vectorizer, encoded_features
+from coe.members.runners.svm_votes import is_libsvm_classifier, margins_and_answers
 from coe.members.scores import not_a_score, placeholder_pool, score_cut
 from coe.storage.files import write_atomically
 from coe.types import IntArray, Member, Pool, Probabilities
@@ -384,8 +385,11 @@ def scores_and_answers(model: Any, inputs: Any, where: str = "estimator") -> tup
         ranked = np.asarray(model.predict_proba(inputs))
         scores = ranked.astype(np.float32)
     elif hasattr(model, "decision_function") and not _scores_pairs(model):
-        margins = np.asarray(model.decision_function(inputs), dtype=np.float64)
-        ranked = margins if margins.ndim == 2 else np.stack([np.zeros(len(margins)), margins], axis=1)
+        chain = _library_chain(model)
+        if chain and is_libsvm_classifier(chain[-1]) and not _scores_pairs(chain[-1]):
+            margins, answers = margins_and_answers(chain, inputs)
+            return softmax(_margin_per_class(margins)), answers
+        ranked = _margin_per_class(np.asarray(model.decision_function(inputs), dtype=np.float64))
         scores = softmax(ranked)
     else:
         answers = _answers(model, inputs, where)
@@ -394,6 +398,11 @@ def scores_and_answers(model: Any, inputs: Any, where: str = "estimator") -> tup
         return scores, ranked.argmax(axis=1)
     scores[~scores.any(axis=1)] = 1 / scores.shape[1]  # it has an answer, so it does not abstain
     return scores, _answers(model, inputs, where)
+
+
+def _margin_per_class(margins: NDArray[Any]) -> NDArray[Any]:
+    """Return the result of `decision_function` with a column for each class, even if there are only two."""
+    return margins if margins.ndim == 2 else np.stack([np.zeros(len(margins)), margins], axis=1)
 
 
 def _answers(model: Any, inputs: Any, where: str) -> IntArray:
@@ -406,13 +415,21 @@ def _answers(model: Any, inputs: Any, where: str) -> IntArray:
 
 def _answers_most_probable(model: Any) -> bool:
     """True where `predict` is that of one of `ARGMAX_CLASSIFIERS`, with no class of your own around it or derived from it."""
+    chain = _library_chain(model)
+    if not chain:
+        return False
+    kind = type(chain[-1]).__name__
+    is_boosted = kind == "XGBClassifier" and chain[-1].objective in ("binary:logistic", "multi:softprob")
+    return kind in ARGMAX_CLASSIFIERS or is_boosted
+
+
+def _library_chain(model: Any) -> list[Any]:
+    """Return `_chain`, continued through frozen estimators. It is empty if any of its classes is the user's."""
     chain = _chain(model)
     while type(chain[-1]).__name__ == "FrozenEstimator":
         chain += _chain(chain[-1].estimator)
-    kind = type(chain[-1]).__name__
-    is_boosted = kind == "XGBClassifier" and chain[-1].objective in ("binary:logistic", "multi:softprob")
-    is_plain = all(type(one).__module__.partition(".")[0] in LIBRARIES for one in chain)
-    return is_plain and (kind in ARGMAX_CLASSIFIERS or is_boosted)
+    is_plain = all(type(estimator).__module__.partition(".")[0] in LIBRARIES for estimator in chain)
+    return chain if is_plain else []
 
 
 def _scores_pairs(model: Any) -> bool:
