@@ -10,7 +10,8 @@ students  one fitted random forest, without labels. At most 2% of the cascade's 
 
 The cost is the CPU time of `predict` on the held-out images, on one thread, relative to that of the reference model's
 own `predict`. It includes the cascade's overhead, which weighs more in small batches. So there are two batch sizes: the
-450 held-out images, and 20 copies of them. Splits that certify no cascade count, too.
+450 held-out images, and 20 copies of them. Splits that certify no cascade count, too. The table also has the ratio
+that `fit` reports, `cost_ / reference_cost_`.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class Result:
 
     cost: float
     small_batch_cost: float
+    reported_cost: float
     accuracy_change: float
     disagreement: float
     is_certified: bool
@@ -82,6 +84,7 @@ def measure(fit: Callable[[np.ndarray, np.ndarray, int], tuple[CascadeClassifier
     return Result(
         cost=_cpu_ratio(cascade, reference, np.tile(held_x, (COPIES, 1))),
         small_batch_cost=_cpu_ratio(cascade, reference, held_x),
+        reported_cost=cascade.cost_ / cascade.reference_cost_,
         accuracy_change=float((ours == held_y).mean() - (theirs == held_y).mean()),
         disagreement=float((ours != theirs).mean()),
         is_certified=cascade.certificate_ is not None,
@@ -107,6 +110,8 @@ def summary(name: str, results: list[Result]) -> dict[str, object]:
         "certified splits": f"{sum(r.is_certified for r in results)} of {len(results)}",
         **_spread("CPU time, 9,000 rows", [r.cost for r in results]),
         **_spread("CPU time, 450 rows", [r.small_batch_cost for r in results]),
+        "reported by fit: median": f"{np.median([r.reported_cost for r in results]):.0%}",
+        "reported minus measured: largest": f"{max((r.reported_cost - r.cost for r in results), key=abs):+.0%}",
         "accuracy change in points, mean": f"{np.mean(points):+.2f}",
         "accuracy change in points, worst": f"{min(points):+.2f}",
         "answers that differ, mean": f"{np.mean([r.disagreement for r in results]):.1%}",

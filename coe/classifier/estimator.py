@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
@@ -17,7 +18,7 @@ from sklearn.utils import Bunch, _safe_indexing, check_random_state, column_or_1
 from sklearn.utils.multiclass import check_classification_targets
 from sklearn.utils.validation import assert_all_finite, check_consistent_length, check_is_fitted, validate_data
 
-from coe.cascade.certify import certify
+from coe.cascade.certify import certify_all
 from coe.cascade.search import search
 from coe.cascade.thresholds import threshold_front
 from coe.classifier.export import (
@@ -27,9 +28,9 @@ from coe.classifier.export import (
     write_estimator,
     write_project_file,
 )
-from coe.classifier.inference import predict_cascade, predict_one, stack
+from coe.classifier.inference import predict_classes, predict_one, predict_probabilities, stack
 from coe.classifier.splitting import FROZEN_SHARES, SHARES, DataSplit, split_rows
-from coe.classifier.timing import measure_costs
+from coe.classifier.timing import Timer
 from coe.classifier.validation import (
     Groups,
     as_groups,
@@ -47,11 +48,13 @@ from coe.errors import InvalidInput, Problem
 from coe.members.prefit import cloned, unfrozen
 from coe.storage import files
 from coe.students.in_memory import fit_students
-from coe.types import BEST, Cascade, Certificate, Costs, Front, IntArray, Tier
+from coe.types import BEST, Cascade, Certificate, Costs, Front, Tier
 from coe.types.tables import CountedOnce, PredictionTable
 
 HELD_OUT_STEM = "held-back"
 """The name, without its extension, of the file in which `save` writes the held-out rows."""
+MAX_TIMED_CASCADES = 3
+"""The number of certified cascades, cheapest first, whose `predict` is timed."""
 
 
 class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  # scikit-learn has no types
@@ -59,7 +62,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
     `fit` finds the cheapest cascade whose accuracy is certified to be at most `max_loss` below the reference model's
     (see `coe.certify` for the procedure). If there is none, or there are too few rows for a certificate, `fit` warns,
-    the reference model answers every row, and `certificate_` is None.
+    the reference model answers every row, and `certificate_` is None. Without `costs`, the same happens if the
+    cascade's `predict` is slower than the reference model's.
 
     Args:
         estimators: A list of classifiers or of (name, classifier) pairs, which may be pipelines. They are cloned and
@@ -81,9 +85,10 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     Attributes:
         cascade_: The selected `Cascade`: the estimators of each tier, and the rule by which the tier answers.
         certificate_: The certified guarantee, or None. Its `explain()` states it in a sentence.
-        cost_: The cascade's cost per 1,000 rows: in US dollars, or in seconds if `costs` was not given.
-        reference_cost_: The cost of the reference model alone, in the same unit. It includes computing scores, which
-            doubles the time of an estimator such as `SVC` that needs a second call for its answers.
+        cost_: The cascade's cost per 1,000 rows: in US dollars if `costs` was given. Otherwise it is the CPU time of
+            `predict` in seconds, including the cascade's overhead, in calls of up to 16,384 rows on one thread.
+            Smaller calls save less.
+        reference_cost_: The cost of the reference model alone, in the same unit. A time is that of its own `predict`.
         named_estimators_: The trained estimators, by name.
         classes_: The sorted class labels.
 
@@ -192,8 +197,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         Returns:
             The predicted labels, of shape (n_samples,).
         """
-        answers, _ = self._predict(X)
-        return self.classes_[answers]
+        check_is_fitted(self)
+        return self._predict_with(self.cascade_, X)
 
     def predict_proba(self, X: Any) -> NDArray[np.float64]:  # noqa: N803
         """Predict class probabilities, averaged over the estimators that voted in the answering tier.
@@ -205,8 +210,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             An array of shape (n_samples, n_classes), in the order of `classes_`. The predicted class has the largest
             probability, unless one of these estimators has a decision threshold.
         """
-        _, probs = self._predict(X)
-        return probs
+        check_is_fitted(self)
+        return predict_probabilities(self.cascade_, self.named_estimators_, self.classes_, self._validate_rows(X))
 
     def save(self, folder: str | Path) -> Path:
         """Write a project that `coe.open` reads and `coe up` serves: coe.yaml, the estimators and the held-out rows.
@@ -335,7 +340,10 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         self.cascade_ = Cascade(tiers=(Tier(members=(name,)),))
         self.certificate_ = None
-        self.cost_ = 1000 * self._costs(x).per_call[name]
+        if self.costs is None:
+            self.cost_ = 1000 * Timer(self.named_estimators_, x).time_estimator(name)
+        else:
+            self.cost_ = 1000 * self._costs(x).per_call[name]
         self.reference_cost_ = self.cost_
         self._held_back = None
         self._held_groups = None
@@ -352,7 +360,12 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         table = self._prediction_table(x_held_out, held_out, split.caps)
         front = self._search(table, x_held_out)
-        self.cascade_ = _with_total_group_count(certify(front, table), split.held_out_share)
+        certified = certify_all(front, table)
+        cheapest = certified[0]
+        if self.costs is None:
+            certified = self._with_measured_costs(certified, x_held_out)
+            cheapest = min(reversed(certified), key=_cost_per_1k)  # the reference model wins a tie
+        self.cascade_ = _with_total_group_count(cheapest, split.held_out_share)
 
         comparison = self.cascade_.compared
         assert comparison is not None
@@ -362,12 +375,30 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         if self.cascade_.members == (front.reference,):
             self.certificate_ = None
-            if front.singles[0].cascade.members == (front.reference,):
+            if self.costs is None and len(certified) > 1:
+                reason = _slower_than_reference(certified)
+            elif front.singles[0].cascade.members == (front.reference,):
                 reason = f"{front.reference} alone: it is the cheapest estimator, so no cascade costs less."
             else:
                 reason = self.cascade_.explain()
             warnings.warn(reason, stacklevel=3)
         return self
+
+    def _with_measured_costs(self, certified: Sequence[Cascade], x: Any) -> tuple[Cascade, ...]:
+        """Return the first cascades and the reference model alone, with the time of their `predict` as their cost.
+
+        The certificates of `certify_all` hold simultaneously, so choosing among them by time keeps the guarantee.
+        """
+        *cascades, alone = certified
+        (reference,) = alone.members
+        timer = Timer(self.named_estimators_, x)
+        reference_s = timer.time_estimator(reference)
+
+        timed = []
+        for cascade in cascades[:MAX_TIMED_CASCADES]:
+            cascade_s = timer.time_cascade(cascade, partial(self._predict_with, cascade), reference)
+            timed.append(_with_costs(cascade, 1000 * cascade_s, 1000 * reference_s))
+        return (*timed, _with_costs(alone, 1000 * reference_s, 1000 * reference_s))
 
     def _prediction_table(self, x: Any, held_out: CountedOnce, caps: tuple[int, ...]) -> PredictionTable:
         predictions = [
@@ -413,7 +444,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     def _costs(self, x: Any) -> Costs:
         """Return the cost of one call of each fitted estimator, as given or as measured on rows of `x`."""
         if self.costs is None:
-            return measure_costs(self.named_estimators_, x)
+            return Timer(self.named_estimators_, x).costs()
         return Costs(source="as given", per_call={name: float(self.costs[name]) for name in self.named_estimators_})
 
     def _draw_seed(self) -> int:
@@ -433,13 +464,15 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         clone.set_params(**dict.fromkeys(unseeded, self._draw_seed()))  # returns None for a frozen estimator
         return clone
 
-    def _predict(self, x: Any) -> tuple[IntArray, NDArray[np.float64]]:
-        check_is_fitted(self)
+    def _predict_with(self, cascade: Cascade, x: Any) -> NDArray[Any]:
+        answers = predict_classes(cascade, self.named_estimators_, self.classes_, self._validate_rows(x))
+        return self.classes_[answers]
+
+    def _validate_rows(self, x: Any) -> Any:
         x = as_rows(x)
         validate_data(self, x, reset=False, skip_check_array=True)
         check_finite(x, self.estimators)
-
-        return predict_cascade(self.cascade_, self.named_estimators_, self.classes_, x)
+        return x
 
 
 def _is_frozen(estimator: Any) -> bool:
@@ -457,6 +490,28 @@ def _most_accurate(estimators: Mapping[str, Any], x: Any, y: NDArray[Any], group
     cv = folds if groups is None else list(StratifiedGroupKFold(folds).split(x, y, groups))
     accuracy = {name: float(cross_val_score(estimator, x, y, cv=cv).mean()) for name, estimator in estimators.items()}
     return max(accuracy, key=lambda name: accuracy[name])
+
+
+def _cost_per_1k(cascade: Cascade) -> float:
+    assert cascade.compared is not None
+    return cascade.compared.cost_per_1k
+
+
+def _with_costs(cascade: Cascade, cost_per_1k: float, reference_cost_per_1k: float) -> Cascade:
+    assert cascade.compared is not None
+    costs = {"cost_per_1k": cost_per_1k, "reference_cost_per_1k": reference_cost_per_1k}
+    return cascade.model_copy(update={"compared": cascade.compared.model_copy(update=costs)})
+
+
+def _slower_than_reference(timed: Sequence[Cascade]) -> str:
+    """Explain why the reference model, which is the last of these cascades, answers alone."""
+    *cascades, alone = timed
+    fastest = min(cascades, key=_cost_per_1k)
+    ratio = _cost_per_1k(fastest) / _cost_per_1k(alone)
+    return (
+        f"{alone.in_words} alone: with its overhead, the fastest certified cascade ({fastest.in_words}) takes "
+        f"{ratio:.0%} of that model's time."
+    )
 
 
 def _with_total_group_count(cascade: Cascade, held_out_share: float) -> Cascade:

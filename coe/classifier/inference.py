@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -13,22 +14,62 @@ from coe.cascade.decide import decide
 from coe.cascade.probabilities import preprocess_outputs
 from coe.data.labels import spread
 from coe.members.predict import answered
+from coe.members.runners.one_answer import places_in
 from coe.members.runners.sklearn_runner import scores_and_answers
-from coe.types import Cascade, IntArray, Probabilities
+from coe.types import BoolArray, Cascade, IntArray, Probabilities
 from coe.types.tables import Outputs
 
 Prediction = tuple[Probabilities, IntArray]
 """Class probabilities and predicted class indices."""
 
 
-def predict_cascade(
+@dataclass(frozen=True)
+class _TierResult:
+    """A tier's votes on the rows that reached it, and its decisions."""
+
+    rows: IntArray
+    probs: Probabilities
+    votes: IntArray
+    answers: IntArray
+    is_accepted: BoolArray
+
+
+def predict_classes(cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray[Any], x: Any) -> IntArray:
+    """Return each row's class index."""
+    if len(cascade.members) == 1:  # no decision depends on its scores
+        (name,) = cascade.members
+        estimator = estimators[name]
+        columns: IntArray = np.searchsorted(classes, estimator.classes_)
+        return columns[places_in(estimator.classes_, estimator.predict(x), name)]
+
+    answers = np.zeros(len(x), dtype=np.int64)
+    for tier in _run_tiers(cascade, estimators, classes, x):
+        answers[tier.rows[tier.is_accepted]] = tier.answers[tier.is_accepted]
+    return answers
+
+
+def predict_probabilities(
     cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray[Any], x: Any
-) -> tuple[IntArray, NDArray[np.float64]]:
-    """Return each row's class index, and the mean probabilities of the estimators that voted on it."""
+) -> NDArray[np.float64]:
+    """Return each row's mean probabilities over the estimators that voted on it."""
     answers = np.zeros(len(x), dtype=np.int64)
     mean_probs = np.zeros((len(x), len(classes)))
     used_threshold = np.zeros(len(x), dtype=np.bool_)
 
+    for tier in _run_tiers(cascade, estimators, classes, x):
+        accepted = tier.is_accepted
+        rows = tier.rows[accepted]
+        answers[rows] = tier.answers[accepted]
+        mean_probs[rows] = tier.probs[accepted].mean(axis=1)
+        used_threshold[rows] = (tier.votes != answered(tier.probs)).any(axis=1)[accepted]
+
+    # scikit-learn expects `predict` to be the argmax of `predict_proba`, unless a decision threshold intervenes.
+    mean_probs[~used_threshold] = _with_maximum_at(answers[~used_threshold], mean_probs[~used_threshold])
+    return mean_probs
+
+
+def _run_tiers(cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray[Any], x: Any) -> Iterator[_TierResult]:
+    """Run each tier on the rows that the earlier tiers escalate."""
     pending = np.arange(len(x))
     predictions: dict[str, Prediction] = {}  # for the pending rows; a later tier may count earlier votes
 
@@ -46,21 +87,13 @@ def predict_cascade(
         decision = decide(tier, outputs)
 
         accepted = decision.accepted | tier.always_answers
-        accepted_rows = pending[accepted]
-        answers[accepted_rows] = decision.answer[accepted]
-        mean_probs[accepted_rows] = probs[accepted].mean(axis=1)
-        used_threshold[accepted_rows] = (votes != answered(probs)).any(axis=1)[accepted]
+        if len(unanswered := pending[accepted & (decision.answer < 0)]):
+            raise ValueError(f"no estimator has an answer for row {unanswered[0]}")
+        yield _TierResult(pending, probs, votes, decision.answer, accepted)
 
         pending = pending[~accepted]
         for name, (member_probs, member_votes) in predictions.items():
             predictions[name] = (member_probs[~accepted], member_votes[~accepted])
-
-    if (answers < 0).any():
-        raise ValueError(f"no estimator has an answer for row {int((answers < 0).argmax())}")
-
-    # scikit-learn expects `predict` to be the argmax of `predict_proba`, unless a decision threshold intervenes.
-    mean_probs[~used_threshold] = _with_maximum_at(answers[~used_threshold], mean_probs[~used_threshold])
-    return answers, mean_probs
 
 
 def predict_one(estimator: Any, name: str, classes: NDArray[Any], x: Any) -> Prediction:

@@ -30,6 +30,7 @@ from coe.errors import InvalidInput
 from coe.storage import files
 from coe.types import Looks
 from coe.types.tables import PredictionTable
+from tests.classifier.fixed_timings import fix_timings
 
 COSTS = {"bayes": 0.00001, "ridge": 0.00002, "neighbours": 0.001}
 ESTIMATORS = [("bayes", GaussianNB()), ("ridge", RidgeClassifier()), ("neighbours", KNeighborsClassifier())]
@@ -169,7 +170,8 @@ def test_a_loss_that_is_too_large_leaves_the_reference_alone(digits: Any) -> Non
 
 
 @pytest.mark.slow
-def test_unnamed_estimators_are_named_after_their_class(digits: Any) -> None:
+def test_unnamed_estimators_are_named_after_their_class(digits: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    fix_timings(monkeypatch, slow=KNeighborsClassifier)
     estimators = [
         RidgeClassifier(),
         make_pipeline(StandardScaler(), GaussianNB()),

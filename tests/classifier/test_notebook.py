@@ -10,6 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from sklearn.svm import SVC
+
+from tests.classifier.fixed_timings import fix_timings
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +33,7 @@ def run(source: str, names: dict[str, Any]) -> str:
 
 def test_the_notebook_runs_and_shows_what_it_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    fix_timings(monkeypatch, slow=SVC)
     names: dict[str, Any] = {}
     for cell in json.loads(NOTEBOOK.read_text(encoding="utf-8"))["cells"]:
         if cell["cell_type"] == "code":

@@ -24,6 +24,7 @@ from coe.report.text import render_text
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.trial import Trial
 from coe.students import mlp, training
+from tests.classifier.fixed_timings import fix_timings
 from tests.gateway.provider_case import Provider, running
 
 pytestmark = pytest.mark.slow
@@ -262,6 +263,7 @@ def test_a_hosted_reference_is_quoted_first_and_never_paid_twice(tmp_path):
 
 def test_the_estimator_takes_one_fitted_model_and_no_labels(checked, tmp_path, monkeypatch):
     monkeypatch.setattr(mlp, "SYNTHETIC_ROWS", 2000)
+    fix_timings(monkeypatch, slow=RandomForestClassifier)
     model, fresh = skops.io.load(checked / "large.skops", trusted=["sklearn.tree._tree.Tree"]), machines(4000, 2)[0]
     cascade = coe.CascadeClassifier(model, max_loss=0.02, random_state=0).fit(machines(2000, 1)[0])
     assert cascade.certificate_.claim == "disagreement"
