@@ -14,6 +14,7 @@ from typing import Any
 from coe.cost.gpu_time import Work
 from coe.errors import Unavailable
 from coe.members.devices import SIMULATE, Device, driver_problem, placed, unusable
+from coe.members.tensorrt_cache import CachedSession, EngineCache
 
 try:
     import onnxruntime as ort  # type: ignore[import-untyped,import-not-found,unused-ignore]
@@ -40,14 +41,15 @@ def session_of(graph: Path, member: str = "", *, tensorrt: bool = False) -> Any:
         return ort.InferenceSession(str(graph), _options(), providers=[CPU])
     if hasattr(ort, "preload_dlls"):  # finds CUDA and cuDNN among Python's packages, from release 1.21 on
         ort.preload_dlls()
-    if tensorrt:
-        _preload_tensorrt()
+    cache = _engine_cache(graph, device, _preload_tensorrt()) if tensorrt else None
 
-    options = {CUDA: _cuda_options(device), TENSORRT: _tensorrt_options(device)}
+    options = {CUDA: _cuda_options(device), TENSORRT: _tensorrt_options(device, cache)}
     providers = [(name, options[name]) for name in wanted if name in there]
     try:
         session = ort.InferenceSession(str(graph), _options(), [*providers, CPU], enable_fallback=int(not is_required))
     except Exception as error:  # ONNX Runtime's exceptions have no other common base class
+        if cache is not None:
+            cache.clear_if_damaged(error)
         if device is None or "cuda" not in str(error).lower():
             raise
         raise unusable(member, device, driver_problem() or " ".join(str(error).split())[:300]) from error
@@ -56,7 +58,7 @@ def session_of(graph: Path, member: str = "", *, tensorrt: bool = False) -> Any:
         raise unusable(
             member, device, driver_problem() or f"{wanted[0]} did not load its libraries; install {libraries}"
         )
-    return session
+    return session if cache is None else CachedSession(session, cache)
 
 
 def _options() -> Any:
@@ -74,16 +76,32 @@ def _cuda_options(device: Device | None) -> dict[str, str]:
     return options | {"gpu_mem_limit": str(device.limit_bytes), "arena_extend_strategy": "kSameAsRequested"}
 
 
-def _tensorrt_options(device: Device | None) -> dict[str, str]:
+def _tensorrt_options(device: Device | None, cache: EngineCache | None) -> dict[str, str]:
+    options = {} if cache is None else cache.provider_options
     if device is None or device.limit_bytes is None:
-        return {}
-    return {"trt_max_workspace_size": str(device.limit_bytes)}
+        return options
+    return options | {"trt_max_workspace_size": str(device.limit_bytes)}
 
 
-def _preload_tensorrt() -> None:
-    """Load the libraries of TensorRT's pip package, which are outside the dynamic loader's path."""
+def _preload_tensorrt() -> str:
+    """Load the libraries of TensorRT's pip package, which are outside the dynamic loader's path.
+
+    Returns:
+        The package's version, or an empty string if it is unknown.
+    """
     with suppress(ImportError):  # a system-wide installation needs no package
-        importlib.import_module("tensorrt")
+        return str(getattr(importlib.import_module("tensorrt"), "__version__", ""))
+    return ""
+
+
+def _engine_cache(graph: Path, device: Device | None, tensorrt_version: str) -> EngineCache | None:
+    """Reserve a cache, unless the GPU or TensorRT's version is unknown. An engine is valid only for one of each."""
+    if device is None or not tensorrt_version:
+        return None
+    try:
+        return EngineCache(graph, (ort.__version__, tensorrt_version, device.gpu, device.limit_bytes))
+    except OSError:  # the home folder may be read-only
+        return None
 
 
 def counted(graph: Path, run: Callable[[Any], object], items: int) -> Work:

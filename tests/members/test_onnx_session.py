@@ -1,6 +1,7 @@
 """What ONNX Runtime is given for a GPU, and how its errors are read."""
 
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -43,3 +44,58 @@ def test_tensorrt_is_loaded_before_the_session_and_limited_to_the_share(tmp_path
         session = onnx_session.session_of(tmp_path / "net.onnx", tensorrt=True)
 
     assert session.first_provider == (onnx_session.TENSORRT, {"trt_max_workspace_size": str(device.limit_bytes)})
+
+
+@pytest.fixture
+def open_with_tensorrt(tmp_path, monkeypatch):
+    """A function that opens net.onnx in a stand-in for ONNX Runtime, whose `run` fails with the given message."""
+
+    def fail(message):
+        raise RuntimeError(message)
+
+    def make_session(_graph, _options, providers, **_):
+        options = providers[0][1]
+        assert options["trt_engine_cache_enable"] == "True"
+        folder = Path(options["trt_engine_cache_path"])
+        return SimpleNamespace(get_providers=lambda: [onnx_session.TENSORRT], folder=folder, run=fail)
+
+    def open_session(weights=b"first", version="10.9", gpu="T4"):
+        (tmp_path / "net.onnx.data").write_bytes(weights)
+        monkeypatch.setitem(sys.modules, "tensorrt", SimpleNamespace(__version__=version))
+        with placed_on(Device(gpu)):
+            return onnx_session.session_of(tmp_path / "net.onnx", tensorrt=True)
+
+    (tmp_path / "net.onnx").write_bytes(b"graph")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(onnx_session.ort, "InferenceSession", make_session)
+    monkeypatch.setattr(onnx_session.ort, "get_available_providers", lambda: [onnx_session.TENSORRT, onnx_session.CUDA])
+    monkeypatch.setattr(onnx_session.ort, "preload_dlls", lambda: None)
+    return open_session
+
+
+def test_engines_are_reused_only_for_the_same_weights_library_and_gpu(open_with_tensorrt):
+    folder = open_with_tensorrt().folder
+
+    assert open_with_tensorrt().folder == folder
+    for change in ({"weights": b"second"}, {"version": "10.10"}, {"gpu": "L4"}):
+        assert open_with_tensorrt(**change).folder != folder
+
+
+def test_sessions_that_run_at_once_do_not_share_engines(open_with_tensorrt):
+    first = open_with_tensorrt()
+
+    assert open_with_tensorrt().folder != first.folder
+
+
+@pytest.mark.parametrize(
+    ("message", "is_kept"), [("TensorRT EP could not deserialize engine from cache", False), ("out of memory", True)]
+)
+def test_only_an_unreadable_engine_is_deleted(open_with_tensorrt, message, is_kept):
+    session = open_with_tensorrt()
+    engine = session.folder / "graph_sm75.engine"
+    engine.touch()
+
+    with pytest.raises(RuntimeError, match=message):
+        session.run(message)
+
+    assert engine.exists() == is_kept
