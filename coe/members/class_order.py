@@ -76,6 +76,12 @@ def _refuse_counted_from_zero(member: Member, answers: IntArray, labels: IntArra
     raise InvalidInput(Problem(f"model '{member.name}'", rule, found, remedy))
 
 
+def in_likely_order(answers: IntArray, labels: IntArray, classes: int) -> IntArray:
+    """Return the answers in the class order that `refuse_other_order` would propose, or unchanged if there is none."""
+    meant = _meant(answers, labels, classes) if classes <= MAX_CLASSES else None
+    return answers if meant is None else _read(answers, meant)
+
+
 def line_with(member: Member, key: str, value: str) -> str:
     """The member's line in `coe.yaml` with one more option, whose value is YAML already."""
     options = {name: own for name, own in member.options.items() if name not in (key, "url")}

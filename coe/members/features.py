@@ -5,6 +5,7 @@ Rows of a table have them under the names of its columns, and rows of numbers in
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -13,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.labels import in_yaml, listed
-from coe.data.records import as_dicts, columns_called
+from coe.data.records import GAPS, as_dicts, columns_called
 from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch
 from coe.types import Pool
@@ -72,13 +73,17 @@ def text_reader(
         return lambda cells: [str(int(cell)) if cell.is_integer() else str(cell) for cell in cells]
     gaps, has_zeros = options.get("gaps"), options.get("leading_zeros")
     given = "" if gaps is None else f"gaps: {in_yaml([str(gaps)])[1:-1]}, "
+    example = "gaps: missing"
+    if isinstance(gaps, Mapping):  # a placeholder for each column
+        given = f"gaps: {json.dumps(gaps)}, "
+        example = f"gaps: {json.dumps({**gaps, column.name: 'missing'})}"
+        gaps = gaps.get(column.name)
     if column.has_gaps and gaps is None:
         rule = (
             f"was trained with a placeholder for missing values in '{column.name}', but its file does not record which"
         )
         remedy = (
-            'add the placeholder to the model\'s entry, for example after fillna("missing"): '
-            f"{line.format('gaps: missing')}"
+            f'add the placeholder to the model\'s entry, for example after fillna("missing"): {line.format(example)}'
         )
         raise InvalidInput(Problem(where, rule, remedy=remedy))
     if column.digits and not isinstance(has_zeros, bool):
@@ -91,8 +96,17 @@ def text_reader(
     spell: Callable[[Any], str] = str
     if column.digits and has_zeros:
         spell = f"{{:0{column.digits}d}}".format
-    elif column.type == "int64" and column.has_gaps and not re.fullmatch(r"-?\d+", str(gaps)):
-        spell = "{:.1f}".format  # pandas has whole numbers with gaps as 3.0, unless a whole number has filled them
+    elif column.type == "int64" and column.has_gaps and _is_read_as_float(column, str(gaps)):
+        spell = "{:.1f}".format
     return lambda cells: [
         str(gaps) if cell is None else cell if isinstance(cell, bool) else spell(cell) for cell in cells
     ]
+
+
+def _is_read_as_float(column: Column, placeholder: str) -> bool:
+    """Return whether an integer column with missing values had values such as 3.0 in training.
+
+    It had not if an integer replaced the missing values, or if pandas read it as text because of a marker such as "?".
+    """
+    is_text = placeholder in column.gaps and placeholder not in GAPS
+    return not is_text and not re.fullmatch(r"-?\d+", placeholder)

@@ -55,7 +55,7 @@ OPTIONS = {
     "lightgbm": ("classes", "categories"),
     "xgboost": ("classes", "categories", "gaps", "trees"),
     "catboost": ("classes", "gaps", "leading_zeros"),
-    "onnx": ("output", "output_name", "classes", "gaps", "leading_zeros", "white"),
+    "onnx": ("output", "output_name", "classes", "gaps", "leading_zeros", "white", "channels", "mean", "std"),
     "table": ("member",),
     "torch": (),
     "callable": (),

@@ -115,8 +115,9 @@ def test_a_graph_with_one_output(shape: list[Any]) -> None:
     graph(shape, WEIGHT)
     assert_binary("m.onnx")
     graph(shape, WEIGHT, "Sigmoid")
+    assert_binary("m.onnx")
     with pytest.raises(InvalidInput, match="but returns a probability.*output: probabilities"):
-        offline(project("m.onnx"))
+        offline(project("{onnx: m.onnx, output: logits}"))
     assert_binary("{onnx: m.onnx, output: probabilities}")
 
 

@@ -1,7 +1,8 @@
 """A member that is a CatBoost model in its own file: `model.save_model("churn.cbm")`.
 
 CatBoost learns gaps in a column of categories under a name, which its file does not tell. The option ``gaps`` is that name, as
-``missing`` after `fillna("missing")`. Nor does it tell whether 01234 was that or 1234: the option ``leading_zeros`` does.
+``missing`` after `fillna("missing")`, or a mapping from columns to such names. Nor does it tell whether 01234 was that or
+1234: the option ``leading_zeros`` does.
 
 A threshold that was saved after `set_probability_threshold` decides the answers.
 """

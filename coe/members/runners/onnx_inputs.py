@@ -13,6 +13,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch
 from coe.members.features import NUMBERS, Cells, Features, text_reader
 from coe.members.runners.onnx_layout import Layout, agrees, layout_for
+from coe.members.runners.onnx_pixels import PixelFormat
 from coe.types import Member, Pool
 from coe.types.pool import Column
 
@@ -46,9 +47,7 @@ class GraphInputs:
         self._features: Features | None = None
         self._readers: list[Callable[[Cells], NDArray[Any]]] = []
         self._layout: Layout = np.asarray
-        self._white = member.options.get("white", 1)
-        if self._white not in (1, 255) or (self._white != 1 and not pool.is_pixels):
-            raise self._invalid("option white must be 1 or 255, and applies only to image data", str(self._white))
+        self._pixels = PixelFormat(member.options, pool, where)
         self._is_row_by_row = any(list(found.shape or ())[:1] == [1] for found in inputs)
         if not inputs:
             raise self._invalid("the graph must have an input for the batch")
@@ -68,11 +67,20 @@ class GraphInputs:
             for number, column in enumerate(columns)
         ]
 
+    @property
+    def item_shape(self) -> tuple[int, ...]:
+        """The shape in which a graph with one input receives an item."""
+        return tuple(self._layout(np.zeros((1, *self._pool.input_shape))).shape[1:])
+
+    @property
+    def takes_integers(self) -> bool:
+        """Whether the first input has an integer type."""
+        return bool(np.issubdtype(self._dtypes[0], np.integer))
+
     def of(self, batch: Batch) -> dict[str, NDArray[Any]]:
         """The arrays for a batch by the names of the inputs."""
         if self._features is None:
-            items = self._layout(np.asarray(batch))
-            items = items if self._white == 1 else np.rint(items * self._white)
+            items = self._pixels.convert(np.asarray(batch), self._layout)
             return {self._inputs[0].name: self._converted(items, self._dtypes[0])}
         return self._of_cells(self._features.cells(batch))
 

@@ -3,12 +3,14 @@
     runner: onnx
     weights: model.onnx                # relative to the pool file; external data lies beside it, as exporters write it
     options:
-      output: probabilities      # of the graph: logits (the default) or probabilities
+      output: probabilities      # of the graph: logits or probabilities; by default, its last operator decides
       output_name: scores        # which of several outputs it is
       classes: [bird, cat, dog]  # names of its columns and labels 0, 1, 2, where the pool has another order
       gaps: missing              # the text that stood for gaps in columns of categories
       leading_zeros: true        # categories such as 01234 had their zeros
       white: 255                 # the graph takes images in 0..255, not 0..1
+      channels: bgr              # its channel order, if not rgb
+      mean: [104, 117, 124]      # subtracted from the pixels, which are then divided by `std`
 
 For two classes one output is enough: the logit or the probability of the second.
 
@@ -46,15 +48,17 @@ from coe.members.devices import CPU, placed_on
 from coe.members.onnx_session import counted, session_of
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
+from coe.members.runners.onnx_activation import Activation, final_activation, to_probabilities
 from coe.members.runners.onnx_inputs import GraphInputs
 from coe.members.runners.onnx_layout import agrees
+from coe.members.runners.onnx_pixels import PIXEL_OPTIONS
 from coe.members.scores import not_a_score, placeholder_pool, score_cut
 from coe.types import IntArray, Member, Pool, Probabilities
 from coe.types.variants import Variant
 
 GIB = 2**30
 OUTPUTS = ("logits", "probabilities")
-OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros", "white")
+OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros", *PIXEL_OPTIONS)
 LABELS = ("tensor(int64)", "tensor(string)")
 REGRESSED = "variable"
 """The name that skl2onnx and onnxmltools give to the output of a regressor."""
@@ -82,6 +86,8 @@ class OnnxRunner(Runner):
         self._columns: IntArray | None = None
         """The pool's classes of the output's columns; None where both have the same order."""
         self.in_order: tuple[str, ...] = ()
+        self._activation: Activation | None = None
+        """The activation that makes the output probabilities, if the option `output` does not say what it is."""
         self._scores = Scores()
         self._logits = Logits()
         self._cut = score_cut(member, pool)
@@ -131,9 +137,17 @@ class OnnxRunner(Runner):
             if self._label_name is not None:
                 raise not_a_score(self._where, f"the label output '{self._label_name}'")
         self._output_name = scores or self._checked_output(session.get_outputs())
+        if self._label_name is None and "output" not in self._member.options:
+            self._activation = final_activation(self._path, self._output_name)
         self._session = session
         is_half = any(one.type == "tensor(float16)" for one in session.get_inputs())
         self.variant = Variant("float16" if is_half else "float32", self._member.engine or "onnxruntime")
+
+    @property
+    def graph_inputs(self) -> GraphInputs:
+        """The inputs of the loaded graph."""
+        assert self._inputs is not None, "call load() first"
+        return self._inputs
 
     def work(self, batch: Batch) -> Work:
         """The operations of the graph."""
@@ -241,13 +255,17 @@ class OnnxRunner(Runner):
         )
 
     def _probabilities(self, values: NDArray[np.float32]) -> Probabilities:
+        if self._activation is not None:
+            values = to_probabilities(values, self._activation)
+        are_probabilities = self._activation is not None or self._output == "probabilities"
+
         if self._label_name is None and is_one_output(values.shape, self._pool):
-            if self._output == "probabilities":
+            if are_probabilities:
                 return both_classes(values, self._where, "set the option output: logits")
             return self._logits.of_one_output(values, self._where, "set the option output: probabilities")
         if self._label_name is not None and "output" not in self._member.options:
             return self._scores.probabilities(values)
-        if self._output == "probabilities":
+        if are_probabilities:
             return values
         return self._logits.probabilities(values, self._where, "set the option output: probabilities")
 

@@ -15,11 +15,13 @@ from coe.data.labels import spelled
 from coe.data.table_files import is_table, parts_by_content
 from coe.errors import CoeError, InvalidInput, Problem, gathered
 from coe.members.code import fingerprint
+from coe.members.inferred_options import InferredOptions
 from coe.members.own_classes import own_classes
 from coe.members.score_scale import infer_score_scale, is_scale_open, score_scale_note
 from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers import hub_models
+from coe.project.classifiers.input_options import infer_input_options, with_input_options
 from coe.project.classifiers.model_inputs import model_inputs, with_text_columns
 from coe.project.file import FILE, Data, Promise
 from coe.project.folder import ProjectFolder, location
@@ -39,6 +41,8 @@ class Inputs:
         load_rows: Returns the rows. By default they are read from the file that `data` names.
         no_classes_problem: Gets the name of a reference model that provides no class names for unlabeled rows, and
             returns the error to report. The default recommends `data.classes`.
+        labeled: The inputs of the same models with labeled rows, if `load_rows` returns unlabeled ones. The
+            preprocessing of images is then taken from there.
     """
 
     def __init__(
@@ -46,7 +50,9 @@ class Inputs:
         project: ProjectFolder,
         load_rows: Callable[[], DataSet] | None = None,
         no_classes_problem: Callable[[str], Problem] | None = None,
+        labeled: Inputs | None = None,
     ) -> None:
+        self._labeled = labeled
         self._project = project
         self._load_rows = load_rows or partial(read_rows, project)
         self._no_classes_problem = no_classes_problem or partial(_no_classes_problem, project)
@@ -59,6 +65,18 @@ class Inputs:
     @cached_property
     def pool(self) -> Pool:
         """The models of `coe.yaml`, with the data's classes and input format. It has no students."""
+        return with_input_options(self._configured_pool, self._input_options)
+
+    @cached_property
+    def _input_options(self) -> dict[str, InferredOptions]:
+        pool = self._configured_pool
+        if self._labeled is not None and pool.is_pixels:
+            return self._labeled._input_options
+        return infer_input_options(self._project, pool, self.rows)
+
+    @cached_property
+    def _configured_pool(self) -> Pool:
+        """The pool without inferred input options."""
         project = self._project
         is_label_free = project.file.is_label_free
 
@@ -105,7 +123,7 @@ class Inputs:
         return digest(*parts)
 
     def notes(self) -> list[str]:
-        """Return the warnings about the data, and about thresholds whose scale was inferred."""
+        """Return the warnings about the data, and about the options that were inferred."""
         project = self._project
         summary = self.rows.found
         repeated_ids = () if summary is None else summary.repeated_ids
@@ -116,7 +134,11 @@ class Inputs:
                 member_from(member.name, project.file.models[member.name], project.folder)
             ):
                 notes.append(score_scale_note(member, project.folder))
-        return [note for note in notes if note]
+        return [note for note in notes if note] + self.input_option_notes()
+
+    def input_option_notes(self) -> list[str]:
+        """Return the notes about input options that were inferred, or that remain a guess."""
+        return [inferred.note for inferred in self._input_options.values() if inferred.note]
 
     def _with_score_scale(self, member: Member, pool: Pool) -> Member:
         """Fill in the key `score` of a model with one output. The result is cached, since loading it may be slow."""

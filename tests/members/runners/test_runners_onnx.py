@@ -168,7 +168,7 @@ def ragged(path: Path) -> None:
         ({"model": "a:b"}, "got model 'a:b'"),
         (
             {"options": {"threads": 4}},
-            "takes the options output, output_name, classes, gaps, leading_zeros, white, got threads",
+            "takes the options output, output_name, classes, gaps, leading_zeros, white, channels, mean, std, got threads",
         ),
         ({"options": {"output": "votes"}}, "output must be logits or probabilities, got votes"),
         ({"options": {"output_name": "y"}}, "the graph has no output 'y', got logits"),
@@ -275,7 +275,7 @@ def test_probabilities_said_to_be_logits_are_refused(tmp_path: Path) -> None:
     with pytest.raises(
         InvalidInput, match="must return logits, but returns probabilities.*set the option output: probabilities"
     ):
-        answers(pool(), tmp_path, X)
+        answers(pool({"output": "logits"}), tmp_path, X)
 
 
 def test_a_graph_may_read_text(tmp_path: Path) -> None:

@@ -112,7 +112,10 @@ class ScoringProject(ProjectFolder):
         self.cache.folder = project.cache.path(f"{JOBS}/cache")
 
         self.sample = TableSample(self, source, ids=options.ids, columns=options.columns)
-        self._inputs = Inputs(self, self.sample.infer_rows if self._infers_format else None, self._no_classes_problem)
+        load_rows = self.sample.infer_rows if self._infers_format else None
+        ignores_labels = bool(options.columns) and file.data is not None and not file.is_label_free
+        labeled = Inputs(project) if ignores_labels else None
+        self._inputs = Inputs(self, load_rows, self._no_classes_problem, labeled)
 
     @cached_property
     def input_columns(self) -> tuple[str, ...]:
@@ -137,6 +140,10 @@ class ScoringProject(ProjectFolder):
 
         path = self.sample.path_for(list(self.source.reader.columns))
         return Layout(pool, features, path, self.folder, self._infers_format, item_format)
+
+    def model_notes(self) -> list[str]:
+        """Return the notes about the models' inferred input options."""
+        return self._inputs.input_option_notes()
 
     @property
     def id_columns(self) -> tuple[str, ...]:

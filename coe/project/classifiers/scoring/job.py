@@ -57,6 +57,7 @@ def run_job(
     sample = PilotRows.read(scoring, options.seed)
     output.check_schema(scoring.sample.copied)
     notes = TableNotes.collect(source, scoring.sample, sample.layout, output)
+    notes = replace(notes, warnings=(*notes.warnings, *scoring.model_notes()))
     reference = scoring.differs.of if plan is None else plan.workload.reference
     pool = _job_pool(project, sample.layout.pool, plan, reference, source.rows)
 
