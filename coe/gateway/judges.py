@@ -6,6 +6,7 @@ Both replies are shown without their models' names. An application that reports 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import random
 import re
 import secrets
@@ -123,7 +124,7 @@ class Function(Judge):
         arguments = pair.request, _message(pair.cheap), _message(pair.expensive)
         found: Any = (
             await self._function(*arguments)
-            if asyncio.iscoroutinefunction(self._function)
+            if inspect.iscoroutinefunction(self._function)
             else await asyncio.to_thread(self._function, *arguments)
         )
         if found not in get_args(Judgement):
