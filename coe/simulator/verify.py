@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -34,9 +35,10 @@ class Verdict:
 
     def __str__(self) -> str:
         outcome = "meets" if self.kept else "MISSES"
+        worst = "too many queries get no answer" if math.isinf(self.worst_s) else f"{self.worst_s:.3g} s at worst"
         return (
-            f"in simulation, the plan {outcome} its latency SLO of {self.promised_s:g} s: {self.worst_s:.3g} s at "
-            f"worst, with the busiest deployment at {self.busiest:.0%} utilization"
+            f"in simulation, the plan {outcome} its latency SLO of {self.promised_s:g} s: {worst}, "
+            f"with the busiest deployment at {self.busiest:.0%} utilization"
         )
 
 

@@ -285,6 +285,7 @@ def test_refused_queries_break_the_promise() -> None:
     found = simulation(PLAN, PROFILES, SAMPLE, rate_per_s=2000, duration_s=3, scenario=Scenario())
     assert found.runs[0].figures.refused > 0.5
     assert "MISSES its latency SLO" in str(found.verdict)
+    assert "too many queries get no answer" in str(found.verdict)
 
 
 def test_the_bandwidth_of_a_link_is_simulated() -> None:
