@@ -1,6 +1,8 @@
 """Mock three LLMs and a client that sends addition problems, so that the example needs no API key.
 
     coe up --local && python play.py                # 3,000 requests, about half a minute
+    python play.py models                           # only the mock models, until Ctrl-C
+    python play.py client                           # only the requests
 
 The mock models implement the OpenAI API. `RIGHT` sets each model's accuracy, and their errors are independent. The client
 sends every request to the gateway, with the model name gpt-5.5.
@@ -8,6 +10,8 @@ sends every request to the gateway, with the model name gpt-5.5.
 
 from __future__ import annotations
 
+import argparse
+import contextlib
 import json
 import random
 import re
@@ -61,10 +65,8 @@ def reply(model: str, question: str) -> dict[str, Any]:
     }
 
 
-def main() -> int:
+def send_requests() -> None:
     """Send the requests and print the accuracy of the answers."""
-    provider = ThreadingHTTPServer(("127.0.0.1", PORT), Models)
-    threading.Thread(target=provider.serve_forever, daemon=True).start()
     sums = [(random.Random(n).randrange(1000), random.Random(-n - 1).randrange(1000)) for n in range(REQUESTS)]
     with httpx.Client(base_url=GATEWAY, timeout=60) as client, ThreadPoolExecutor(CONCURRENCY) as threads:
 
@@ -77,6 +79,26 @@ def main() -> int:
 
         right = sum(threads.map(is_right, sums))
     print(f"{REQUESTS:,} requests answered, {right / REQUESTS:.1%} correct")
+
+
+def main() -> int:
+    """Run the mock models, the client, or both."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("part", nargs="?", choices=["models", "client"], help="default: both")
+    part = parser.parse_args().part
+
+    if part == "client":
+        send_requests()
+        return 0
+
+    provider = ThreadingHTTPServer(("127.0.0.1", PORT), Models)
+    if part == "models":
+        with contextlib.suppress(KeyboardInterrupt):
+            provider.serve_forever()
+        return 0
+
+    threading.Thread(target=provider.serve_forever, daemon=True).start()
+    send_requests()
     return 0
 
 
