@@ -80,7 +80,8 @@ def test_shown_parts_of_coe_yaml_are_valid(page: Path) -> None:
         shown = yaml.safe_load(text)
         if isinstance(shown, dict) and shown.keys() <= ProjectFile.model_fields.keys():
             keys = {key: value for key, value in shown.items() if value is not None}  # null removes a changed key
-            ProjectFile.model_validate({"models": {"large": "large.onnx"}, **keys})
+            models = {name: f"{name}.onnx" for name in ("first", "second", "third", "large")}
+            ProjectFile.model_validate({"models": models, **keys})
 
 
 def test_commits_of_the_hub_are_shown_in_full() -> None:
