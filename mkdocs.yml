@@ -90,6 +90,7 @@ nav:
       - Command and configuration reference: reference.md
       - Python API: python-api.md
       - HTTP and gRPC APIs: http-grpc-apis.md
+      - Gateway APIs and providers: gateway-apis.md
       - Model and data formats: formats.md
       - Compatibility and upgrading: compatibility.md
   - Benchmarks: benchmarks.md
