@@ -172,6 +172,15 @@ def test_a_function_gets_its_columns_in_the_order_of_the_projects_data():
     assert parquet.read_table("scored")["answer"].to_pylist() == list(map(str, labels))
 
 
+def test_a_project_whose_data_is_not_a_table_finishes_its_first_job():
+    x = ROWS.drop_columns("review_id").to_pandas().to_numpy()
+    np.savez("week.npz", x=x, y=[int(answer == "high") for answer in ANSWERS])
+    case.write_project(Path(), "data: week.npz\n")
+    np.savez("t.npz", x=x)
+
+    assert coe.score("t.npz", "scored/", differs="2% from large").job.is_finished
+
+
 def test_integers_that_become_fractions_outside_the_sample_are_scored(monkeypatch):
     monkeypatch.setattr(table_sample, "MAX_SAMPLE_ROWS", 5)
     Path("t.csv").write_text("city,size\n" + "Rome,1\nOslo,3\n" * 300 + "Rome,2.5\n")

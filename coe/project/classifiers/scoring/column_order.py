@@ -21,6 +21,7 @@ def saved_orders(project: ProjectFolder) -> list[list[str]]:
 def save_order(project: ProjectFolder, names: Sequence[str]) -> None:
     """Record the order in which a job has passed these columns to its models."""
     others = [order for order in saved_orders(project) if set(order) != set(names)]
+    project.cache.make_folder()
     files.write_text(project.cache.path(ORDER_FILE), json.dumps({"orders": [*others, list(names)]}))
 
 
