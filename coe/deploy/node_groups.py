@@ -170,7 +170,7 @@ def hosted(plan: Plan) -> Iterator[Problem]:
     for number, placement in enumerate(plan.placements):
         if placement.api is not None:
             rule = "names a hosted model, but generated files never contain API keys"
-            remedy = "build a single serve.yaml, and set the key on the router's node before Ray starts"
+            remedy = "start Ray yourself, with the key set on the router's node, and deploy to that cluster"
             yield Problem(f"plan: placements[{number}].api", rule, placement.api, remedy)
 
 

@@ -231,7 +231,7 @@ def _figures_in_words(figures: Sequence[Simulated], measure: str) -> str:
     lines.append("  tier  reach    batch  batching    queue  service  network   (mean s per query, first run)")
     lines += [
         f"  {t.tier + 1:<4}{t.reach:>7.1%}{t.mean_batch:>9.2f}{t.batch_wait_s:>10.4f}{t.replica_wait_s:>9.4f}"
-        f"{t.service_s:>9.4f}{t.network_s:>9.4f}"
+        f"{t.service_s:>9.4f}{t.network_s:>z9.4f}"
         for t in first.tiers
     ]
     lines += [f"  {name}: {busy:.0%} busy" for name, busy in {**first.utilisation, "router": first.router_busy}.items()]
