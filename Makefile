@@ -6,6 +6,7 @@
 #   make test-newest   the Ray tests, with the newest allowed dependencies
 #   make newest test-newest UNCAPPED=1   the same, with Ray and uvicorn above their caps
 #   make test-gpu      the model runners on this machine's GPU, or on a stand-in if it has none
+#   make test-journeys all commands on generated projects that cover every pair of features
 #   make test-faults   fault injection and a soak test; takes over half an hour
 #   make lint    ruff and strict mypy
 #   make bench   run the commands of docs/benchmarks.md; DATA=folder adds those that need data, ONLY=name selects some
@@ -25,7 +26,7 @@ INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-u
 # Some container images disable bytecode caching, which makes every process recompile its imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo demo-text serve stop test test-slow test-all test-faults test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-digits constraints prices release clean
+.PHONY: setup demo demo-text serve stop test test-slow test-all test-journeys test-faults test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-digits constraints prices release clean
 
 setup: .venv/dev
 
@@ -66,6 +67,9 @@ test-slow: setup test-timm
 
 test-all: setup test-timm test-kubernetes
 	$(BIN)/pytest -n 2
+
+test-journeys: setup
+	COE_ALL_JOURNEYS=1 $(BIN)/pytest -n 2 tests/journeys
 
 # The names of these files keep them out of the other targets. The tests disturb each other, so they run in one process.
 test-faults: setup

@@ -1,0 +1,126 @@
+"""The matrix of journeys: the factors of a project, and the combinations that coe must accept or refuse.
+
+A journey is one generated project and the commands that a user runs on it. A project that coe refuses would hide the
+faults of its other pairs, so such combinations are kept out of the covering array, and get one journey each.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import astuple, dataclass
+
+from tests.journeys.covering import Condition, complete, covering_array
+
+SEED = 0
+
+INPUTS_BY_MODEL = {
+    "sklearn": ("numbers", "records", "text"),
+    "lightgbm": ("numbers", "records"),
+    "xgboost": ("numbers", "records"),
+    "catboost": ("numbers", "records"),
+    "onnx": ("numbers", "records", "images"),
+    "torch": ("numbers", "images"),
+    "function": ("numbers", "records", "text", "images"),
+    "recorded": ("positions",),
+    "hosted": ("records", "text"),
+    "transformers": ("text",),
+}
+
+FACTORS = {
+    "model": tuple(INPUTS_BY_MODEL),
+    "inputs": ("numbers", "records", "text", "images", "positions"),
+    "format": ("csv", "tsv_parts", "parquet", "jsonl", "xlsx", "npz", "folders"),
+    "students": ("no_students", "students_alone", "students_beside"),
+    "cascade": ("searched", "disagreement", "learned", "written", "outlined"),
+    "guarantee": ("accuracy", "recall", "mistakes", "differs", "differs_recall"),
+    "group": ("rows", "groups"),
+    "classes": ("names", "binary"),
+    "placement": ("planned", "placed"),
+    "machines": ("cloud", "cloud_gpu", "here", "servers"),
+    "load": ("constant", "peak", "trace"),
+    "scaling": ("fixed", "autoscaled"),
+}
+
+
+def _other_than(factor: str, *levels: str) -> set[str]:
+    return set(FACTORS[factor]) - set(levels)
+
+
+IMPOSSIBLE: tuple[Condition, ...] = (
+    *({"model": {model}, "inputs": _other_than("inputs", *inputs)} for model, inputs in INPUTS_BY_MODEL.items()),
+    {"format": {"npz"}, "inputs": {"records", "text"}},
+    {"format": {"folders"}, "inputs": _other_than("inputs", "images")},
+)
+"""Combinations for which no project can be written."""
+
+
+@dataclass(frozen=True)
+class Refusal:
+    """A combination that `coe check` must refuse, with a pattern for the cause that it must give."""
+
+    condition: Condition
+    cause: str
+
+
+_NAMES_A_STUDENT = {"students": {"students_alone"}, "cascade": {"written", "outlined"}}
+REFUSALS = (
+    Refusal({"cascade": {"learned"}, "guarantee": {"accuracy", "recall", "mistakes"}}, "learned.*differs"),
+    Refusal({"format": {"folders"}, "group": {"groups"}}, "group"),
+    Refusal({"model": {"function"}, "inputs": {"images"}, **_NAMES_A_STUDENT}, "student-int8"),
+)
+EXCLUDED = (*IMPOSSIBLE, *(refusal.condition for refusal in REFUSALS))
+
+
+@dataclass(frozen=True)
+class Journey:
+    """One level of every factor."""
+
+    model: str
+    inputs: str
+    format: str
+    students: str
+    cascade: str
+    guarantee: str
+    group: str
+    classes: str
+    placement: str
+    machines: str
+    load: str
+    scaling: str
+
+    def __str__(self) -> str:
+        return "-".join(astuple(self))
+
+    @classmethod
+    def parse(cls, name: str) -> Journey:
+        return cls(*name.split("-"))
+
+    @property
+    def is_label_free(self) -> bool:
+        return self.guarantee.startswith("differs")
+
+
+def all_journeys() -> list[Journey]:
+    """Return journeys that must succeed, and that cover all pairs of levels."""
+    return [Journey(**row) for row in covering_array(FACTORS, EXCLUDED, SEED)]
+
+
+def refused_journey(refusal: Refusal) -> Journey:
+    """Return a journey to which this refusal applies, and no other."""
+    start = {"model": "function"} | {factor: min(levels) for factor, levels in refusal.condition.items()}
+    others = [condition for condition in EXCLUDED if condition is not refusal.condition]
+    return Journey(**complete(start, FACTORS, others, set(), random.Random(SEED)))
+
+
+def sample_journeys() -> list[Journey]:
+    """Return a seeded sample of `all_journeys` in which every level of every factor occurs."""
+    journeys = all_journeys()
+    random.Random(SEED).shuffle(journeys)
+    missing = {level for levels in FACTORS.values() for level in levels}
+
+    sample = []
+    while missing:
+        best = max(journeys, key=lambda journey: len(missing.intersection(astuple(journey))))
+        sample.append(best)
+        missing -= set(astuple(best))
+    return sample

@@ -1,0 +1,58 @@
+"""The matrix covers every pair of levels that a project can have."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, astuple
+from itertools import product
+
+from tests.journeys.covering import covering_array, holds, pairs_in
+from tests.journeys.matrix import EXCLUDED, FACTORS, REFUSALS, all_journeys, refused_journey, sample_journeys
+
+
+def is_allowed(combination):
+    return not any(holds(condition, combination) for condition in EXCLUDED)
+
+
+def allowed_pairs():
+    """Return the pairs of all allowed combinations, found by enumeration instead of the array's own search."""
+    constrained = [factor for factor in FACTORS if any(factor in condition for condition in EXCLUDED)]
+
+    # A combination is extended only while it is allowed, which keeps the enumeration short.
+    combinations = [{}]
+    for factor in constrained:
+        extended = ({**start, factor: level} for start, level in product(combinations, FACTORS[factor]))
+        combinations = list(filter(is_allowed, extended))
+    pairs = set().union(*map(pairs_in, combinations))
+
+    used = {level for pair in pairs for level in pair}
+    free = {(factor, level) for factor in FACTORS if factor not in constrained for level in FACTORS[factor]}
+    return pairs | {frozenset(pair) for pair in product(free, free | used) if pair[0][0] != pair[1][0]}
+
+
+def test_the_journeys_cover_all_allowed_pairs_and_no_others():
+    combinations = [asdict(journey) for journey in all_journeys()]
+
+    assert all(map(is_allowed, combinations))
+    assert set().union(*map(pairs_in, combinations)) == allowed_pairs()
+
+
+def test_the_sample_has_every_level_of_every_factor():
+    sample = sample_journeys()
+
+    assert set(sample) < set(all_journeys())
+    assert [set(levels) for levels in zip(*map(astuple, sample), strict=True)] == list(map(set, FACTORS.values()))
+
+
+def test_each_refusal_has_a_journey_that_breaks_only_its_rule():
+    for refusal in REFUSALS:
+        combination = asdict(refused_journey(refusal))
+        assert [condition for condition in EXCLUDED if holds(condition, combination)] == [refusal.condition]
+
+
+def test_a_pair_that_is_excluded_only_through_a_third_factor_is_left_out():
+    factors = {"a": ("a1", "a2"), "b": ("b1", "b2"), "c": ("c1", "c2")}
+    excluded = [{"a": {"a1"}, "c": {"c1"}}, {"b": {"b1"}, "c": {"c2"}}]
+
+    array = covering_array(factors, excluded, seed=0)
+
+    assert {(row["a"], row["b"]) for row in array} == {("a1", "b2"), ("a2", "b1"), ("a2", "b2")}
