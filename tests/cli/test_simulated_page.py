@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 
+import httpx
 import pytest
+import uvicorn
 
+from coe.cli.main import run
 from coe.project.classifiers import simulated_page
 from coe.project.classifiers.simulated_page import CHUNK_S, SimulatedTraffic
 from coe.simulator.trial import Trial
@@ -26,7 +30,7 @@ def test_simulated_traffic_has_history_and_continues_in_real_time(monkeypatch: p
     assert hour.requests == pytest.approx(CHUNKS * CHUNK_S * RATE_PER_S, rel=0.1)
     assert hour.month.usd == pytest.approx(730 * trial.plan.cost.usd_per_hour_allocation, rel=0.01)
 
-    async def run() -> None:
+    async def follow() -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(20):
                 task = asyncio.ensure_future(simulated.run())
@@ -34,5 +38,25 @@ def test_simulated_traffic_has_history_and_continues_in_real_time(monkeypatch: p
                     await asyncio.sleep(0.02)
                 task.cancel()
 
-    asyncio.run(run())
+    asyncio.run(follow())
     assert simulated.totals.running.total().answers > hour.answers
+
+
+def test_the_command_serves_the_dashboard_at_the_printed_address(starter, monkeypatch, capsys):
+    monkeypatch.setattr(simulated_page, "MAX_HISTORY_CHUNKS", 2)
+    monkeypatch.setattr(simulated_page, "PORT", 0)
+    responses = {}
+
+    async def visit_and_stop(_server):
+        url = re.search(r"http://\S+", capsys.readouterr().err)[0]
+        async with httpx.AsyncClient(base_url=url, timeout=60, trust_env=False) as client:
+            responses["page"] = await client.get("/")
+            responses["figures"] = await client.get("/live.json")
+
+    monkeypatch.setattr(uvicorn.Server, "main_loop", visit_and_stop)
+
+    assert run(["simulate", str(starter), "--page", "--load", "20/s"]) == 0
+
+    assert "<html" in responses["page"].text
+    total = next(window for window in responses["figures"].json()["windows"] if window["name"] == "all")
+    assert total["requests"] == pytest.approx(20 * 2 * CHUNK_S, rel=0.3)

@@ -60,3 +60,18 @@ def test_an_operators_token_has_its_role(
     entry = TokenList(path).entry(f"Bearer {token}")
     assert entry is not None
     assert entry.role == "operator"
+
+
+def test_a_printed_entry_admits_its_token_from_any_file(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert run(["token", "new", "--name", "olga", "--role", "operator", "--only", "expensive"]) == 0
+    token, entry = capsys.readouterr().out.splitlines()
+    Path("staff.yaml").write_text(f"kind: tokens\nversion: 1\ntokens:\n{entry}\n")
+
+    assert TokenList(Path("staff.yaml")).client_name(f"Bearer {token}") == "olga"
+    assert run(["token", "list", "--file", "staff.yaml"]) == 0
+    assert "operators: olga" in capsys.readouterr().err
+
+    assert run(["token", "revoke", "olga", "--file", "staff.yaml"]) == 0
+    assert run(["token", "list", "--file", "staff.yaml"]) == 0
+    assert "staff.yaml has no tokens" in capsys.readouterr().err

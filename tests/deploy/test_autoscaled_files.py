@@ -139,3 +139,12 @@ def test_only_plans_with_spot_workers_watch_for_notices(cloud):
 
     assert f"coe.cluster.spot_notice {cloud} http://" in commands(with_spot_nodes(PLANS[cloud]))
     assert "spot_notice" not in commands(aws_plan())
+
+
+def test_no_node_is_rented_beyond_the_plan_if_that_is_turned_off():
+    plan = small_plan(snapshot("m7i.xlarge"), snapshot("g4dn.xlarge"), snapshot("g5.xlarge"))
+    scaling = Scaling(max_replicas={"large": 5}, rent_beyond_plan=False)
+
+    groups = generate(plan, scaling).launcher["available_node_types"]
+
+    assert groups["g5-xlarge"]["max_workers"] == plan.nodes[-1].count < 5

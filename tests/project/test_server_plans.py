@@ -174,3 +174,11 @@ def test_the_hubs_refusals_come_before_any_plan(tmp_path: Path) -> None:
     ):
         assert words in done.stderr
     assert len(server_plan(folder, local=True).placements) == 3
+
+
+def test_hosted_latency_is_reserved_from_the_slo(tmp_path, capsys):
+    project(tmp_path, machines="aws/g6e.xlarge", traffic={"hosted_latency": "4 s"})
+    assert "4 s of the 20 s latency SLO are reserved for" in coe(capsys, "plan")
+
+    project(tmp_path, machines="aws/g6e.xlarge", traffic={"hosted_latency": "19.9 s"})
+    assert "traffic.hosted_latency leaves it 0.1 s" in coe(capsys, "plan", 3)

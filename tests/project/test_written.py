@@ -227,3 +227,22 @@ def test_cheaper_single_model_is_offered_as_a_choice(folder: Path, capsys) -> No
     accuracy, cascade = re.search(r"write `accuracy: (.*?)` and `cascade: \[(.*?)\]`", text).groups()
     keys["promise"]["accuracy"] = accuracy
     assert project(folder, cascade=[cascade], **keys).plan().cascade.members == (name,)
+
+
+def test_combine_sets_the_rule_of_the_last_tier_and_survives_printing(folder, capsys):
+    cascade = [{"ask": ["a", "b"], "answer_if": "all agree"}, {"ask": ["c", "large"], "combine": "vote", "carry": 1}]
+    project(folder, cascade=cascade, promise={"accuracy": "within 8% of large"})
+
+    assert run(["plan", str(folder), "--yaml"]) == 0
+
+    assert yaml.safe_load(capsys.readouterr().out)["cascade"] == cascade
+    assert coe.open(folder).plan().cascade.tiers[-1].rule == "vote"
+
+
+def test_p95_sets_the_quantile_of_the_latency_slo(folder):
+    promise = {"accuracy": "within 3% of large", "p95": "300 ms", "load": "400/s"}
+    (folder / "coe.yaml").write_text(yaml.safe_dump(FILE | {"promise": promise, "cascade": AGREE}))
+
+    workload = coe.open(folder).plan().workload
+
+    assert (workload.latency_quantile, workload.latency_s) == (0.95, 0.3)

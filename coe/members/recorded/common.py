@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
@@ -106,7 +107,7 @@ def member_names(found: Sequence[str], where: str) -> tuple[tuple[str, ...], lis
 def drawn_splits(items: NDArray[np.str_], shares: dict[str, float], seed: int) -> NDArray[np.str_]:
     """(items,) split names, drawn by the items' ids: the same item gets the same split in any order."""
     unknown = sorted(set(shares) - set(SPLITS))
-    if unknown or abs(sum(shares.values()) - 1) > 1e-9 or min(shares.values()) < 0:
+    if unknown or not math.isclose(sum(shares.values()), 1) or min(shares.values()) < 0:
         found = ", ".join(f"{k}={v:g}" for k, v in shares.items())
         rule = f"must be fractions for {', '.join(SPLITS)} that sum to 1"
         raise InvalidInput(Problem("--splits", rule, found, "for example calibration=0.5,certification=0.25,test=0.25"))
