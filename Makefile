@@ -11,7 +11,7 @@
 #   make lint    ruff and strict mypy
 #   make bench   run the commands of docs/benchmarks.md; DATA=folder adds those that need data, ONLY=name selects some
 #   make bench-digits  measure one saving, in minutes and without data
-#   make docs    regenerate the reference and build the documentation in build/site
+#   make docs    regenerate the reference and the examples, and build the documentation in build/site
 #   make prices  update the bundled price list
 #   make release build the distributions; fails if the prices are too old
 #   make clean   delete the environment and all results
@@ -26,7 +26,7 @@ INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-u
 # Some container images disable bytecode caching, which makes every process recompile its imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo demo-text serve stop test test-slow test-all test-journeys test-faults test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-digits constraints prices release clean
+.PHONY: setup demo demo-text serve stop test test-slow test-all test-journeys test-faults test-focus test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-digits constraints prices release clean
 
 setup: .venv/dev
 
@@ -65,7 +65,7 @@ test: setup
 test-slow: setup test-timm
 	$(BIN)/pytest -n 2 -m slow
 
-test-all: setup test-timm test-kubernetes
+test-all: setup test-timm test-kubernetes test-focus
 	$(BIN)/pytest -n 2
 
 test-journeys: setup
@@ -96,6 +96,16 @@ test-kubernetes: .venv/kubernetes
 .venv/kubernetes: | setup
 	@command -v micromamba > /dev/null || { echo "make test-kubernetes needs micromamba on the PATH"; exit 1; }
 	micromamba create -q -y -p $(abspath $@) -c conda-forge kubernetes-server kubernetes-client etcd openssl
+
+# Check `coe report --focus` with the FinOps Foundation's validator, which needs Python 3.12 and an older pyarrow.
+test-focus: .venv/focus/installed
+	FOCUS_ENV=.venv/focus $(BIN)/pytest tests/project/with_focus_validator.py
+
+.venv/focus/installed: Makefile | setup
+	@command -v micromamba > /dev/null || { echo "make test-focus needs micromamba on the PATH"; exit 1; }
+	@test -x $(@D)/bin/python || micromamba create -q -y -p $(abspath $(@D)) -c conda-forge python=3.12
+	@$(BIN)/uv pip install -q --python $(@D)/bin/python --system-certs --default-index $(INDEX) focus-validator==2.2.1 'pyarrow<22'
+	@touch $@
 
 # timm needs torchvision, whose PyPI build does not load with a CPU build of torch. Installing it in .venv would break transformers.
 test-timm: .venv/timm
@@ -136,6 +146,7 @@ lint: setup
 
 docs: setup
 	$(BIN)/python -m docs.reference
+	$(BIN)/python -m docs.examples
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 format: setup

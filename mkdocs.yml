@@ -58,7 +58,7 @@ nav:
       - Estimate savings: estimate-savings.md
       - Describe your load: load.md
       - Write your own cascade and placement: placement.md
-      - Start from one model: distillation.md
+      - Distillation from one model: distillation.md
       - Score a table: score.md
       - Hugging Face models: hugging-face.md
       - GPUs: gpus.md
@@ -92,5 +92,6 @@ nav:
       - HTTP and gRPC APIs: http-grpc-apis.md
       - Gateway APIs and providers: gateway-apis.md
       - Model and data formats: formats.md
+      - Projects and caching: projects.md
       - Compatibility and upgrading: compatibility.md
   - Benchmarks: benchmarks.md

@@ -15,6 +15,8 @@ Each page runs from top to bottom in an empty folder. These parts of a page take
 - `<!-- example: skip -->` leaves out the next block.
 - `<!-- example: varies -->` compares only the words of the next block, since its figures depend on timings.
 
+The cells of a notebook run in the same way, and show what they print.
+
 Dates and line breaks are never compared. Show no line whose words depend on the speed of the machine.
 """
 
@@ -24,6 +26,7 @@ import argparse
 import contextlib
 import difflib
 import io
+import json
 import os
 import re
 import shlex
@@ -158,10 +161,14 @@ def run_command(command: str) -> str:
 def _run_console_block(block: str, *, varies: bool) -> str:
     """Run the commands of a block, and return the block with their current output."""
     updated, *parts = _COMMAND.split(block)
-    for command, shown in zip(parts[::2], parts[1::2], strict=True):
-        printed = run_command(command)
-        output = shown if is_current(shown, printed, varies=varies) else update_output(shown, printed)
-        updated += f"$ {command}\n{output}"
+    commands = parts[::2]
+    outputs = [(shown, run_command(command)) for command, shown in zip(commands, parts[1::2], strict=True)]
+    if all(is_current(shown, printed, varies=varies) for shown, printed in outputs):
+        return block
+
+    # All outputs are replaced together, so that varying figures come from one run.
+    for command, (shown, printed) in zip(commands, outputs, strict=True):
+        updated += f"$ {command}\n{update_output(shown, printed)}"
     return updated
 
 
@@ -245,6 +252,25 @@ def _stale_plot(path: Path) -> dict[Path, str]:
     return {} if _mask(drawn, varies=False) == _mask(stored, varies=False) else {path: drawn}
 
 
+def run_notebook(notebook: Path, workspace: Path) -> dict[Path, str]:
+    """Run the cells of a notebook in a new folder under `workspace`, and return its current content if it is stale."""
+    text = notebook.read_text(encoding="utf-8")
+    document = json.loads(text)
+
+    variables: dict[str, object] = {}
+    with contextlib.chdir(tempfile.mkdtemp(dir=workspace)):
+        for cell in document["cells"]:
+            if cell["cell_type"] != "code":
+                continue
+            with contextlib.redirect_stdout(io.StringIO()) as stdout:
+                exec("".join(cell["source"]), variables)
+            lines = stdout.getvalue().splitlines(keepends=True)
+            cell["outputs"] = [{"name": "stdout", "output_type": "stream", "text": lines}] if lines else []
+
+    updated = json.dumps(document, indent=1, ensure_ascii=False) + "\n"
+    return {} if _mask(updated, varies=False) == _mask(text, varies=False) else {notebook: updated}
+
+
 @contextlib.contextmanager
 def _workspace() -> Iterator[Path]:
     """Create a temporary folder, and hide this user's settings, prices, key, ledgers and clusters from the examples."""
@@ -269,14 +295,15 @@ def main() -> int:
     parser.add_argument("pages", nargs="*", type=Path, help="default: all pages with examples")
     parser.add_argument("--check", action="store_true", help="change nothing, and fail if a page is stale")
     arguments = parser.parse_args()
-    pages = [page.resolve() for page in arguments.pages] or list(filter(has_examples, sorted(DOCS.glob("*.md"))))
+    all_pages = [*filter(has_examples, sorted(DOCS.glob("*.md"))), *DOCS.glob("*.ipynb")]
+    pages = [page.resolve() for page in arguments.pages] or all_pages
 
     has_failed = False
     with _workspace() as workspace:
         for page in pages:
             started_s = time.monotonic()
             try:
-                stale = run_page(page, workspace)
+                stale = run_notebook(page, workspace) if page.suffix == ".ipynb" else run_page(page, workspace)
             except ExampleError as error:
                 print(f"{page.name}: {error}", flush=True)
                 has_failed = True

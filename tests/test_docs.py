@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import doctest
-import os
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from functools import lru_cache
 from pathlib import Path
@@ -47,11 +44,13 @@ def redirects() -> dict[str, str]:
     return next(plugin["redirects"]["redirect_maps"] for plugin in plugins if "redirects" in plugin)
 
 
+def headings(page: Path) -> set[str]:
+    titles = re.findall(r"^#+ (.+)$", page.read_text(encoding="utf-8"), flags=re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+
+
 def anchors(page: Path) -> set[str]:
-    text = page.read_text(encoding="utf-8")
-    titles = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
-    slugs = {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
-    return slugs | set(re.findall(r'<a id="([^"]+)">', text))
+    return headings(page) | set(re.findall(r'<a id="([^"]+)">', page.read_text(encoding="utf-8")))
 
 
 @pytest.mark.parametrize(
@@ -70,6 +69,12 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert there.exists(), f"{page.name} links to {target}"
         if anchor and there.suffix == ".md":
             assert anchor[1:] in anchors(there), f"{page.name} links to {target}{anchor}"
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
+def test_links_name_headings_rather_than_the_anchors_of_earlier_releases(page: Path) -> None:
+    for target, anchor in re.findall(r"\]\(([\w./-]+\.md)?#([^)\s]+)\)", page.read_text(encoding="utf-8")):
+        assert anchor in headings(page.parent / target if target else page), f"{page.name} links to {target}#{anchor}"
 
 
 @pytest.mark.parametrize(
@@ -119,7 +124,7 @@ def test_the_examples_of_the_papers_run(tmp_path: Path, monkeypatch: pytest.Monk
     blocks = re.findall(
         r"```python\n(.*?)```", (ROOT / "docs" / "papers.md").read_text(encoding="utf-8"), flags=re.DOTALL
     )
-    assert len(blocks) == 6
+    assert len(blocks) == 3
     rng = np.random.default_rng(0)
     torch.manual_seed(0)
     torch.set_num_threads(1)
@@ -209,29 +214,3 @@ def test_the_check_of_commands_finds_what_is_wrong() -> None:
         what for words in command_lines("\n".join(lines) + "\n") for what in unknown(words[1:]) if words[0] == "coe"
     ]
     assert found == ["no option --lod", "no verb plann", "no option --regon", "no option --aginst"]
-
-
-def printed_by_first_commands(name: str, folder: Path) -> str:
-    """The output of the first shell block of a page."""
-    block = (ROOT / "docs" / name).read_text(encoding="utf-8").partition("```sh\n")[2].partition("```")[0]
-    here = f'set -e\ncoe() {{ "{sys.executable}" -m coe "$@"; }}\n'
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    environment = {**os.environ, "PATH": path, "PYTHONPATH": str(ROOT), "NO_COLOR": "1"}
-    options = {"capture_output": True, "text": True, "timeout": 240, "stdin": subprocess.DEVNULL}
-    done = subprocess.run(["bash", "-c", here + block], cwd=folder, env=environment, **options)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
-
-
-@pytest.mark.slow
-def test_a_stranger_gets_a_certified_cascade_from_recorded_answers(tmp_path: Path) -> None:
-    printed = printed_by_first_commands("estimate-savings.md", tmp_path)
-    assert "per 1,000 queries instead of $4.00 for large alone" in printed
-    assert "At most 1.00% less accurate than large, with 95% confidence" in printed
-
-
-@pytest.mark.slow
-def test_a_stranger_scores_a_table(tmp_path: Path) -> None:
-    printed = printed_by_first_commands("score.md", tmp_path)
-    assert printed.count("At most 2% of these rows differ") == 2, "after the job, and in the report"
-    assert (tmp_path / "try-it/scored/_SUCCESS").exists()

@@ -152,7 +152,8 @@ class _FrontPlot:
 
         y += 8
         line_length = max_characters(RIGHT_PX - MARGIN_PX, NOTE_FONT_PX)
-        for line in textwrap.wrap(f"Prices: {self._front.cost_source}", line_length):
+        source = self._front.cost_source.removeprefix("prices: ")
+        for line in textwrap.wrap(f"Prices: {source}", line_length):
             y += LINE_PX
             self.canvas.add_text(MARGIN_PX, y, line, "soft", font_px=NOTE_FONT_PX)
         return y + MARGIN_PX

@@ -1,10 +1,7 @@
-"""The guide's example of a table of one's own, on a small one of the same shape."""
+"""A table with more columns than its models were trained on."""
 
 from __future__ import annotations
 
-import json
-import re
-import runpy
 from pathlib import Path
 
 import numpy as np
@@ -14,7 +11,14 @@ import pytest
 import coe
 from coe.data.records import as_dicts
 
-PAGE = Path(__file__).parent.parent.parent / "docs" / "first-cascade.md"
+FEATURES = [
+    "Type",
+    "Air temperature [K]",
+    "Process temperature [K]",
+    "Rotational speed [rpm]",
+    "Torque [Nm]",
+    "Tool wear [min]",
+]
 
 
 def machines(rows: int) -> pd.DataFrame:
@@ -37,18 +41,23 @@ def machines(rows: int) -> pd.DataFrame:
 
 
 @pytest.mark.slow
-def test_the_guide_s_table_is_read_by_its_models(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = PAGE.read_text(encoding="utf-8")
-    monkeypatch.chdir(tmp_path)
-    machines(5000).to_csv("machine_failures.csv", index=False, encoding="utf-8-sig")
-    for name, block in re.findall(r"```\w+\n# (train\.py|coe\.yaml)\n(.*?)```", text, flags=re.DOTALL):
-        Path(name).write_text(block.replace("RandomForestClassifier(100", "RandomForestClassifier(20"))
-    runpy.run_path("train.py")
+def test_only_the_training_columns_of_a_table_are_read(tmp_path: Path) -> None:
+    import skops.io
+    from sklearn.compose import make_column_transformer
+    from sklearn.linear_model import LogisticRegression
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import OneHotEncoder, StandardScaler
+
+    table = machines(2000)
+    table[600:].to_csv(tmp_path / "rest.csv", index=False)
+    encoder = make_column_transformer((OneHotEncoder(), ["Type"]), remainder=StandardScaler())
+    model = make_pipeline(encoder, LogisticRegression()).fit(table[:600][FEATURES], table[:600]["Machine failure"])
+    skops.io.dump(model, tmp_path / "linear.skops")
+    (tmp_path / "coe.yaml").write_text("models: {linear: linear.skops}\ndata: {file: rest.csv, label: Machine failure}")
+
     project = coe.open(tmp_path)
     predictions = project.predictions()
     assert (predictions.answers == predictions.labels[:, None]).mean(axis=0).min() > 0.8
     assert project.data.found is not None
     assert project.data.found.unread == ("UDI", "Product ID", "HDF")
-    request = re.search(r'"input": (\{.*?\})', text, flags=re.DOTALL)
-    assert request is not None
-    assert list(as_dicts(project.data.x)[0]) == list(json.loads(request[1]))
+    assert list(as_dicts(project.data.x)[0]) == FEATURES

@@ -17,6 +17,7 @@ from coe.cluster.labels import SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import free_port
 from coe.project.classifiers.bills import ESTIMATED
+from docs.examples import is_current
 
 ROOT = Path(__file__).parent.parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -59,9 +60,9 @@ for program, *words in json.load(sys.stdin):
 def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
     """Every line of the quickstart; before the last one, `coe down`, an edit and `coe up` again. They are typed in a process
     of its own, since this one may be connected to another cluster."""
-    install, *blocks = re.findall(r"```sh\n(.*?)```", QUICKSTART, flags=re.DOTALL)
-    assert install.strip() == "pip install ."
-    lines = [shlex.split(line, comments=True) for block in blocks for line in block.splitlines()]
+    assert re.findall(r"```sh\n(.*?)```", QUICKSTART, flags=re.DOTALL) == ["pip install .\n"]
+    shown = dict(re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", QUICKSTART, flags=re.MULTILINE))
+    lines = [shlex.split(line) for line in shown]
     assert {words[0] for words in lines} == {"coe", "cd", "curl"}
     port = free_port()  # 8000 may be taken
     *commands, last = [[word.replace("localhost:8000", f"localhost:{port}") for word in words] for words in lines]
@@ -90,9 +91,10 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
         )
         assert done.returncode == 0, done.stderr
         printed = dict(zip([" ".join(c[:2]) for c in commands], done.stdout.split("\0"), strict=False))
-        shown = re.search(r"```\n(About .*?)```", QUICKSTART, flags=re.DOTALL)
-        assert " ".join(printed["coe check"].split()).startswith(" ".join(shown[1].split())), "on any machine"
-        saving = re.search(r"\$\d+ a month saved \(\d+%\)", shown[1])[0]
+        assert is_current(shown["coe check"], printed["coe check"]), "on any machine"
+        assert is_current(shown["coe up --local"], printed["coe up"], varies=True)
+        saving = re.search(r"\$\d+ a month saved \(\d+%\)", shown["coe check"])[0]
+        assert saving in shown["coe report --bench"]
         assert saving in " ".join(printed["coe report"].split())[:120], "at the planned load"
         assert "is ready. Dashboard: http://127.0.0.1:" in printed["coe up"]
         assert '"answer":"inside"' in printed[f"curl localhost:{port}/predict"]
