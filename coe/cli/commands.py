@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
@@ -11,7 +12,7 @@ from typing import Annotated
 import typer
 
 from coe.cli.consent import ask_first
-from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, show, steps
+from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, settings, show, steps, with_project
 from coe.errors import InvalidInput, Problem
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
@@ -43,7 +44,7 @@ def init(
     from coe.project.consent import agree_to_folder
     from coe.project.starter import write_proposal, write_starter
 
-    there = "" if folder == HERE else f"cd {folder} && "
+    there = "" if folder == HERE else f"cd {shlex.quote(str(folder))} && "
     if not llm and (text := write_proposal(folder)) is not None:  # the files may be somebody else's: nothing is agreed
         print(text)
         say(f"wrote coe.yaml without loading any model. Review it, then run: {there}coe check")
@@ -159,7 +160,7 @@ def up(
     ask_first(folder, yes=yes)
     with _opened(folder, yes=yes) as kind:
         service = kind.up(local=local, address=address, replace=replace, notify=say)
-    print(service)
+    print(with_project(str(service)))
 
 
 def forget(
@@ -426,6 +427,7 @@ def _opened(folder: Path, *, yes: bool | None = None) -> Iterator[ProjectKind]:
 
     yes: the value of `--yes`; None for a command without it, which sends no request that costs money.
     """
+    settings.project = folder
     with steps() as progress:
         yield kind_of(ProjectFolder(folder, progress, None if yes is None else lambda quote: _agrees(quote, yes)))
 

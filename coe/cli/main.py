@@ -162,6 +162,8 @@ def run(arguments: list[str]) -> int:
             file=sys.stderr,
         )
         return 1
+    finally:
+        _forget_project()
     return code if isinstance(code, int) else 0
 
 
@@ -173,11 +175,23 @@ def _trace() -> None:
 
 def _complain(error: CoeError) -> None:
     """One line per problem, so that editors and people find each place."""
-    if isinstance(error, InvalidInput) and len(error.problems) > 1:
-        print(f"error: {len(error.problems)} problems", file=sys.stderr)
-        print("\n".join(f"  {problem}" for problem in error.problems), file=sys.stderr)
-    else:
-        print(f"error: {error}", file=sys.stderr)
+    from coe.cli.console import settings, with_project
+    from coe.cli.remedies import expand_short_entry
+
+    lines = [str(error)]
+    if isinstance(error, InvalidInput):
+        folder = settings.project
+        lines = [str(problem if folder is None else expand_short_entry(problem, folder)) for problem in error.problems]
+    if len(lines) > 1:
+        lines = [f"{len(lines)} problems", *(f"  {line}" for line in lines)]
+
+    print(with_project("error: " + "\n".join(lines)), file=sys.stderr)
+
+
+def _forget_project() -> None:
+    """Keep a command's project out of the messages of the next command in this process."""
+    if console := sys.modules.get("coe.cli.console"):  # `coe --help` is faster without importing it
+        console.settings.project = None
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from coe.cli.console import say, with_common_flags, wrote
 from coe.cli.main import OPTIONS
 from coe.errors import InvalidInput, Problem
 from coe.storage import files
+from coe.storage.parsing import flow_yaml
 from coe.types import BearerTokens
 
 app = typer.Typer(
@@ -72,7 +73,7 @@ def new(
         f"clients: {', '.join(token.name for token in (*known, entry))}; a running service reloads this file automatically",
     )
     if not is_named:
-        say(f"{FILE} does not use this file yet; add: service: {{access: {{tokens: {add}}}}}")
+        say(f"{FILE} does not use this file yet; add: service: {{access: {{tokens: {flow_yaml(str(add))}}}}}")
 
 
 @app.command("list")

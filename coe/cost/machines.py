@@ -29,6 +29,7 @@ from coe.cost.own_machines import GpuGroup
 from coe.cost.rentals import checked
 from coe.errors import InvalidInput, Problem
 from coe.storage import files
+from coe.storage.parsing import flow_yaml
 from coe.types import Fleet, Offer, Prices
 from coe.types.base import NAME
 
@@ -212,13 +213,15 @@ def _split(entry: Entry, where: str) -> tuple[str, Mapping[str, Any], str]:
     if isinstance(entry, str):
         return entry, {}, where
     if len(entry) != 1:
-        remedy = "write one instance type per entry, such as {aws/g6.xlarge: 0.55}"
+        entries = ", ".join(flow_yaml({name: given}) for name, given in entry.items()) or "{aws/g6.xlarge: 0.55}"
+        remedy = f"write one instance type per entry, as in `machines: [{entries}]`"
         raise InvalidInput(Problem(where, "must be a name, or one name with its price", f"{dict(entry)}", remedy))
     name, given = next(iter(entry.items()))
     if isinstance(given, Mapping):
         return str(name), given, f"{where}.{name}"
     if isinstance(given, bool) or not isinstance(given, int | float):
-        remedy = f"write {{{name}: 0.55}}"
+        amount = re.fullmatch(r"\$? ?(\d*\.?\d+) ?(USD)? ?(/ ?h(our)?)?", str(given))
+        remedy = f"write {flow_yaml({name: float(amount[1]) if amount else 0.55})}"
         raise InvalidInput(Problem(f"{where}.{name}", "must be a price in dollars per hour", repr(given), remedy))
     return str(name), {"usd_per_hour": given}, f"{where}.{name}"
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import difflib
 import math
 import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 from coe.cost import accelerators
 from coe.cost.rentals import MAX_NAME, checked, cpu_name
 from coe.errors import InvalidInput, Problem
+from coe.storage.parsing import flow_yaml
 from coe.types import Offer
 
 REQUIRED_KEYS = ("vcpus", "memory_gib", "usd_per_hour")
@@ -98,10 +100,12 @@ def described_gpus(keys: Mapping[str, Any], where: str) -> list[GpuGroup]:
     """Return the GPUs that a machine's keys describe, by type."""
     if "accelerators" in keys:
         if isinstance(number := keys["accelerators"], int):
-            remedy = f"write `accelerators_per_node: {number}`, and name the type in `accelerator`"
+            remedy = f"write `accelerators_per_node: {number}` instead of `accelerators`"
+            remedy += "" if "accelerator" in keys else ", and name the type in `accelerator`"
             raise InvalidInput(Problem(f"{where}.accelerators", "must name GPU types", str(number), remedy))
         if both := [key for key in SINGLE_TYPE_KEYS if key in keys]:
-            remedy = "keep only `accelerators`, and give it the type and number, as in {T4: 2}"
+            remedy = f"keep only `accelerators`: write `accelerators: {_counts(keys['accelerators'])}` instead of "
+            remedy += " and ".join(f"`{key}`" for key in both)
             raise InvalidInput(Problem(f"{where}.accelerators", f"cannot be combined with {both[0]}", remedy=remedy))
         return _gpus_by_type(keys["accelerators"], f"{where}.accelerators")
 
@@ -111,7 +115,7 @@ def described_gpus(keys: Mapping[str, Any], where: str) -> list[GpuGroup]:
             raise InvalidInput(Problem(f"{where}.accelerator", "is missing", remedy="name the GPU type, such as T4"))
         return []
     if isinstance(keys["accelerator"], Mapping | list | tuple) or re.search("[,:+]", str(keys["accelerator"])):
-        remedy = "for several GPUs, write `accelerators: {T4: 1, L4: 2}`"
+        remedy = f"for several GPUs, write `accelerators: {_counts(keys['accelerator'])}` instead of `accelerator`"
         raise InvalidInput(Problem(f"{where}.accelerator", "must be one GPU type", repr(keys["accelerator"]), remedy))
 
     memory_gib = gpu_memory_gib(keys.get("accelerator_memory_gib"), f"{where}.accelerator_memory_gib")
@@ -121,9 +125,20 @@ def described_gpus(keys: Mapping[str, Any], where: str) -> list[GpuGroup]:
     return [group] if count else []
 
 
+def _counts(gpus: object) -> str:
+    """Return the value of `accelerators` for GPU types in another form, or an example if that form is unclear."""
+    if isinstance(gpus, Mapping):
+        return flow_yaml(dict(gpus))
+
+    names = gpus if isinstance(gpus, list | tuple) else re.split(r" *[,+] *", str(gpus))
+    if names and all(isinstance(name, str) and accelerators.is_listed(name) for name in names):
+        return flow_yaml(dict(Counter(names)))
+    return "{T4: 1, L4: 2}"
+
+
 def _gpus_by_type(entries: object, where: str) -> list[GpuGroup]:
     if not isinstance(entries, Mapping):
-        remedy = "write {T4: 1, L4: 2}"
+        remedy = f"write {_counts(entries)}"
         raise InvalidInput(Problem(where, "must map each GPU type to a number of GPUs", repr(entries), remedy))
 
     groups: dict[str, GpuGroup] = {}

@@ -55,7 +55,7 @@ def label_column(path: Path, columns: Mapping[str, Cells], texts: Collection[str
         return found[0]
     rule = "has several columns that could be the labels" if found else "has no obvious label column"
     remedy = f"select one: `data: {{file: {quoted(path.name)}, label: {quoted(best)}}}`"
-    remedy = remedy if found else f"unlabeled data needs `differs` under `promise`; if it has labels, {remedy}"
+    remedy = remedy if found else f"{WITHOUT_LABELS}; if they have labels, {remedy}"
     raise InvalidInput(Problem(str(path), rule, few(found or columns), remedy))
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import difflib
 import math
+import re
 from collections.abc import Iterable, Mapping
 
 import pydantic
@@ -120,7 +121,7 @@ def _change_workload(workload: Workload, key: str, value: float | str, prices: P
     field_name = _ALIASES.get(key, key)
     if field_name in _CERTIFIED_KEYS:
         rule = "needs a new certificate, so it cannot be changed in a what-if"
-        remedy = "set it in coe.yaml, such as `accuracy: within 2% of best`, then run coe check"
+        remedy = f"set it under `promise`, such as `{_guarantee_line(workload, key, value)}`, then run coe check"
         raise InvalidInput(Problem(where, rule, remedy=remedy))
     if field_name not in _WORKLOAD_KEYS:
         rule = "is neither an instance type nor a `promise` key"
@@ -131,6 +132,19 @@ def _change_workload(workload: Workload, key: str, value: float | str, prices: P
     except pydantic.ValidationError as error:
         rule = "; ".join(detail["msg"] for detail in error.errors())
         raise InvalidInput(Problem(where, rule)) from None
+
+
+def _guarantee_line(workload: Workload, key: str, value: float | str) -> str:
+    """Return the line of `coe.yaml` that makes a change to the guarantee."""
+    if key == "confidence":
+        return f"confidence: {value}"
+
+    is_limit = key in ("accuracy", "differs", "max_accuracy_loss") and re.fullmatch(r"[\d.]+ ?%?", str(value))
+    limit = value if is_limit else f"{100 * workload.max_accuracy_loss:g}%"
+    reference = value if key == "reference" else workload.reference
+    if workload.is_label_free:
+        return f"differs: at most {limit} from {reference}"
+    return f"accuracy: within {limit} of {reference}"
 
 
 def _suggest_key(key: str, value: float | str, prices: Prices) -> str:

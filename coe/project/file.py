@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import difflib
 import re
+import shlex
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal, Self
 
@@ -471,6 +472,8 @@ def read_project(folder: Path) -> ProjectFile:
     if not folder.is_dir():
         raise InvalidInput(Problem(str(folder), "does not exist", remedy=f"name a folder with a {FILE}"))
     if not path.is_file():
-        where = folder if str(folder) != "." else "this folder"
-        raise InvalidInput(Problem(str(path), "does not exist", remedy=f"create one in {where}: coe init"))
+        remedy = "create one in this folder: coe init"
+        if str(folder) != ".":
+            remedy = f"create one in that folder: coe init {shlex.quote(str(folder))}"
+        raise InvalidInput(Problem(str(path), "does not exist", remedy=remedy))
     return files.read_plain(path, ProjectFile)

@@ -14,6 +14,7 @@ from coe.data.times import parse_moment
 from coe.errors import InvalidInput, Problem
 from coe.project.load.numbers import is_number
 from coe.project.load.units import unit_in_name
+from coe.storage.parsing import flow_yaml
 from coe.types import FloatArray
 
 MAX_PROBLEMS = 20
@@ -73,8 +74,9 @@ def _refuse_bins(path: Path, times_s: FloatArray, other_cells: dict[str, str]) -
         may_be_load = is_regular and not words(name) & _REQUEST_FIELDS
         if is_number(cell) and (is_load or may_be_load):
             rule = f"has one row per time bin, with the load in '{name}', but a trace has one row per request"
+            file = flow_yaml(str(path.resolve()))  # a relative path would have to start at the project's folder
             remedy = (
-                f"to replay it, write `load: {path.name}` under `promise` and run coe check; if each row is one "
+                f"to replay it, write `load: {file}` under `promise` and run coe check; if each row is one "
                 "request, remove that column"
             )
             raise InvalidInput(Problem(str(path), rule, remedy=remedy))

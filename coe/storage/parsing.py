@@ -85,6 +85,12 @@ def dotted(key_path: KeyPath) -> str:
     return text
 
 
+def flow_yaml(value: object) -> str:
+    """Format a value on one line, with the quotes that it needs between braces, for pasting into a YAML file."""
+    text = yaml.dump([value], Dumper=_Dumper, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**9)
+    return text.strip()[1:-1]
+
+
 def _sibling_names(path: Path) -> list[str]:
     try:
         return [sibling.name for sibling in path.parent.iterdir()]
@@ -117,6 +123,12 @@ _Loader.add_implicit_resolver(
     re.compile(r"^[-+]?[0-9][0-9_]*(\.[0-9_]*)?[eE][-+]?[0-9]+$"),
     list("-+0123456789"),
 )
+
+
+class _Dumper(yaml.SafeDumper):
+    """A `SafeDumper` that quotes every text that `_Loader` would read as another type."""
+
+    yaml_implicit_resolvers = _Loader.yaml_implicit_resolvers
 
 
 class _FastLoader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]  # CSafeLoader needs libyaml

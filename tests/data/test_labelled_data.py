@@ -243,8 +243,8 @@ REFUSED = {
     "no label": (
         "f0,f1\n1,2\n3,4",
         {},
-        "d.csv: has no obvious label column, got f0, f1; unlabeled data needs `differs` under `promise`; "
-        "if it has labels, select one: `data: {file: d.csv, label: f1}`",
+        "d.csv: has no obvious label column, got f0, f1; if the rows have no labels, write `differs: at most 1%` under "
+        "`promise` instead of `accuracy`; if they have labels, select one: `data: {file: d.csv, label: f1}`",
     ),
     "the likeliest labels": (
         "age,left,city,size\n30,0,1,2\n40,1,2,2\n50,0,3,2",

@@ -155,7 +155,7 @@ def test_check_says_whom_the_routes_ask_and_at_which_prices(tmp_path: Path, caps
         "dear  gpt-4o: $2.5 per million input tokens, $10 per million output tokens, retired by its provider on 2027-01-14\n"
         in printed.out
     )
-    assert "next: coe up --local, or coe check requests.jsonl" in printed.err
+    assert f"next: coe up {tmp_path} --local, or cd {tmp_path} && coe check requests.jsonl" in printed.err
     assert run(["check", str(tmp_path), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["routes"]["gpt-4o"]["else"] == "dear"
 
@@ -163,7 +163,7 @@ def test_check_says_whom_the_routes_ask_and_at_which_prices(tmp_path: Path, caps
 def test_verbs_for_classifiers_say_that_there_are_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     project(tmp_path, "http://127.0.0.1:9")
     assert run(["plan", str(tmp_path)]) == 2
-    assert "describes an LLM gateway, not classifiers; list its routes with `coe check`" in capsys.readouterr().err
+    assert f"an LLM gateway, not classifiers; list its routes with `coe check {tmp_path}`" in capsys.readouterr().err
 
 
 def test_the_report_says_what_its_ledger_lacks(tmp_path: Path) -> None:

@@ -9,9 +9,10 @@ placeholder is not filled in, and a short form such as `data: rows.csv` is not e
 
 from __future__ import annotations
 
+import difflib
 import re
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
 
@@ -19,8 +20,8 @@ import yaml
 
 from coe.project.file import FILE, ProjectFile
 
-_VERB = r"\b(?:[Ww]rite|[Aa]dd|[Ss]et|[Rr]un|[Uu]se|pass|as in|such as|or|one with|it with|them up with|price with)"
-_START = re.compile(rf"(?:(?P<verb>{_VERB}) |: |&& )(?=`|\{{|coe [a-z]|--[a-z]|[\w.-]+: \S)")
+_VERB = r"\b(?:[Ww]rite|[Aa]dd|[Ss]et|[Rr]un|[Uu]se|pass|as in|such as|or|with)"
+_START = re.compile(rf"(?:(?P<verb>{_VERB}) |: |&& |(?<=}}), )(?=`|\{{|coe [a-z]|--[a-z]|[\w.-]+: [^`\s])")
 _SPELLING = re.compile(r"did you mean '?(.+?)'?(?: or .*)?\?")
 _END = re.compile(r"[,;] |\. |\.?$|  | \(| (?:instead|and|or|to|in|on|first|if|there|here) ?\b| && ")
 _KEY = re.compile(r"[\w./'\"-]+: \S")
@@ -73,6 +74,8 @@ def apply_remedy(message, folder, arguments, choice=0):
     if remedy.kind == "command":
         return shlex.split(remedy.text)[1:]
     if remedy.kind == "options":
+        replaced = re.findall(r"--[\w-]+", remedy.clause.partition(" instead of ")[2])
+        arguments = [word for word in arguments if word not in replaced]
         return [*arguments, *shlex.split(remedy.text)]  # the last value of a repeated option counts
 
     path = Path(folder) / FILE
@@ -81,6 +84,8 @@ def apply_remedy(message, folder, arguments, choice=0):
     else:
         document = yaml.safe_load(path.read_text())
         _paste(document, remedy)
+        if companion := re.search(rf"`{re.escape(remedy.text)}` and `([^`]+)`", remedy.line):
+            _paste(document, replace(remedy, text=companion[1]))
         path.write_text(yaml.safe_dump(document, sort_keys=False, allow_unicode=True))
     return list(arguments)
 
@@ -103,7 +108,7 @@ def _remedies_in(line):
         kind = _kind_of(text, is_marked=bool(start["verb"]) or rest.startswith("`"))
 
         position = start.end()
-        if kind is not None:
+        if kind is not None and not line[:position].endswith(("run with ", "combined with ")):
             clause = line[:position].rpartition("; ")[2] + rest.partition("; ")[0]
             yield Remedy(kind, text, line, clause)
             position += len(text)
@@ -171,21 +176,19 @@ def _location(document, line):
 
 
 def _correct_spelling(text, remedy):
-    """Replace the misspelled word: the value that the message quotes, or else the last key of its place."""
+    """Replace the word of `coe.yaml` that the message mentions and that is most like the suggestion."""
     complaint = remedy.line.partition("did you mean")[0]
-    value = re.search(
-        r"(?:got|named|key|column) '?([^';]+)'?", complaint.replace("a known key", "").replace("valid key", "")
-    )
-    wrong = value[1] if value else str(_location(yaml.safe_load(text), remedy.line)[-1])
-    corrected, count = re.subn(rf"(?<![\w/.-]){re.escape(wrong)}(?![\w/.-])", remedy.text, text)
-    if not count:
-        raise BrokenRemedy(f"{FILE} has no {wrong!r} to correct: {remedy.line}")
-    return corrected
+    words = [word for word in re.findall(r"[\w/.-]+", text) if word in complaint and word != remedy.text]
+    words = [word for word in words if f"'{word}'" in complaint] or words
+    wrong = difflib.get_close_matches(remedy.text, words, n=1, cutoff=0)
+    if not wrong:
+        raise BrokenRemedy(f"{FILE} has nothing to correct: {remedy.line}")
+    return re.sub(rf"(?<![\w/.-]){re.escape(wrong[0])}(?![\w/.-])", remedy.text, text)
 
 
 def _paste(document, remedy):
     try:
-        proposal = yaml.safe_load(remedy.text)
+        proposal = yaml.safe_load(f"{{{remedy.text}}}" if re.match(r"\w+: \w\S*, \w+: ", remedy.text) else remedy.text)
     except yaml.YAMLError as error:
         raise BrokenRemedy(f"{remedy.text!r} is not YAML: {error}") from None
 
@@ -200,17 +203,18 @@ def _paste(document, remedy):
     if not isinstance(target, dict):
         raise BrokenRemedy(f"{remedy.text!r} cannot be added to {'.'.join(map(str, place))}: {target!r}")
 
-    if replaced := re.search(r"instead of `(\w+)`", remedy.clause):
-        target.pop(replaced[1], None)
+    for replaced in re.findall(r"`(\w+)`", remedy.clause.partition(" instead of ")[2]):
+        target.pop(replaced, None)
     _merge(target, proposal, is_complete=place == ["models"])
 
 
 def _named_place(remedy, location):
     """Return the keys of the place that the remedy's own words name, if any."""
     words = remedy.clause.replace(remedy.text, "")
-    if place := re.search(r"\b(?:under|to|in) `?(promise(?:\.load)?|placement)\b", words):
+    if place := re.search(r"\b(?:under|to|in(?! `machines)) `?(promise(?:\.load)?|placement|machines)\b", words):
         return place[1].split(".")
-    if re.search(r"(its|'s) entry", words) and location[:1] == ["models"] and not remedy.text.startswith(location[1]):
+    is_whole_line = location[:1] == ["models"] and remedy.text.startswith(f"{location[1]}: ")
+    if re.search(r"(its|'s) entry", words) and not is_whole_line:
         return location[:2]
     return []
 

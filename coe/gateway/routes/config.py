@@ -216,8 +216,11 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
     if not isinstance(expensive, str) or expensive not in models:
         yield Problem(f"{where}.else", "must name the expensive model, an entry of `models`", _found(expensive), there)
     ensembles: list[list[str]] = []
+    cheap = [model for model in models if model not in (expensive, form.get("judge"))]
     if not isinstance(ask, list) or not ask or not (_are_names(ask) or all(map(_are_names, ask))):
-        yield Problem(f"{where}.ask", "must list cheap models", _found(ask), "write ask: [mini, llama]")
+        yield Problem(
+            f"{where}.ask", "must list cheap models", _found(ask), _write_ask([ask] if ask in cheap else cheap, 1)
+        )
     else:
         ensembles = _ensembles(ask)
         for names in ensembles:
@@ -257,7 +260,7 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
         except InvalidInput as error:
             yield from error.problems
     elif answers == FACTS:
-        yield from _problems_of_facts(where, judge, ensembles)
+        yield from _problems_of_facts(where, judge, ensembles, cheap)
     elif answers not in (None, "number", "short text") and not (_are_names(answers) and len(answers) > 1):
         remedy = (
             "use number, short text, facts, choices such as [billing, technical], or a function package.module:name"
@@ -266,9 +269,9 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
             remedy = 'quote the choices: answers: ["yes", "no"]'
         yield Problem(f"{where}.answers", "must be a known answer format", _found(answers), remedy)
     if not (isinstance(form.get("ignore", []), list) and (not form.get("ignore") or _are_names(form["ignore"]))):
-        yield Problem(
-            f"{where}.ignore", "must be a list of field names", _found(form["ignore"]), "write ignore: [summary]"
-        )
+        field = json.dumps(form["ignore"], ensure_ascii=False) if isinstance(form["ignore"], str) else "summary"
+        remedy = f"write ignore: [{field}]"
+        yield Problem(f"{where}.ignore", "must be a list of field names", _found(form["ignore"]), remedy)
     if not isinstance(form.get("watch_only", False), bool):
         yield Problem(f"{where}.watch_only", "must be true or false", _found(form["watch_only"]))
     if form.get("tools", "any") != "any":
@@ -277,7 +280,9 @@ def _problems(where: str, form: Mapping[str, Any], models: Mapping[str, Any]) ->
     yield from _problems_of_tasks(f"{where}.tasks", form.get("tasks", {}))
 
 
-def _problems_of_facts(where: str, judge: Any, ensembles: Sequence[Sequence[str]]) -> Iterator[Problem]:
+def _problems_of_facts(
+    where: str, judge: Any, ensembles: Sequence[Sequence[str]], cheap: Sequence[str]
+) -> Iterator[Problem]:
     """Mistakes with ``answers: facts``, which needs two models that can agree, and somebody who compares what they say."""
     if judge in (None, "outcomes"):
         rule, remedy = (
@@ -287,7 +292,14 @@ def _problems_of_facts(where: str, judge: Any, ensembles: Sequence[Sequence[str]
         yield Problem(f"{where}.judge", rule, _found(judge), remedy)
     if not any(len(names) > 1 for names in ensembles):
         rule = "must list at least two cheap models for `answers: facts`"
-        yield Problem(f"{where}.ask", rule, _found(ensembles), "write ask: [mini, llama]")
+        yield Problem(f"{where}.ask", rule, _found(ensembles), _write_ask(cheap, 2))
+
+
+def _write_ask(cheap: Sequence[str], min_count: int) -> str:
+    """Return the remedy that lists the project's cheap models under `ask`."""
+    if len(cheap) < min_count:
+        return "add a cheap model under `models`, and list it here"
+    return f"write ask: [{', '.join(cheap)}]"
 
 
 def _problems_of_tasks(where: str, tasks: Any) -> Iterator[Problem]:

@@ -65,7 +65,7 @@ def finished(
         table = _completed(table, asked.complete, remarks)
     silent = [m for m in table.members if (table.answers[:, table.members.index(m)] < 0).all()]
     if silent:
-        remedy = "exclude these models with --member or --complete"
+        remedy = "select the other models with --member"
         raise InvalidInput(Problem(f"model '{silent[0]}'", "has no answer for any item", remedy=remedy))
     return Recorded(table, costs, tuple(remarks))
 
@@ -75,7 +75,7 @@ def _costed(table: PredictionTable, costs: Costs, asked: PredictionOptions, rema
     if not lacking:
         return table
     if asked.uncosted != "drop":
-        remedy = "select the models to keep with --member, or exclude these with --drop-uncosted"
+        remedy = "select the models to keep with --member"
         raise InvalidInput(Problem("costs", f"no cost is recorded for {', '.join(lacking)}", remedy=remedy))
     remarks.append(f"excluded because no cost is recorded: {', '.join(lacking)}")
     return table.only([m for m in table.members if m not in lacking])

@@ -75,7 +75,8 @@ def _last_tier(entry: TierEntry, voters: int, default_rule: str) -> WrittenTier:
 def _gated_tier(entry: TierEntry, voters: int, rules: Sequence[str]) -> WrittenTier:
     """Return a tier that can escalate, with one choice for every rule to search."""
     if entry.combine is not None:
-        raise ValueError(f"combine applies only to the last tier; write `answer_if: {entry.combine}`")
+        line = f"answer_if: {'agree' if entry.combine in AGREEMENT_RULES else entry.combine}"
+        raise ValueError(f"combine applies only to the last tier; write `{line}` instead of `combine`")
 
     gates = [Condition(rule) for rule in rules] if entry.answer_if is None else [condition(entry.answer_if)]
     if voters <= 1:

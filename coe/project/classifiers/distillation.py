@@ -25,6 +25,7 @@ from coe.project.classifiers.hub_models import REMOTE_RUNNERS
 from coe.project.classifiers.inputs import Inputs
 from coe.project.classifiers.pricing import Pricing
 from coe.project.classifiers.reference_answers import reference_predictions
+from coe.project.classifiers.remedy_lines import guarantee_line
 from coe.project.folder import ProjectFolder, location
 from coe.students.recipe import TrainingSet
 from coe.students.training import load_or_train_students, newer_than_stored, recipes_for
@@ -55,8 +56,7 @@ class Distillation:
             return None
 
         if file.reference == BEST:
-            name = list(file.models)[-1]
-            line = f"differs: at most 1% from {name}" if file.is_label_free else f"accuracy: within 1% of {name}"
+            line = guarantee_line(file, is_label_free=file.is_label_free)
             rule = "must name the reference model, because there are several models"
             raise InvalidInput(Problem(location(self._project, "promise"), rule, remedy=f"write `{line}`"))
         return self._inputs.pool.member(file.reference)

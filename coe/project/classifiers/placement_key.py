@@ -76,7 +76,8 @@ def _pin(member: str, place: Place, prices: Prices, profiles: Profiles, location
     max_batch_size = max(profile.timings[-1].batch_size for profile in offer_profiles if profile)
     if place.batch_size and place.batch_size > max_batch_size:
         rule = f"must be at most {max_batch_size}, the largest batch with a timing"
-        raise InvalidInput(Problem(f"{location}.batch_size", rule, str(place.batch_size), f"write {max_batch_size}"))
+        remedy = f"write `batch_size: {max_batch_size}`"
+        raise InvalidInput(Problem(f"{location}.batch_size", rule, str(place.batch_size), remedy))
 
     replicas = place.replicas
     if place.nodes:

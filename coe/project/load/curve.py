@@ -69,7 +69,7 @@ def read_load(path: Path, settings: LoadSettings) -> LoadCurve:
     """
     is_ledger = settings.file == LEDGER or is_ledger_path(path)
     recorded = [read_ledger_series(path)] if is_ledger else read_series(path, settings)
-    recorded = [_in_order(path, series) for series in recorded]
+    recorded = [_in_order(path, series, settings) for series in recorded]
     recorded = [series for series in recorded if not np.isnan(series.values).all() and len(series.values) > 1]
     if not recorded:
         raise InvalidInput(Problem(str(path), "must have values at two or more times"))
@@ -85,7 +85,10 @@ def read_load(path: Path, settings: LoadSettings) -> LoadCurve:
     is_gap = np.isnan(rate_per_s)
     if is_gap.mean() > 0.5 and settings.gaps is None and gaps != "zero":
         found = f"values for {1 - is_gap.mean():.1%} of {duration_text(bin_s * len(is_gap))}"
-        remedy = "check the first and last times, or add `gaps: zero` or `gaps: interpolate` to promise.load"
+        remedy = (
+            f"check the first and last times, or write {settings.line_with(gaps='zero')} or "
+            f"{settings.line_with(gaps='interpolate')}"
+        )
         raise InvalidInput(Problem(str(path), "must have values for at least half of its time", found, remedy))
 
     facts = [
@@ -116,7 +119,7 @@ def read_load(path: Path, settings: LoadSettings) -> LoadCurve:
 # --- One series ---
 
 
-def _in_order(path: Path, series: Series) -> Series:
+def _in_order(path: Path, series: Series, settings: LoadSettings) -> Series:
     """Sort a series by time, and drop rows that repeat an earlier one, as overlapping exports do."""
     order = np.argsort(series.times_s, kind="stable")
     times_s = series.times_s[order]
@@ -128,8 +131,8 @@ def _in_order(path: Path, series: Series) -> Series:
     is_conflict = is_repeat & ~np.isclose(values, np.roll(values, 1), equal_nan=True)
     if is_conflict.any():
         remedy = (
-            "if the clocks went back, add the zone to promise.load, as in `timezone: Europe/Berlin`; if each row is "
-            "one request, add `unit: arrivals`"
+            f"if the clocks went back, name the zone, as in {settings.line_with(timezone='Europe/Berlin')}; if each "
+            f"row is one request, write {settings.line_with(unit='arrivals')}"
         )
         rule = f"has different values for the time {_format_time(float(times_s[is_conflict][0]))}"
         raise InvalidInput(Problem(f"{path}: {series.name}", rule, remedy=remedy))
@@ -149,7 +152,9 @@ def _unit_of(path: Path, series: Series, settings: LoadSettings) -> Unit:
     if given == COUNTER and not is_rising(values):
         raise InvalidInput(Problem(where, "falls too often to be a counter", remedy="correct `unit`"))
     if given is None and series.unit == ARRIVALS and _is_grid(series.times_s):
-        remedy = "add the column with the load, or `unit: arrivals` to promise.load if each row is one request"
+        remedy = (
+            f"add the column with the load; if each row is one request, write {settings.line_with(unit='arrivals')}"
+        )
         raise InvalidInput(Problem(where, "has evenly spaced times, but no values", remedy=remedy))
     if unit := given or series.unit:
         return unit
@@ -159,7 +164,7 @@ def _unit_of(path: Path, series: Series, settings: LoadSettings) -> Unit:
         return suggested
 
     remedy = (
-        f"write `load: {{file: {settings.file}, unit: per second}}`, or with `per minute`, `count` (requests in each "
+        f"write {settings.line_with(unit='per second')}, or with `per minute`, `count` (requests in each "
         "bin), `counter` (a running total) or `arrivals` (one row per request)"
     )
     raise InvalidInput(Problem(where, "does not say whether its values are rates or counts", remedy=remedy))

@@ -111,8 +111,9 @@ def _select(path: Path, names: Sequence[str], settings: LoadSettings) -> list[in
 
     if len(names) > 1:
         remedy = (
-            f"in promise.load, choose one with `{{file: {settings.file}, series: {json.dumps(names[0])}}}`, add them "
-            "up with `series: all`, or write `unit: arrivals` if each row is one request"
+            f"choose one with {settings.line_with(series=names[0])}, add them up with "
+            f"{settings.line_with(series=ALL_SERIES)}, or write {settings.line_with(unit='arrivals')} if each row is "
+            "one request"
         )
         raise InvalidInput(Problem(str(path), "has several series", listed, remedy))
     return [0]
@@ -151,7 +152,7 @@ def _read_csv(path: Path, settings: LoadSettings, zone: tzinfo, *, has_semicolon
     labels = [index for index in filled if index not in numeric and not is_time(filled[index][0])]
     numeric = [index for index in numeric if header[index] or len(numeric) == 1]  # without the index that pandas saves
     if not numeric:
-        remedy = "add `unit: arrivals` to promise.load if each row is one request"
+        remedy = f"if each row is one request, write {settings.line_with(unit='arrivals')}"
         raise InvalidInput(Problem(str(path), "has no column of numbers", remedy=remedy))
 
     # In a long table, text columns name the series of each row.
@@ -167,8 +168,13 @@ def _read_csv(path: Path, settings: LoadSettings, zone: tzinfo, *, has_semicolon
 
     parts = [(index, group) for index in numeric for group in groups]
     selected = [parts[number] for number in _select(path, [series_name(*part) for part in parts], settings)]
+
+    # Spreadsheets with decimal commas put semicolons between the columns. In other files, 1,234 is a thousand and more.
+    if_ambiguous = None
+    if has_semicolons:
+        if_ambiguous = f"write {settings.line_with(decimal=',')} or {settings.line_with(decimal='.')}"
     numbers = {
-        index: parse_numbers(column(index), place_in(index), decimal=settings.decimal, may_be_european=has_semicolons)
+        index: parse_numbers(column(index), place_in(index), decimal=settings.decimal, if_ambiguous=if_ambiguous)
         for index in dict.fromkeys(index for index, _ in selected)
     }
 

@@ -38,7 +38,7 @@ def is_number(cell: str) -> bool:
 
 
 def parse_numbers(
-    cells: Sequence[str], where: Callable[[int], str], *, decimal: str | None = None, may_be_european: bool = False
+    cells: Sequence[str], where: Callable[[int], str], *, decimal: str | None = None, if_ambiguous: str | None = None
 ) -> Numbers:
     """Parse a column of requests or request rates.
 
@@ -46,7 +46,8 @@ def parse_numbers(
         cells: The column.
         where: Returns the file, line and column of the cell with an index.
         decimal: The decimal separator. By default it is inferred from the whole column.
-        may_be_european: Whether the file has semicolons between its columns, as spreadsheets with decimal commas do.
+        if_ambiguous: The remedy for numbers such as 1,234 if they must be refused. By default, the comma separates
+            thousands.
 
     Raises:
         InvalidInput: A cell is not a number of requests, the units differ, or the decimal separator is ambiguous.
@@ -63,7 +64,7 @@ def parse_numbers(
         matches[index] = match
 
     numbers = {index: _GROUPING.sub("", match["number"]) for index, match in matches.items()}
-    decimal = decimal or _decimal_separator(numbers, where, may_be_european)
+    decimal = decimal or _decimal_separator(numbers, where, if_ambiguous)
 
     values = np.full(len(cells), np.nan)
     for index, match in matches.items():
@@ -89,7 +90,7 @@ def _to_float(number: str, decimal: str) -> float:
         return math.nan
 
 
-def _decimal_separator(numbers: dict[int, str], where: Callable[[int], str], may_be_european: bool) -> str:
+def _decimal_separator(numbers: dict[int, str], where: Callable[[int], str], if_ambiguous: str | None) -> str:
     """Infer the decimal separator from the first number that shows it."""
     undecided = None
     for index, number in numbers.items():
@@ -104,12 +105,11 @@ def _decimal_separator(numbers: dict[int, str], where: Callable[[int], str], may
             undecided = index
 
     # All separators are followed by three digits, as in 1,234 or 1.234.
-    if undecided is None or not may_be_european:
+    if undecided is None or if_ambiguous is None:
         return "."
 
     rule = "could have a decimal separator or a thousands separator"
-    remedy = 'add `decimal: ","` or `decimal: "."` to promise.load'
-    raise InvalidInput(Problem(where(undecided), rule, f"'{numbers[undecided]}'", remedy))
+    raise InvalidInput(Problem(where(undecided), rule, f"'{numbers[undecided]}'", if_ambiguous))
 
 
 def _common_unit(matches: dict[int, re.Match[str]], values: FloatArray, where: Callable[[int], str]) -> Unit | None:

@@ -12,6 +12,7 @@ from pydantic import AfterValidator, BeforeValidator, ValidationError, model_val
 from coe.project.entries import as_tuple
 from coe.project.load.units import parse_unit
 from coe.project.quantities import per_second
+from coe.storage.parsing import flow_yaml
 from coe.types import FrozenModel
 from coe.types.loads import MAX_PEAK_TO_MEAN
 
@@ -66,6 +67,12 @@ class LoadSettings(FrozenModel):
     decimal: Literal[".", ","] | None = None
     """Decimal separator; required if numbers such as 1,234 are ambiguous."""
 
+    def line_with(self, **keys: str) -> str:
+        """Return the whole line for `coe.yaml` with more keys, in backticks. The short form cannot take a key."""
+        current = self.model_dump(mode="json", exclude_defaults=True)
+        rates = {key: f"{current[key]:.12g}/s" for key in ("mean", "peak") if key in current}
+        return f"`load: {flow_yaml({'file': self.file} | current | rates | keys)}`"
+
     @model_validator(mode="after")
     def _is_one_form(self) -> Self:
         if self.file is not None:
@@ -76,7 +83,8 @@ class LoadSettings(FrozenModel):
         if file_keys := sorted(self.model_fields_set - {"mean", "peak", "file"}):
             raise ValueError(f"{file_keys[0]} applies only to a file; add one, such as `file: traffic.csv`")
         if self.mean is None or self.peak is None:
-            raise ValueError("needs both a mean and a peak, such as {mean: 50/s, peak: 150/s}")
+            mean = self.mean or (self.peak or 150) / 3
+            raise ValueError(f"needs both a mean and a peak, such as {{mean: {mean:g}/s, peak: {3 * mean:g}/s}}")
         if self.mean > self.peak:
             raise ValueError(f"the mean of {self.mean:g}/s must not exceed the peak of {self.peak:g}/s")
         if self.peak > MAX_PEAK_TO_MEAN * self.mean:

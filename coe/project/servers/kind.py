@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
 SIMULATED_REQUESTS, SIMULATED_S = 10_000, 600.0
 """A simulation has at least so many requests and seconds, unless told otherwise."""
-_PROMISE = "`promise: {load: 20/s, p99: 10 s}`"
 
 
 class SelfHosted(Gateway):
@@ -35,7 +34,7 @@ class SelfHosted(Gateway):
         can_plan = self.project.file.promise is not None and bool(self.project.file.machines)
         if not can_plan and load is None and not what_if:
             served_models(self.project)  # validates their entries
-            note = f"\nTo estimate the savings from self-hosting, set `machines: [aws/g6e.xlarge]` and {_PROMISE}."
+            note = f"\nTo estimate the savings from self-hosting, set {self._missing_keys()}."
             return Savings(notes=[note])
 
         forecast = self.find_plan(load, what_if)
@@ -148,7 +147,14 @@ class SelfHosted(Gateway):
 
     def _need_promise(self) -> None:
         if self.project.file.promise is None:
-            raise InvalidInput(Problem(f"{FILE}: promise", "is required for a plan", remedy=f"write {_PROMISE}"))
+            remedy = f"write {self._missing_keys()}"
+            raise InvalidInput(Problem(f"{FILE}: promise", "is required for a plan", remedy=remedy))
+
+    def _missing_keys(self) -> str:
+        """Return examples of the keys that a plan needs and `coe.yaml` lacks."""
+        file = self.project.file
+        examples = {"`machines: [aws/g6e.xlarge]`": file.machines, "`promise: {load: 20/s, p99: 10 s}`": file.promise}
+        return " and ".join(example for example, value in examples.items() if not value)
 
     def _measure_command(self) -> str:
         from coe.cost.machines import is_here
