@@ -153,7 +153,7 @@ TWO_SERIES = table("time,a rps,b rps", lambda t, r: f"{t},{r / 4},{3 * r / 4}")
         pytest.param(prometheus(({}, counter(1))), "unit: per second", id="prometheus-query"),
         pytest.param(table("time,p99", lambda t, r: f"{t},{r} ms"), "must be a number of requests", id="latency"),
         pytest.param(TWO_SERIES, "series: all", id="several-series"),
-        pytest.param(table("time;rps", lambda t, _: f"{t};1.200"), 'decimal: ","', id="ambiguous-separator"),
+        pytest.param(table("time;rps", lambda t, _: f"{t};1.200"), "decimal: ','", id="ambiguous-separator"),
         pytest.param(table("time,rps", lambda t, r: f"{t},-{r}"), "traffic.csv:2: rps: .* at least 0", id="negative"),
         pytest.param(table("time,rps", lambda t, _: f"{t},0"), "has no requests", id="no-requests"),
         pytest.param(table("time,rps", lambda t, r: f"{t:%M},{r}"), "rename the column", id="times-without-a-unit"),
@@ -244,7 +244,7 @@ def test_counts_are_not_taken_for_arrival_times(tmp_path, column):
     path = tmp_path / "counts.csv"
     path.write_text(EXPORTS["counts-from-the-start"].replace("requests", column))
 
-    with pytest.raises(InvalidInput, match="one row per time bin.*load: counts.csv"):
+    with pytest.raises(InvalidInput, match="one row per time bin.*load: .*counts.csv"):
         read_trace(path)
 
 
