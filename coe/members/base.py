@@ -25,7 +25,9 @@ from coe.errors import InvalidInput, Problem
 from coe.members.code import check_unchanged, make_importable
 from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import Threshold, threshold_of
+from coe.storage.parsing import flow_yaml
 from coe.types import IntArray, Member, Pool, Probabilities, Tokens
+from coe.types.pool import Column
 from coe.types.variants import Variant
 from coe.utils.plugins import import_path, resolve
 
@@ -348,6 +350,12 @@ def own_columns(member: Member, pool: Pool) -> tuple[str, ...]:
     return ()
 
 
+def text_column_key(columns: Sequence[Column]) -> str:
+    """Return the key `columns` for a remedy: with the text column if there is only one, or else with a placeholder."""
+    texts = [column.name for column in columns if column.type == "str"]
+    return f"`columns: {flow_yaml(texts if len(texts) == 1 else ['NAME'])}`"
+
+
 def seen_by(member: Member, pool: Pool) -> Pool:
     """The pool as a member sees it: where its runner reads no records, they are rows of numbers, or texts for a language model.
 
@@ -373,7 +381,9 @@ def seen_by(member: Member, pool: Pool) -> Pool:
         remedy = "save the model with its preprocessing as a scikit-learn pipeline, or call it from a function"
         if member.runner == "transformers":
             rule = f"reads one text, but the data has the columns {', '.join(c.name for c in pool.columns[:8])}"
-            remedy = "add the text column to the model's entry, or two columns for a text pair: `columns: [NAME]`"
+            remedy = (
+                f"add the text column to the model's entry, or two for a text pair: {text_column_key(pool.columns)}"
+            )
         raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
     return pool.model_copy(update={"input_dtype": "float32", "input_shape": (len(pool.columns),), "columns": ()})
 

@@ -42,6 +42,7 @@ from coe.members.hub.source import HubOptions, is_export
 from coe.members.packaged.forms import KINDS, inner_form, packaged_kind
 from coe.members.remote import check_scheme, is_uri
 from coe.members.threshold import read_threshold
+from coe.storage.parsing import flow_yaml
 from coe.types import Count, FrozenModel, Member, NotNegative, Positive, PositiveCount
 from coe.types.pool import runner_called
 
@@ -173,7 +174,7 @@ def refusal(kind: str, where: str, value: str = "") -> InvalidInput:
         )
     rule, remedy = known
     stem = str(PurePosixPath(value).with_suffix("")) if value and ":" not in value else "model"
-    return _invalid(where, rule, value or kind, remedy.format(stem=stem, file=value or "FILE"))
+    return _invalid(where, rule, value or kind, remedy.format(stem=stem, file=flow_yaml(value or "FILE")))
 
 
 def _kind_of_text(where: str, text: str, folder: Path) -> str:
@@ -383,7 +384,7 @@ def _weights(where: str, path: str, folder: Path, runner: str) -> str:
     if runner == "torch":
         remedy = (
             f'give the path of the file in it; or load the folder in a function: {{function: "mymodels:predict", '
-            f"weights: {path}}}"
+            f"weights: {flow_yaml(path)}}}"
         )
         raise _invalid(where, "must be a .safetensors file", f"the folder {path}", remedy)
     if folder.resolve().is_relative_to(place.resolve()):

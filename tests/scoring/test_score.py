@@ -234,7 +234,7 @@ def test_a_deadline_is_planned_on_the_cheapest_nodes_without_a_cluster() -> None
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (["-o", "out/"], "certify the table itself with --differs 2%"),
+        (["-o", "out/"], "certify the table itself with --differs '2% from large'"),
         (["-o", "out/", "--differs", "2%"], "write --differs '2% from large'"),
         (["-o", "out/", "--differs", "2% from large", "--certified"], "cannot be combined"),
         (["-o", "out/", "--differs", "lots"], "must be a percentage"),

@@ -211,7 +211,7 @@ def test_a_project_with_labels_opts_in(folder):
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ("differs: at most 2%", "accuracy: within 2% of large", "no label column; .*write `differs: at most 1%`"),
+        ("differs: at most 2%", "accuracy: within 2% of large", "no label column; .*write `differs: at most 2%`"),
         ("differs:", "accuracy: within 2% of large, differs:", "has both accuracy and differs"),
         ("at most 2%", "at most 2% from lage", "no model is named 'lage'; did you mean 'large'"),
         (

@@ -33,7 +33,7 @@ from coe.data.labels import certain, known_by_order, listed, pool_classes, softm
 from coe.data.records import as_frame, cells_of, columns_called, texts_of
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members import pickles
-from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner
+from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner, text_column_key
 from coe.members.code import make_importable, model_files, weight_files
 from coe.members.features import named as given_names
 from coe.members.remote import resolved
@@ -185,7 +185,7 @@ class SklearnRunner(Runner):
         if begins_with_vectorizer(model) and not self._pool.is_text:
             if [column.type for column in self._columns] != ["str"]:
                 found = f"the columns {listed([c.name for c in self._columns])}" if self._columns else "numbers"
-                remedy = "add the text column to the model's entry: `columns: [NAME]`"
+                remedy = f"add the text column to the model's entry: {text_column_key(self._columns)}"
                 raise self._invalid("starts with a vectorizer, so it needs exactly one text column", found, remedy)
             self._reads_texts, takes = True, None
         if takes is not None and not self._pool.is_text:

@@ -23,6 +23,7 @@ from coe.project.cache import digest, file_digest
 from coe.project.classifiers import hub_models
 from coe.project.classifiers.input_options import infer_input_options, with_input_options
 from coe.project.classifiers.model_inputs import model_inputs, with_text_columns
+from coe.project.classifiers.remedy_lines import with_data_keys, with_project_values
 from coe.project.file import FILE, Data, Promise
 from coe.project.folder import ProjectFolder, location
 from coe.storage import files
@@ -127,7 +128,7 @@ class Inputs:
         project = self._project
         summary = self.rows.found
         repeated_ids = () if summary is None else summary.repeated_ids
-        notes = [column.warning(data_settings(project).file) for column in repeated_ids]
+        notes = [with_data_keys(column.warning(data_settings(project).file), project.file) for column in repeated_ids]
 
         for member in self.pool.members:
             if member.score and is_scale_open(
@@ -194,7 +195,8 @@ def read_rows(project: ProjectFolder) -> DataSet:
     project.progress(step, 0, 1)
 
     read_by, inputs = model_inputs(project.file, settings, project.folder, project.cache)
-    rows = read_data(
+    read = partial(
+        read_data,
         project.folder / settings.file,
         label=settings.label,
         sample=settings.sample,
@@ -205,6 +207,11 @@ def read_rows(project: ProjectFolder) -> DataSet:
         group=settings.group,
         needs_labels=not project.file.is_label_free,
     )
+    try:
+        rows = read()
+    except InvalidInput as error:
+        raise type(error)(with_project_values(problem, project) for problem in error.problems) from None
+
     project.progress(step, 1, 1)
     return rows
 
@@ -244,7 +251,7 @@ def _no_classes_problem(project: ProjectFolder, model: str) -> Problem:
     file = quoted(data_settings(project).file)
     rule = f"must list the classes, because the rows have no labels and {model} does not provide class names"
     remedy = f"write `data: {{file: {file}, classes: [first, second]}}`, in the model's order"
-    return Problem(location(project, "data"), rule, remedy=remedy)
+    return Problem(location(project, "data"), rule, remedy=with_data_keys(remedy, project.file))
 
 
 def _label_names(rows: DataSet) -> tuple[str, ...]:

@@ -198,7 +198,15 @@ class ScoringProject(ProjectFolder):
 
         if self.uses_certified and (file.promise is None or file.data is None or options.columns or options.classes):
             rule = "has no certified cascade for this table, which needs `data` and `promise`"
-            raise InvalidInput(Problem(location(self), rule, remedy="certify the table itself with --differs 2%"))
+            remedy = f"certify the table itself with {self._differs_option()}"
+            remedy += " instead of --certified" if options.certified else ""
+            raise InvalidInput(Problem(location(self), rule, remedy=remedy))
+
+    def _differs_option(self) -> str:
+        """Return an example of `--differs`, with a reference model if the project does not name one."""
+        if self.file.reference != BEST:
+            return "--differs 2%"
+        return f"--differs '2% from {list(self.file.models)[-1]}'"
 
     def _has_format_in_data(self) -> bool:
         """Return whether the project's `data` defines the format of the table's rows."""
@@ -216,7 +224,7 @@ class ScoringProject(ProjectFolder):
         file = self.file
         differs = self._options.differs
         if file.promise is not None and file.promise.each_class and differs is None:
-            remedy = "add --certified, or --differs 2% to go without it"
+            remedy = f"add --certified, or {self._differs_option()} to go without it"
             raise InvalidInput(
                 Problem(location(self, "promise.each_class"), "is not certified for a table", remedy=remedy)
             )
