@@ -62,7 +62,7 @@ def new(
         print(token)
         say("add this entry to `tokens` in the service's token file:")
         more = "".join(f", {key}: {value}" for key, value in (("role", role), ("only", only)) if value)
-        print(f"- {{name: {entry.name}, sha256: {entry.sha256}{more}}}")
+        print(f"- {{name: {flow_yaml(entry.name)}, sha256: {flow_yaml(entry.sha256)}{more}}}")
         return
     is_named = not Path(FILE).is_file() or read_project(Path()).service.access.tokens is not None
     known = files.read(add, BearerTokens).tokens if add.exists() else ()

@@ -75,3 +75,16 @@ def test_a_printed_entry_admits_its_token_from_any_file(tmp_path, monkeypatch, c
     assert run(["token", "revoke", "olga", "--file", "staff.yaml"]) == 0
     assert run(["token", "list", "--file", "staff.yaml"]) == 0
     assert "staff.yaml has no tokens" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["anna", "007", "no", "1.5"])
+def test_the_printed_entry_works_in_a_token_file(name, tmp_path, capsys):
+    assert run(["token", "new", "--name", name]) == 0
+    token, entry = capsys.readouterr().out.splitlines()
+
+    path = tmp_path / "tokens.yaml"
+    assert run(["token", "new", "--name", "bert", "--add", str(path)]) == 0
+    with path.open("a") as file:
+        file.write(f"{entry}\n")
+
+    assert TokenList(path).client_name(f"Bearer {token}") == name
