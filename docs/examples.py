@@ -273,10 +273,11 @@ def run_notebook(notebook: Path, workspace: Path) -> dict[Path, str]:
 
 @contextlib.contextmanager
 def _workspace() -> Iterator[Path]:
-    """Create a temporary folder, and hide this user's settings, prices, key, ledgers and clusters from the examples."""
+    """Create a temporary folder, and hide this user's settings, prices, key, caches and clusters from the examples."""
     with tempfile.TemporaryDirectory(prefix="coe-examples-") as folder:
         python_path = os.pathsep.join(filter(None, [str(DOCS.parent), os.environ.get("PYTHONPATH")]))
-        os.environ.update(XDG_CONFIG_HOME=folder, XDG_DATA_HOME=folder, PYTHONPATH=python_path)
+        os.environ.update(XDG_CONFIG_HOME=folder, XDG_DATA_HOME=folder, XDG_CACHE_HOME=folder, PYTHONPATH=python_path)
+        os.environ.update(HF_HOME=folder, HF_HUB_CACHE=folder, HF_HUB_OFFLINE="1")
         os.environ.update(HOME=folder, RAY_TMPDIR=folder, RAY_ADDRESS="", OPENAI_API_KEY="sk-example")
         os.environ.update(COE_AGREE="1", NO_COLOR="1", OMP_NUM_THREADS="1")
         sys.stdin = io.StringIO()  # no command may wait for an answer

@@ -95,7 +95,8 @@ def _bill(month: Monthly, top: float) -> list[str]:
         )
         parts.append(_text(left + length + 10, y + 18, told, bold=row == 0))
     if month.basis:
-        parts.append(_text(left, top + len(bars) * (BAR + 10) + 10, month.basis, colour="soft", size=12))
+        footer_y = top + len(bars) * (BAR + 10) + 10
+        parts.append(_text(WIDTH / 2, footer_y, month.basis, "middle", colour="soft", size=12))
     return parts
 
 
