@@ -9,7 +9,8 @@
 #   make test-journeys all commands on generated projects that cover every pair of features
 #   make test-faults   fault injection and a soak test; takes over half an hour
 #   make lint    ruff and strict mypy
-#   make bench   run the commands of docs/benchmarks.md; DATA=folder adds those that need data, ONLY=name selects some
+#   make bench   run the commands of docs/benchmarks.md; ONLY=name selects some
+#   make bench-data  download and convert the benchmarks' data sets; also takes ONLY=name, and DATA=folder
 #   make bench-digits  measure one saving, in minutes and without data
 #   make docs    regenerate the reference and the examples, and build the documentation in build/site
 #   make prices  update the bundled price list
@@ -26,7 +27,7 @@ INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-u
 # Some container images disable bytecode caching, which makes every process recompile its imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo demo-text serve stop test test-slow test-all test-journeys test-faults test-focus test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-digits constraints prices release clean
+.PHONY: setup demo demo-text serve stop test test-slow test-all test-journeys test-faults test-focus test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-data bench-digits constraints prices release clean
 
 setup: .venv/dev
 
@@ -153,8 +154,12 @@ format: setup
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-bench: setup
+# `make -j bench-data bench` must download first.
+bench: setup $(filter bench-data,$(MAKECMDGOALS))
 	$(BIN)/python -m benchmarks.run $(if $(DATA),--data "$(DATA)") $(if $(ONLY),--only $(ONLY))
+
+bench-data: setup
+	$(BIN)/python -m benchmarks.datasets.build $(if $(DATA),--data "$(DATA)") $(if $(MIRROR),--mirror "$(MIRROR)") $(if $(ONLY),--only $(ONLY))
 
 bench-digits: .venv/demo
 	@$(BIN)/python -m benchmarks.run --only digits

@@ -2,9 +2,11 @@
 
     python -m benchmarks.run [--data FOLDER] [--only NAME ...] [--list] [--out FOLDER]
 
-The commands are the lines of the page's `sh` blocks. A command is skipped if a data folder, a package or an environment
-variable that it needs is missing. The summary lists what passed, what was skipped and why, and what failed. The exit
-code is 1 if a command failed.
+The commands are the lines of the page's `sh` blocks. `--only` selects them by the last part of their module's name, or
+by the comment `# ONLY=NAME` if a line has one. `make bench-data` fills the default data folder.
+
+A command is skipped if a data folder, a package or an environment variable that it needs is missing. The summary lists
+what passed, what was skipped and why, and what failed. The exit code is 1 if a command failed.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from string import Template
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/benchmarks.md"
 PREFIX = ["python", "-m"]
+DEFAULT_DATA = Path(".cache/data")
 
 _PLACEMENT = ("vision_imagenet", "prices_cloud", "throughput_mlperf")
 FOLDERS: Mapping[str, tuple[str, ...]] = {
@@ -34,11 +37,10 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "learned": ("vision_imagenet",),
     "llm_placement": ("trace_azure_llm", "llm_zeroeval"),
     "llm_speed": ("llm_speed",),
-    "one_address": ("llm_tools_bfcl", "llm_zeroeval", "llm_mmlu_pro", "llm_qa_human"),
     "placement": _PLACEMENT,
     "roofline": ("throughput_timm", "throughput_mlperf"),
     "score_certificate": ("vision_imagenet",),
-    "students": ("text_teachers", "tabular_letter", "tables"),
+    "students": ("text_banking77", "text_teachers", "tabular_letter", "tables"),
 }
 """The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""
 PACKAGES: Mapping[str, tuple[str, ...]] = {
@@ -67,17 +69,25 @@ class Command:
 
     @property
     def name(self) -> str:
-        """The benchmark's name for `--only`: its module without the package."""
-        return self.module.rpartition(".")[2]
+        """The name for `--only`: the one in the line's comment, or else the module without its package."""
+        comment = re.search(r"# ONLY=(\w+)$", self.line)
+        return comment[1] if comment else self.module.rpartition(".")[2]
+
+    @property
+    def folders(self) -> list[str]:
+        """The data sets that the command reads."""
+        if "$DATA" in self.words:
+            return list(FOLDERS.get(self.name, ()))
+        return [word.removeprefix("$DATA/") for word in self.words if word.startswith("$DATA/")]
 
     def missing(self, variables: Mapping[str, str]) -> list[str]:
         """The variables, data folders and packages that this command needs and does not find."""
         used = dict.fromkeys(name for word in self.words for name in Template(word).get_identifiers())
         missing = [f"{name} is not set" for name in used if not variables.get(name)]
-        if data := variables.get("DATA"):
-            folders = [word.removeprefix("$DATA/") for word in self.words if word.startswith("$DATA/")]
-            folders += FOLDERS.get(self.name, ()) if "$DATA" in self.words else ()
-            missing += [f"no folder {Path(data, name)}" for name in folders if not Path(data, name).is_dir()]
+        data = Path(variables["DATA"])
+        if absent := [str(data / name) for name in self.folders if not (data / name).is_dir()]:
+            option = "" if data == DEFAULT_DATA else f" DATA={shlex.quote(str(data))}"
+            missing.append(f"no folder {', '.join(absent)}; run: make bench-data ONLY={self.name}{option}")
         return missing + [f"{name} is not installed" for name in PACKAGES.get(self.name, ()) if not find_spec(name)]
 
     def run(self, variables: Mapping[str, str], log: Path) -> int:
@@ -103,16 +113,17 @@ def main(argv: list[str] | None = None, page: Path = PAGE) -> int:
     """Run the page's commands and print the summary."""
     every = commands(page.read_text(encoding="utf-8"))
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--data", type=Path, help="the value of $DATA: the folder that holds the data sets")
+    parser.add_argument("--data", type=Path, help=f"$DATA, the folder of the data sets (default: {DEFAULT_DATA})")
     parser.add_argument(
         "--only", nargs="+", metavar="NAME", choices=sorted({c.name for c in every}), help="run only these benchmarks"
     )
     parser.add_argument("--list", action="store_true", help="only list what would run and what would be skipped")
     parser.add_argument("--out", type=Path, default=Path(".coe/benchmarks"), help="folder for each command's output")
     args = parser.parse_args(argv)
-    variables = {**os.environ, **({"DATA": str(args.data)} if args.data else {})}
-    if variables.get("DATA") and not Path(variables["DATA"]).is_dir():
-        parser.error(f"DATA must be a folder, got {variables['DATA']}; benchmarks/README.md describes its layout")
+    data = args.data or os.environ.get("DATA")
+    if data and not Path(data).is_dir():
+        parser.error(f"DATA must be a folder, got {data}; `make bench-data` creates it")
+    variables = {**os.environ, "DATA": str(data or DEFAULT_DATA)}
 
     passed, skipped, failed = list[str](), list[str](), list[str]()
     for number, command in enumerate(every, 1):

@@ -1,6 +1,6 @@
 """Measure the gateway's throughput and added latency, compared with LiteLLM and Portkey.
 
-    python -m benchmarks.gateway.one_address --phase speed --litellm litellm/bin/litellm --portkey portkey
+    python -m benchmarks.gateway.routing --phase speed --litellm litellm/bin/litellm --portkey portkey
 
 The provider answers immediately (`benchmarks.gateway.replay_provider`). Each gateway has one process. The measurements
 alternate, so that other work on the machine affects all alike. The gateway's own CPU time per request is the figure

@@ -1,6 +1,6 @@
 """Models that classify bank customers' questions, and their held-out data.
 
-    COE_DATA=/path/to/data python models.py         # needs text_banking77/train.csv.gz and test.csv.gz there
+    python models.py        # after `make bench-data ONLY=text_banking77`; COE_DATA names another data folder
 
 Banking77 has 13,072 distinct questions in 77 classes. The models train on 5,000; the rest is the `data` of `coe.yaml`. Three
 models are linear in word or character n-grams. The fourth is a linear head on a sentence encoder from the Hugging Face Hub.
@@ -11,6 +11,7 @@ from __future__ import annotations
 import csv
 import gzip
 import os
+import shlex
 import sys
 from collections.abc import Sequence
 from functools import cache
@@ -24,6 +25,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import make_pipeline
 
 HERE = Path(__file__).parent
+DEFAULT_DATA = HERE.resolve().parents[1] / ".cache/data"
 TRAINED_ON = 5000
 ENCODER = {
     "pretrained_model_name_or_path": "sentence-transformers/all-MiniLM-L6-v2",
@@ -71,9 +73,10 @@ def encoder(batch: np.ndarray) -> np.ndarray:
 
 def main() -> int:
     """Write the models and questions.csv; 77 where the data are not there."""
-    folder = Path(os.environ.get("COE_DATA", "")) / "text_banking77"
-    if "COE_DATA" not in os.environ or not folder.is_dir():
-        print("this example needs the folder text_banking77: set COE_DATA to its parent folder", file=sys.stderr)
+    folder = Path(os.environ.get("COE_DATA", DEFAULT_DATA)) / "text_banking77"
+    if not folder.is_dir():
+        remedy = f"make bench-data ONLY={folder.name} DATA={shlex.quote(str(folder.parent.resolve()))}"
+        print(f"{folder} does not exist; in the checkout, run: {remedy}", file=sys.stderr)
         return 77
     questions: dict[str, str] = {}
     for name in ("train", "test"):

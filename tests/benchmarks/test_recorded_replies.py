@@ -12,9 +12,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from benchmarks.gateway.one_address import over_subsets
 from benchmarks.gateway.recorded_replies import SUBSET, read_sets
 from benchmarks.gateway.route_replay import replay
+from benchmarks.gateway.routing import over_subsets
 from coe.errors import InvalidInput
 
 ITEMS = 40

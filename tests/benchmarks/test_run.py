@@ -13,7 +13,7 @@ from benchmarks import run
 from benchmarks.run import FOLDERS, PAGE, ROOT, Command, commands, main
 
 QUOTED = commands(PAGE.read_text(encoding="utf-8"))
-TOOLS = {"run", "picture", "open_streams", "replay_provider"}
+TOOLS = {"run", "build", "picture", "open_streams", "replay_provider"}
 """Programs in benchmarks/ that measure nothing themselves."""
 SAMPLE = """
 Prose with `python -m ignored`.
@@ -58,7 +58,7 @@ def test_it_continues_after_a_failure_and_lists_every_outcome(page: Path, capsys
         "",
         "Skipped: 2",
         "  python -m echo --data $DATA/absent",
-        "      no folder my data/absent",
+        "      no folder my data/absent; run: make bench-data ONLY=echo DATA='my data'",
         "  python -m echo --program $PROGRAM",
         "      PROGRAM is not set",
         "",
@@ -75,8 +75,27 @@ def test_skipping_for_lack_of_data_is_no_failure(
     monkeypatch.setenv("PROGRAM", "server --port {port}")
     assert main(["--only", "echo"], page) == 0
     output = capsys.readouterr().out
-    assert output.count("DATA is not set") == 2
+    assert "no folder .cache/data/present; run: make bench-data ONLY=echo\n" in output
     assert "got ['--program', 'server --port {port}']" in output
+
+
+def test_the_default_data_folder_is_found(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    Path(".cache/data/present").mkdir(parents=True)
+    assert main(["--only", "echo"], page) == 0
+    assert "got ['--data', '.cache/data/present']" in capsys.readouterr().out
+
+
+def test_a_comment_gives_a_command_another_name(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    page.write_text("```sh\npython -m echo first\npython -m echo second  # ONLY=other\n```")
+    main(["--only", "echo"], page)
+    main(["--only", "other"], page)
+    assert re.findall("got .*", capsys.readouterr().out) == ["got ['first']", "got ['second']"]
+
+
+def test_each_row_of_the_readme_runs_one_command() -> None:
+    names = re.findall(r"`make [\w -]*bench ONLY=(\w+)`", (ROOT / "README.md").read_text(encoding="utf-8"))
+    assert names
+    assert [name for name in names if [command.name for command in QUOTED].count(name) != 1] == []
 
 
 def test_listing_runs_nothing(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -96,7 +115,7 @@ def test_missing_folders_and_packages_are_named(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(run, "PACKAGES", {"llm_placement": ("no_such_package",)})
     (tmp_path / "llm_zeroeval").mkdir()
     assert Command("python -m benchmarks.planning.llm_placement --data $DATA").missing({"DATA": str(tmp_path)}) == [
-        f"no folder {tmp_path / 'trace_azure_llm'}",
+        f"no folder {tmp_path / 'trace_azure_llm'}; run: make bench-data ONLY=llm_placement DATA={tmp_path}",
         "no_such_package is not installed",
     ]
 
@@ -107,11 +126,11 @@ def test_the_page_quotes_no_benchmark_that_is_not_run() -> None:
 
 def test_every_benchmark_is_on_the_page() -> None:
     programs = {path.stem for path in (ROOT / "benchmarks").rglob("*.py") if '"__main__"' in path.read_text()}
-    assert programs - TOOLS == {command.name for command in QUOTED}
+    assert programs - TOOLS == {command.module.rpartition(".")[2] for command in QUOTED}
 
 
 def test_benchmark_names_are_unique() -> None:
-    assert len({command.name for command in QUOTED}) == len({command.module for command in QUOTED})
+    assert len({command.name for command in QUOTED}) == len({(command.name, command.module) for command in QUOTED})
 
 
 def test_every_data_folder_is_known_and_documented() -> None:

@@ -26,7 +26,7 @@ from coe.errors import InvalidInput
 from coe.storage import files
 from coe.types import ApiPrice, Offer, Prices
 from coe.types.hardware import provenance
-from tests.published_data import DATA, needs_data
+from tests.published_data import DATA, needs_data, skip_without
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = ROOT / "tests/samples"
@@ -493,7 +493,7 @@ def test_models_that_cache_prompts_have_a_price_for_that_in_the_snapshot() -> No
     assert lacking == []
 
 
-@needs_data("prices_cloud")
+@needs_data("prices_llm_api/llm_api_prices.csv")
 def test_no_published_price_of_cached_tokens_is_missing_in_the_snapshot() -> None:
     with (DATA / "prices_llm_api/llm_api_prices.csv").open() as file:
         rows = [row for row in csv.DictReader(file) if row["usd_cache_read_per_mtok"]]
@@ -517,7 +517,8 @@ def test_spot_is_never_dearer_than_on_demand_in_the_snapshot() -> None:
         assert spot.usd_per_hour < full[spot.provider, spot.region, spot.instance_type or ""]
 
 
-@needs_data("prices_cloud")
+@needs_data("prices_cloud/cloud_vm_prices.csv.gz")
+@needs_data("prices_cloud/cloud_gpus_fullstack.csv")  # Marks the full folder; `make bench-data` omits some GPUs.
 def test_every_cloud_figure_of_the_snapshot_is_published() -> None:
     """Each price stands in the row of that provider and instance type, read here without our readers."""
     published: set[tuple[str, str, float]] = set()
@@ -534,7 +535,6 @@ def test_every_cloud_figure_of_the_snapshot_is_published() -> None:
         )
 
 
-@needs_data("prices_cloud")
 @pytest.mark.parametrize(
     ("kind", "name", "least"),
     [
@@ -544,6 +544,7 @@ def test_every_cloud_figure_of_the_snapshot_is_published() -> None:
     ],
 )
 def test_the_published_tables_are_sane(kind: str, name: str, least: int) -> None:
+    skip_without(name)
     asked = PriceOptions(day="2026-01-01", skip_unusable=True)
     prices, _ = import_prices(kind, [DATA / name], asked)
     assert len(prices.offers) + len(prices.apis) >= least
@@ -561,7 +562,7 @@ def test_the_published_tables_are_sane(kind: str, name: str, least: int) -> None
         )
 
 
-@needs_data("prices_cloud")
+@needs_data("prices_cloud/cloud_gpus_fullstack.csv")
 def test_two_independent_tables_agree_on_list_prices() -> None:
     """Google's on-demand price of an A100 machine and AWS' of a T4 machine stand in both tables."""
     full, _ = import_prices(

@@ -17,6 +17,8 @@ import numpy as np
 import pytest
 import yaml
 
+from benchmarks.datasets.banking77 import BANKING77
+from benchmarks.datasets.download import GITHUB
 from coe.gateway.gateway import Gateway
 from coe.project.gateway.config import gateway_config
 from coe.project.project import Project
@@ -35,7 +37,6 @@ def test_there_is_an_example_for_each_kind_of_model() -> None:
         "hub",
         "language-models",
         "own-servers",
-        "pictures",
         "reviews",
         "texts",
     ]
@@ -54,14 +55,19 @@ def test_a_starter_with_language_models_is_the_example(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "data"), [("texts", "text_banking77"), ("pictures", "images_cifar10")])
 def test_an_example_without_its_data_says_so_in_one_line(
-    name: str, data: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COE_DATA", str(tmp_path))
-    assert runpy.run_path(str(EXAMPLES / name / "models.py"))["main"]() == NO_DATA
+    assert runpy.run_path(str(EXAMPLES / "texts" / "models.py"))["main"]() == NO_DATA
     told = capsys.readouterr().err
-    assert told == f"this example needs the folder {data}: set COE_DATA to its parent folder\n"
+    remedy = f"make bench-data ONLY=text_banking77 DATA={tmp_path}"
+    assert told == f"{tmp_path / 'text_banking77'} does not exist; in the checkout, run: {remedy}\n"
+
+
+def test_the_hub_example_downloads_the_pinned_questions() -> None:
+    url = f"{GITHUB}/{BANKING77.name}/{BANKING77.commit}/banking_data/test.csv"
+    assert f"curl -fO {url}\n" in (EXAMPLES / "hub" / "README.md").read_text()
 
 
 @pytest.mark.network
@@ -96,21 +102,6 @@ def test_the_example_of_the_hub_is_trained_and_certified(tmp_path: Path) -> None
     assert [line.partition(" matches SentenceTransformer")[0] for line in check.comparisons] == ["small", "large"]
     assert check.plan.cascade.tiers[0].members == ("small",)
     assert check.plan.stats.accuracy > 0.95
-
-
-@pytest.mark.slow
-def test_the_nets_answer_about_photos_and_each_is_larger_than_the_one_before() -> None:
-    import torch
-
-    example = runpy.run_path(str(EXAMPLES / "pictures" / "models.py"))
-    told = yaml.safe_load((EXAMPLES / "pictures" / "coe.yaml").read_text())["models"]
-    sizes = []
-    for name, (width, depth) in example["NETS"].items():
-        assert {"depth": 1, **told[name]["options"]} == {"width": width, "depth": depth}
-        net = example["net"](width, depth).eval()
-        assert net(torch.zeros(2, 3, 32, 32)).shape == (2, len(example["CLASSES"]))
-        sizes.append(sum(p.numel() for p in net.parameters()))
-    assert sizes == sorted(sizes)
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 CHAIN = Chain(("keras/mobilenetV2", "pytorch/resnet152"), (0, 0))
 
 
-@needs_data("vision_imagenet")
+@needs_data("vision_imagenet/top5.npz")
 def test_a_gate_on_half_known_probabilities_saves_cost_and_keeps_its_accuracy(tmp_path: Path) -> None:
     table, costs = recorded(DATA / "vision_imagenet", CHAIN.members, 4500)
     shape = cascade(CHAIN)

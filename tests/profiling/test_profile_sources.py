@@ -295,7 +295,7 @@ def test_estimates_need_work_and_two_devices(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@needs_data("throughput_timm")
+@needs_data("throughput_timm/timm_infer.csv.gz")
 def test_the_timm_collection() -> None:
     asked = ProfileOptions(
         day="2026-08-08",
@@ -320,7 +320,7 @@ def test_the_timm_collection() -> None:
     assert alone.profiles[-1].timings == on_l4.timings  # fitted on the whole table, whoever is asked for
 
 
-@needs_data("throughput_timm")
+@needs_data("throughput_proteus/aggregate_profiled.csv")
 def test_the_batch_latency_table_reports_every_fall() -> None:
     rename = {"onnxruntime_gpu_pascal": "GTX-1080-Ti", "onnxruntime_gpu_ampere": "V100-16GB"}
     asked = ProfileOptions(

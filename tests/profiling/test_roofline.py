@@ -147,7 +147,8 @@ def test_one_device_is_too_few() -> None:
         fit(world(0.5, 0.3)).seconds(WorkPerItem(1, 1, 1), PEAKS[0], 0)
 
 
-@needs_data("throughput_timm")
+@needs_data("throughput_timm/timm_infer.csv.gz")
+@needs_data("throughput_mlperf/mlperf_inference_closed.csv.gz")
 def test_published_devices_are_predicted_from_each_other() -> None:
     """On one in twenty of the timm models: anchored estimates from one GPU are much closer than those from the work alone."""
     measured = list(timm(DATA / "throughput_timm/timm_infer.csv.gz", gpus=True, quick=True))

@@ -55,7 +55,7 @@ def test_a_workload_gets_the_lengths_of_a_trace(tmp_path: Path, capsys: pytest.C
     assert run(["import", "lengths", str(trace), "--prompt-column", "context_token"]) == 2
 
 
-@needs_data("trace_azure_llm")
+@needs_data("trace_azure_llm/azure_llm_2023_conv_first60pct.csv.gz")
 def test_the_azure_trace_has_the_published_medians() -> None:
     path = DATA / "trace_azure_llm" / "azure_llm_2023_conv_first60pct.csv.gz"
     assert run(["import", "lengths", str(path)]) == 0

@@ -1,7 +1,7 @@
 """Measure the LLM gateway: its savings, the validity of its guarantee, and its speed.
 
-    python -m benchmarks.gateway.one_address [--data DATA] [--phase PHASE ...] [--requests 20000] [--parts N]
-                                             [--seeds N] [--json OUT]
+    python -m benchmarks.gateway.routing [--data DATA] [--phase PHASE ...] [--requests 20000] [--parts N]
+                                         [--seeds N] [--json OUT]
 
 money     Replays recorded answers, drawn at random from each data set, through a route from a cold start. The bill
           includes shadow mode and audits. The expensive model is the most accurate of the most expensive third of the
@@ -186,7 +186,7 @@ def main() -> None:
         else:
             publish(f"LLM gateway: {phase}", rows, None)
     if args.json:
-        save("one_address", [{"phase": phase} | row for phase, rows in found.items() for row in rows], args.json)
+        save("routing", [{"phase": phase} | row for phase, rows in found.items() for row in rows], args.json)
 
 
 if __name__ == "__main__":
