@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import IO, Any
 
-from coe.data.arrow_columns import plain_layout, plain_type
+from coe.data.arrow_columns import plain_layout
 from coe.data.class_label import class_label_names
 from coe.data.data_file import DataFile
 from coe.data.parts import Part, RawBlock, row_place
@@ -50,9 +50,6 @@ class _TypedPart(Part):
                 if batch.num_rows:
                     yield RawBlock(columns, batch.num_rows, row_place(self.path, offset))
                 offset += batch.num_rows
-
-    def arrow_type(self, name: str) -> Any:
-        return plain_type(self._fields[name].type)
 
     @abstractmethod
     def _inspect(self, stream: IO[bytes]) -> Any:

@@ -124,10 +124,6 @@ class Part(ABC):
         """Return the number of rows that mention a column. Only formats that omit empty columns have fewer than all."""
         return self.n_rows if name in self.columns else 0
 
-    def arrow_type(self, name: str) -> Any:  # noqa: ARG002
-        """Return the Arrow type of a column's values, or None if they are texts or have no common type."""
-        return None
-
     def malformed_lines(self) -> Iterator[Problem]:
         """Read the file again, and yield the problem of each malformed line."""
         return iter(())

@@ -68,10 +68,6 @@ class Response:
         self._lost: ConnectionLost | None = None
         self._news: asyncio.Future[None] | None = None
 
-    def header(self, name: bytes) -> bytes | None:
-        """The first header of that name."""
-        return next((value for key, value in self.headers if key == name), None)
-
     async def next_chunk(self) -> bytes:
         """The next piece of the body as it arrives, empty after the last. Raises `ConnectionLost` where the connection breaks."""
         while not self._chunks:

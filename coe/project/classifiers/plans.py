@@ -32,7 +32,7 @@ from coe.router.scaling import node_bounds
 from coe.simulator.month_planning import plan_month
 from coe.simulator.planning import plan as cheapest_plan
 from coe.storage import files
-from coe.types import Cascade, Plan, Prices, Profiles, Scaling, Workload
+from coe.types import Cascade, Plan, Prices, Scaling, Workload
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, LoadCurve
 
 PLAN_FILE = "plan.yaml"
@@ -183,10 +183,6 @@ class Plans:
             read=lambda path: files.read(path, Plan),
             write=files.write,
         )
-
-    def baseline_profiles(self) -> Profiles:
-        """Return the profiles at which the baseline is priced: those of the models as their owner runs them."""
-        return self.timings.baseline_profiles() or self.timings.profiles()
 
     def _cached_plan(self, name: str, cascades: Sequence[Cascade], conditions: Conditions) -> Plan:
         inputs = self._input_fingerprints(cascades, conditions)
