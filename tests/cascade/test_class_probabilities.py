@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from sklearn.metrics import log_loss, roc_auc_score
 
 from coe.cascade.class_probabilities import calibrated_probabilities, fitted_scales
 from coe.cascade.evaluate import route
+from coe.cascade.probabilities import with_top_k
 from coe.types import Cascade, Tier
 from coe.types.tables import PredictionTable
 from tests import factories
@@ -24,8 +27,6 @@ def world(classes: int, *, probs: bool = True, n: int = 8000) -> PredictionTable
 
 
 def factories_table(table: PredictionTable, probs: np.ndarray) -> PredictionTable:
-    from dataclasses import replace
-
     return replace(table, probs=probs.astype(np.float32))
 
 
@@ -85,3 +86,15 @@ def test_few_rows_or_missing_votes_give_valid_probabilities() -> None:
     assert 0.5 < scale.slope < 2
     none = calibrated_probabilities(scale, np.array([[-1, -1]]), np.zeros((1, 2, 5), dtype=np.float32))
     np.testing.assert_allclose(none, 0.2)
+
+
+def test_a_table_of_top_classes_gives_the_scale_of_the_full_table():
+    """With three classes, the two most probable determine the third."""
+    table = factories.table(n=2000, classes=3)
+    listed = with_top_k(table.outputs(table.members), 2)
+    top_table = replace(table, probs=listed.probs, top=listed.top)
+    cascade = factories.cascade(rule="vote")
+
+    for scale, expected in zip(fitted_scales(cascade, top_table), fitted_scales(cascade, table), strict=True):
+        assert scale.slope == pytest.approx(expected.slope, rel=1e-2)
+        assert scale.shifts == pytest.approx(expected.shifts, abs=1e-2)

@@ -9,7 +9,8 @@ import pytest
 from scipy.stats import binomtest
 
 from coe.cascade.decide import decide
-from coe.cascade.evaluate import accuracy_interval, evaluate, loss_mask, route, why_always_accepts
+from coe.cascade.evaluate import accuracy_interval, evaluate, loss_mask, route, validate_cascade, why_always_accepts
+from coe.cascade.probabilities import with_top_k
 from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.tables import Outputs, PredictionTable
@@ -131,3 +132,14 @@ def test_abstentions_let_two_of_three_escalate_with_two_classes() -> None:
     answers = table.answers.copy()
     answers[::2, table.members.index("small")] = ABSTAINED
     assert 0 < evaluate(factories.cascade(rule="vote", quorum=2), replace(table, answers=answers)).reach[1] < 0.5
+
+
+def test_only_rules_that_read_probabilities_need_the_top_k_of_the_table():
+    table = factories.table()
+    listed = with_top_k(table.outputs(table.members), 2)
+    table = replace(table, probs=listed.probs, top=listed.top)
+
+    validate_cascade(factories.cascade(rule="vote"), table)
+    with pytest.raises(InvalidInput, match="set top_k: 2"):
+        validate_cascade(factories.cascade(), table)
+    validate_cascade(factories.cascade().model_copy(update={"top_k": 2}), table)

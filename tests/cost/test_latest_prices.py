@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import zipfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from starlette.staticfiles import StaticFiles
 
 from coe.cli.main import run
 from coe.cost.machines import name_of, price_list
+from coe.cost.sources import latest
 from coe.cost.sources.latest import HOSTED, renewed
 from coe.errors import InvalidInput
 from coe.storage import files
 from coe.types import Prices
+from tests.threaded_server import listening
 
 AWS = """// generated at 2027-01-19T13:23:24Z for us-east-1
 var InitialOnDemandPricesAWS = map[string]map[ec2types.InstanceType]float64{
@@ -122,3 +128,47 @@ def test_a_renewed_list_has_todays_models_and_keeps_the_names_of_yesterday(tmp_p
         ("p", "m", "2026-11-01"),
     ]
     assert (found.apis[1].usd_per_million_prompt_tokens, found.apis[1].ends) == (2.0, "2027-04-01")
+
+
+@pytest.fixture
+def publisher(published, monkeypatch):
+    """Serve the publishers' files on this machine, and fetch the hosted models' prices from there."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(published / "cache"))
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+
+    with listening(StaticFiles(directory=published), lifespan="off") as address:
+        hosted = replace(HOSTED, url=f"http://{address}/{HOSTED.file}")
+        monkeypatch.setattr(latest, "LISTS", (hosted,))
+        monkeypatch.setattr(latest, "HOSTED", hosted)
+        yield published / HOSTED.file
+
+
+def listed_models():
+    return {api.model for api in price_list().apis}
+
+
+def test_every_update_downloads_the_list_again(publisher):
+    assert renew() == 0
+    assert "gpt-7" in listed_models()
+
+    publisher.write_text(json.dumps({"gpt-8": LITELLM["gpt-7"]}))
+    assert renew() == 0
+    assert "gpt-8" in listed_models()
+
+
+@pytest.mark.parametrize("has_package", [True, False])
+def test_a_list_that_cannot_be_downloaded_comes_from_its_package(publisher, monkeypatch, capsys, has_package):
+    def download_wheel(command, **_):
+        if has_package:
+            folder = Path(command[command.index("-d") + 1])
+            with zipfile.ZipFile(folder / "litellm-1.0-py3-none-any.whl", "w") as wheel:
+                wheel.writestr("litellm/model_prices_and_context_window_backup.json", json.dumps(LITELLM))
+        return subprocess.CompletedProcess(command, 0 if has_package else 1)
+
+    publisher.unlink()
+    monkeypatch.setattr(subprocess, "run", download_wheel)
+
+    assert renew() == (0 if has_package else 1)
+    assert ("gpt-7" in listed_models()) == has_package
+    assert ("prices are unchanged" in capsys.readouterr().err) != has_package

@@ -59,3 +59,16 @@ def test_a_text_that_would_fill_the_memory_is_refused_by_its_row(tmp_path: Path)
         InvalidInput, match=r"d.csv:3: text: must be text of at most 1,000,000 characters, got 1,000,001"
     ):
         read_rows(tmp_path / "d.csv")
+
+
+def test_a_category_of_names_holds_the_labels(tmp_path):
+    (tmp_path / "d.csv").write_text("category,price,bought\ntoys,3.5,yes\nfood,1.5,no\ntoys,2.5,no")
+
+    assert read_rows(tmp_path / "d.csv").label == "category"
+
+
+def test_a_category_of_numbers_may_be_a_feature(tmp_path):
+    (tmp_path / "d.csv").write_text("category,price,bought\n1,3.5,yes\n2,1.5,no\n3,2.5,no")
+
+    with pytest.raises(InvalidInput, match="label: bought"):
+        read_rows(tmp_path / "d.csv")

@@ -462,3 +462,13 @@ def test_any_yaml_is_read_or_refused(tmp_path: Path, name: str, parts: list[str]
 def test_yaml_that_would_fill_the_memory_is_refused(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(InvalidInput, match=message):
         read_any(written(tmp_path / "f.yaml", text))
+
+
+def test_training_rows_are_excluded_although_others_have_text_for_a_number(tmp_path):
+    rows = [f"{row}.5,{2 * row}.25,{row % 2}" for row in range(100)]
+    (tmp_path / "all.csv").write_text("\n".join(["a,b,label", *rows]))
+    (tmp_path / "train.csv").write_text("\n".join(["a,b,label", *rows[:30], "40.5,unreadable,0"]))
+
+    data = read_data(tmp_path / "all.csv", trained_on=[tmp_path / "train.csv"])
+
+    assert sorted(data.x[:, 0]) == [row + 0.5 for row in range(30, 100)]

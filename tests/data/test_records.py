@@ -21,9 +21,11 @@ from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
 import coe
 from coe.data.records import RecordReader, as_dicts, as_frame
 from coe.errors import InvalidInput
-from coe.members.base import as_inputs, make_runner, seen_by
+from coe.members.base import as_inputs, blank_batch, make_runner, seen_by
 from coe.members.runners.sklearn_runner import save_estimator
 from coe.types import Member, Pool
+from coe.types.pool import Column
+from tests import factories
 
 ROWS = 60
 RNG = np.random.default_rng(0)
@@ -197,3 +199,10 @@ def test_members_get_what_they_were_trained_on(tmp_path: Path) -> None:
     (text,) = as_inputs(data.x[:1], seen_by(language, pool))[0]
     assert json.loads(text) == as_dicts(data.x)[0], "a language model reads the row as a request has it"
     assert Pool.model_validate(json.loads(pool.model_dump_json())) == pool
+
+
+def test_a_pool_of_records_warms_up_on_the_examples_of_its_columns():
+    columns = (Column(name="age", type="int64", example=41), Column(name="city", type="str", example="Oslo"))
+    pool = factories.pool(input_shape=(1,), input_dtype="record", columns=columns)
+
+    assert as_dicts(blank_batch(pool, 2)) == [{"age": 41, "city": "Oslo"}] * 2

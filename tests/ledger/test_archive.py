@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from pyarrow import parquet
@@ -81,3 +82,25 @@ def test_a_folder_that_deployed_nothing_bills_all_clusters_of_a_store(
 def test_settings_that_cannot_work_are_refused(given: dict[str, object], said: str) -> None:
     with pytest.raises(ValidationError, match=said):
         LedgerLimits.model_validate(given)
+
+
+def test_a_running_ledger_starts_one_copy_per_interval(tmp_path, monkeypatch):
+    begin = archiving.Archiver.begin
+    started_s = []
+    now_s = 0.0
+
+    def record_and_begin(archiver):
+        started_s.append(now_s)
+        begin(archiver)
+
+    monkeypatch.setattr(archiving, "time", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr(archiving.Archiver, "begin", record_and_begin)
+    monkeypatch.setattr(archiving.Archiver, "_copy", lambda _: "")
+    limits = LedgerLimits(parquet=str(tmp_path / "store"))
+
+    with closing(Ledger(tmp_path / "ledger/run.jsonl", "plan", START_S, limits=limits)) as ledger:
+        for _ in range(5):
+            ledger.flush_in_background()
+            now_s += archiving.EVERY_S / 2
+
+        assert started_s == [0, archiving.EVERY_S, 2 * archiving.EVERY_S]

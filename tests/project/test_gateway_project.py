@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -311,3 +312,38 @@ def test_the_file_of_a_key_is_never_packed(tmp_path: Path) -> None:
     for name in ("azure.txt", "labels.txt"):
         (tmp_path / name).write_text("0123abcd")
     assert travelling(coe.open(tmp_path), ["azure.txt"]).travelling == (Path("labels.txt"),)
+
+
+@pytest.mark.parametrize(("options", "message"), [([], "an LLM gateway, not classifiers"), (["--page"], "--page")])
+def test_a_gateway_without_servers_cannot_be_simulated(tmp_path, capsys, options, message):
+    project(tmp_path, "http://127.0.0.1:9")
+
+    assert run(["simulate", str(tmp_path), *options]) == 2
+    assert message in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_the_check_command_estimates_the_savings_on_a_log(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    log(Path("log.jsonl"), 150)
+    provider = Provider(answers=CHEAP)
+
+    with running(provider) as url:
+        project(tmp_path, url)
+        assert run(["check", "log.jsonl", "--yes", "--requests-per-month", "1000000"]) == 0
+
+    # At the log's lengths, a million requests cost $3,500 with gpt-4o and $350 with both cheap models.
+    # The mock reports fewer tokens, so the cheap models cost less than that.
+    saved = re.match(r"About \$([\d,]+) a month", capsys.readouterr().out)[1]
+    assert 3500 - 350 <= int(saved.replace(",", "")) < 3500
+    assert len(provider.seen) == 2 * 150
+
+
+def test_a_log_cannot_be_checked_while_its_self_hosted_model_is_down(tmp_path):
+    project(tmp_path, "http://127.0.0.1:9")
+    hosted = "{openai: gpt-4o-mini, at: http://127.0.0.1:9/v1}"
+    text = (tmp_path / "coe.yaml").read_text().replace(hosted, "{serve: 'server --port {port}', gpus: 0}")
+    (tmp_path / "coe.yaml").write_text(text + "machines: {here: 0.5}\n")
+
+    with pytest.raises(Unavailable, match="mini must be running to be queried; first run: coe up --local"):
+        check_log(coe.open(tmp_path), log(tmp_path / "log.jsonl", 3), go_on=lambda _: False)

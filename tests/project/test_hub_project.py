@@ -11,11 +11,13 @@ import pytest
 
 pytest.importorskip("transformers", reason="needs pip install '.[transformers]'")
 
+import coe
 from coe.cost import machines
 from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.deploy.smoke_check import _difference
 from coe.errors import InvalidInput
 from coe.members.hub.tasks import Texts
+from coe.profiling.estimate import core_times
 from coe.project.classifiers import hub_models
 from coe.project.project import Project
 from coe.serving import member
@@ -121,3 +123,34 @@ def test_gpu_estimate_speeds_up_neither_a_cpu_engine_nor_decoding() -> None:
     facts = {"member": "m", "memory_gib": 1, "load_s": 1, "uses_gpu": True, "machine": "", "code": "0" * 64}
     times = CoreTimes(seconds={1: 0.1}, host_share=0.2, network_share=1.6, **facts)
     assert estimated(times, t4, speed_of(t4), "2026-01-01").timings[0].latency_p50_s == pytest.approx(0.0352)
+
+
+def test_the_baseline_is_priced_in_torch_and_gpus_from_counted_operations(tmp_path, monkeypatch):
+    labelled(tmp_path)
+    measured = {}
+
+    def time_with_fast_engine(member, *args, **options):
+        """Run the model in torch, and report times as if coe's engine were four times as fast."""
+        in_torch = member.model_copy(update={"options": member.options | {"engine": "torch"}})
+        measured[member.name] = core_times(in_torch, *args, **options)
+
+        speedup = 1 if member.options.get("engine") == "torch" else 4
+        seconds = {size: 0.04 * size / speedup for size in (1, 2, 4)}
+        steady = {"wait_s": None, "slowest": None, "host_share": 0.0}
+        return measured[member.name].model_copy(update={"seconds": seconds, "network_share": speedup, **steady})
+
+    monkeypatch.setattr("coe.project.classifiers.timings.TIMING_S", 0.0)
+    monkeypatch.setattr("coe.project.classifiers.timings.core_times", time_with_fast_engine)
+    (tmp_path / "coe.yaml").write_text(
+        "models: {m: m}\ndata: data.csv\nmachines: [aws/c7i.large, {aws/g4dn.xlarge: 100}]\nstudents: []\n"
+        "promise: {accuracy: within 5% of best, p99: 2 s, load: 400/s}"
+    )
+
+    month = coe.monthly(Project(tmp_path).plan())
+
+    assert month.single_in_words == "m alone in torch"
+    assert 3 < month.single_usd / month.usd < 5
+
+    # Per token, the only layer has six 16 x 16 matrices. A text has 4 to 13 tokens.
+    token_flops = 2 * 6 * 16 * 16
+    assert 4 * token_flops < measured["m"].work.flops < 2 * 13 * token_flops

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -10,6 +11,7 @@ import numpy as np
 import pytest
 
 import coe
+from coe.cli.main import run
 from coe.errors import InvalidInput
 from coe.ledger import Ledger, write_ledger
 from coe.project.cache import ProjectCache
@@ -18,6 +20,7 @@ from coe.project.classifiers.bills import past_bills
 from coe.project.file import ServiceSettings
 from coe.project.on_cluster import LEDGER, remember
 from coe.report.text import render_history
+from coe.report.types import Report
 from coe.types import Plan
 from coe.types.records import Answer, NodeSpan
 from tests import report_case as case
@@ -113,3 +116,19 @@ def test_total_never_silently_omits_a_bill(tmp_path: Path) -> None:
     lost.unlink()
     with pytest.raises(InvalidInput, match="that plan is missing, so its cost cannot be computed"):
         past_bills(project)
+
+
+def test_the_report_command_lists_all_plans_alike_in_text_and_json(tmp_path, capsys):
+    (tmp_path / "coe.yaml").write_text("models: {small: small.onnx}\ndata: rows.csv\n")
+    project = coe.open(tmp_path)
+    answered(project, case.plan(), "monday")
+    answered(project, case.plan().model_copy(update={"name": "later"}), "tuesday")
+
+    assert run(["report", str(tmp_path), "--all", "--json"]) == 0
+    bills = [Report.model_validate(bill) for bill in json.loads(capsys.readouterr().out)]
+    assert run(["report", str(tmp_path), "--all"]) == 0
+    *_, answers, total = capsys.readouterr().out.split()
+
+    assert [bill.served.answered for bill in bills] == [11, 11]
+    assert answers == "22"
+    assert float(total.strip("$")) == pytest.approx(sum(bill.cost("allocation").usd for bill in bills))

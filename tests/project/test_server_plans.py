@@ -182,3 +182,44 @@ def test_hosted_latency_is_reserved_from_the_slo(tmp_path, capsys):
 
     project(tmp_path, machines="aws/g6e.xlarge", traffic={"hosted_latency": "19.9 s"})
     assert "traffic.hosted_latency leaves it 0.1 s" in coe(capsys, "plan", 3)
+
+
+@pytest.mark.parametrize("header", ["prompt_tokens,completion_tokens", "ContextTokens,GeneratedTokens"])
+def test_lengths_come_from_a_file_of_requests(tmp_path, capsys, header):
+    Path("requests.csv").write_text(f"{header}\n" + "100,10\n500,30\n" * 50)
+    project(tmp_path, machines="aws/g6e.xlarge", traffic={"lengths": "requests.csv"})
+
+    expected = "Mean prompt length: 300 tokens (from requests.csv); mean completion length: 20 (from requests.csv)"
+    assert expected in coe(capsys, "plan")
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        ("words,letters\n1,2\n", "must have the columns prompt_tokens and completion_tokens"),
+        ("prompt_tokens,completion_tokens\n", "has no requests"),
+        ("prompt_tokens,completion_tokens\n100,many\n", "requests.csv:2: completion_tokens"),
+        ("prompt_tokens,completion_tokens\n100,-5\n", "requests.csv:2: completion_tokens"),
+    ],
+)
+def test_an_invalid_file_of_lengths_is_refused(tmp_path, capsys, content, message):
+    Path("requests.csv").write_text(content)
+    project(tmp_path, machines="aws/g6e.xlarge", traffic={"lengths": "requests.csv"})
+
+    assert message in coe(capsys, "plan", 2)
+
+
+def test_a_simulation_replays_the_times_and_lengths_of_a_trace(tmp_path, capsys):
+    project(tmp_path, machines="aws/g6e.xlarge", promise={"load": "2/s", "p99": "60 s"})
+
+    def simulate(completion_tokens):
+        rows = [f"{second},100,{completion_tokens}" for second in range(40)]
+        Path("trace.csv").write_text("\n".join(["t_s,prompt_tokens,completion_tokens", *rows]))
+        phases = json.loads(coe(capsys, "simulate --trace trace.csv --seconds 19.5 --json"))
+        return next(phase for phase in phases if phase["phase"] == "saving")
+
+    short = simulate(20)
+    long = simulate(200)
+
+    assert short["requests"] == long["requests"] == 20
+    assert long["latency_p50_s"] > 5 * short["latency_p50_s"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 from typing import Any
@@ -246,3 +247,18 @@ def test_p95_sets_the_quantile_of_the_latency_slo(folder):
     workload = coe.open(folder).plan().workload
 
     assert (workload.latency_quantile, workload.latency_s) == (0.95, 0.3)
+
+
+def test_each_region_is_explained_and_their_costs_add_up(folder, capsys):
+    machines = ["aws/g6.xlarge", {"aws/g6.xlarge": {"usd_per_hour": 2, "region": "eu-central-1"}}]
+    project(folder, cascade=AGREE, machines=machines)
+    command = ["plan", str(folder), "--regions", "us-east-1=50%,eu-central-1=50%"]
+
+    assert run([*command, "--json"]) == 0
+    plans = json.loads(capsys.readouterr().out)
+    assert run(command) == 0
+    text = capsys.readouterr().out
+
+    total_usd = sum(730 * plan["cost"]["usd_per_hour_allocation"] for plan in plans.values())
+    assert text.startswith(f"${total_usd:,.0f} a month")
+    assert re.findall(r"^([a-z]+-[a-z]+-1): ", text, re.MULTILINE) == ["us-east-1", "eu-central-1"]

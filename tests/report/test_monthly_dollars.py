@@ -64,3 +64,9 @@ def test_fees_follow_the_load_and_rent_does_not() -> None:
     before = before.model_copy(update={"router": plan.router.model_copy(update={"vcpus": None})})
     assert "fees_usd_per_hour" not in before.model_dump()["baseline"]  # so that the fingerprint is that of older plans
     assert monthly(before, 22.2, 10.0) == monthly(plan, 22.2, 10.0)
+
+
+def test_the_title_says_whether_the_amount_is_saved_or_lost():
+    assert month(195).title == "saved a month"
+    assert month(400).title == "lost a month"
+    assert month(325, is_single=True).title == "a month"

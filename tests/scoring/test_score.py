@@ -320,3 +320,31 @@ def test_the_projects_cascade_answers_as_on_its_predictions(
     assert found["tier"].to_pylist() == (routing.tier + 1).tolist()
     third = next(line.rows for line in bill.lines if line.model == "third" and line.tier)
     assert third == pytest.approx(routing.asked[:, 2].sum() * 2800 / 3000, abs=20)
+
+
+@pytest.mark.usefixtures("log")
+def test_a_model_that_fails_on_the_columns_asks_for_its_classes_and_names_the_columns(capsys):
+    parquet.write_table(arrow.table({"color": ["red", "blue"] * 10, "size": range(20)}), "table.parquet")
+
+    assert run(["score", "table.parquet", "-o", "scored.parquet", "--differs", "2% from large"]) == 2
+
+    error = " ".join(capsys.readouterr().err.split())
+    assert "--classes first,second" in error
+    assert "color (str), size (int64)" in error
+
+
+@pytest.mark.usefixtures("log")
+def test_a_student_learns_from_synthetic_rows_that_the_reference_labels(monkeypatch):
+    monkeypatch.setattr("coe.project.classifiers.scoring.training.MIN_REFERENCE_TIME_S", 0.0)
+    monkeypatch.setattr("coe.project.classifiers.scoring.training.SYNTHETIC_ROWS", 0)
+    monkeypatch.setattr("coe.students.mlp.SYNTHETIC_ROWS", 777)
+    Path("coe.yaml").write_text("models: {large: 'scoring_models:large'}\nstudents: [mlp]\n")
+    parquet.write_table(ROWS, "table.parquet")
+
+    bill = coe.score("table.parquet", "scored.parquet", **OPTIONS)
+
+    n_labeled = sum(map(len, calls(Path("calls.log"), "large")))
+    assert n_labeled >= bill.job.answered[-1] + 777
+    assert bill.job.cascade.members == ("student-mlp", "large")
+    answers = parquet.read_table("scored.parquet")["answer"].to_numpy()
+    assert (answers != case.reference_answers(ROWS)).mean() <= 0.02

@@ -14,7 +14,7 @@ from coe.gateway.routes.decision import Observation
 from coe.gateway.routes.investment import ADVANCE_REQUESTS, BUDGET_SHARE, LOAN_REQUESTS, PROBE_SHARE
 from coe.gateway.routes.judging import Question
 from coe.gateway.routes.page import as_page
-from coe.gateway.routes.progress import proof_progress
+from coe.gateway.routes.progress import ProofProgress, proof_progress
 from coe.gateway.routes.proof import CHECKED
 from coe.gateway.routes.report import routes_report, sections
 from coe.gateway.routes.state import RouteState
@@ -316,3 +316,12 @@ def test_keys_in_a_prompt_are_not_part_of_the_name(secret):
 
     assert titles(traffic.state) == ["Use *** for orders. (tool calls)"]
     assert secret[:12] not in traffic.state.dump()
+
+
+@pytest.mark.parametrize(
+    ("days", "ending"), [(None, ""), (0.4, " (under a day)"), (1.2, " (1 day)"), (2.6, " (3 days)")]
+)
+def test_the_break_even_is_stated_in_requests_and_days(days, ending):
+    progress = ProofProgress(break_even_requests=2400, break_even_days=days)
+
+    assert progress.break_even_text == f"in about 2,400 requests{ending}"

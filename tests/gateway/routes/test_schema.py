@@ -122,3 +122,20 @@ def test_a_schema_elsewhere_is_never_fetched() -> None:
         assert comparable({"$id": address, "$ref": address, "items": {"$ref": f"{address}#/x"}}, "[1]", "[2]") == [0, 1]
         server.shutdown()
     assert asked == []
+
+
+@pytest.mark.parametrize(
+    ("schema", "values"),
+    [
+        ({"oneOf": [{"type": "integer"}, {"minimum": 2}]}, [1, 2.5, 3, 0.5]),
+        ({"multipleOf": 3}, [6, 6.0, 7, -3, "7"]),
+        ({"multipleOf": 0.5}, [1.5, 2, 1.25]),
+        ({"dependentRequired": {"a": ["b"]}}, [{}, {"a": 1}, {"b": 1}, {"a": 1, "b": 1}]),
+        ({"dependentSchemas": {"a": {"maxProperties": 1}}}, [{"a": 1}, {"a": 1, "b": 1}, {"b": 1, "c": 1}]),
+    ],
+)
+def test_rare_keywords_are_checked_as_jsonschema_checks_them(schema, values):
+    expected = [jsonschema.Draft202012Validator(schema).is_valid(value) for value in values]
+
+    assert set(expected) == {True, False}
+    assert [allows(schema, value) for value in values] == expected
