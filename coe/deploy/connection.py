@@ -24,6 +24,7 @@ from coe.utils.private_api import (
     ensure_token_if_auth_enabled,
     find_node_ids,
     rejects_connection,
+    stop_long_polls,
 )
 
 CONNECT_S = 60.0
@@ -202,6 +203,7 @@ def connected(address: str) -> Iterator[None]:
     try:
         yield
     finally:
+        stop_long_polls()
         ray.shutdown()
 
 

@@ -8,6 +8,8 @@ Names are imported on first access, because the gateway runs without Ray and imp
 
 from __future__ import annotations
 
+import gc
+import sys
 from contextlib import AbstractContextManager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -51,6 +53,7 @@ PRIVATE_NAMES = {
     "override_deployment_info": "ray.serve._private.application_state:override_deployment_info",
     # Finding and calling single replicas
     "DeploymentID": "ray.serve._private.common:DeploymentID",
+    "LongPollClient": "ray.serve._private.long_poll:LongPollClient",
     "LongPollNamespace": "ray.serve._private.long_poll:LongPollNamespace",
     "ReplicaID": "ray.serve._private.common:ReplicaID",
     "RequestMetadata": "ray.serve._private.common:RequestMetadata",
@@ -188,6 +191,20 @@ def rejects_connection(address: str, timeout_s: float) -> bool:
 def serve_controller() -> Any:
     """Return the actor handle of Ray Serve's controller on the connected cluster."""
     return __getattr__("get_serve_client")()._controller
+
+
+def stop_long_polls() -> None:
+    """Stop this process's background polls of Ray Serve's controller. Call it before `ray.shutdown`.
+
+    A poll that starts after the shutdown makes Ray initialize itself again, which starts a new cluster.
+    """
+    if "ray.serve" not in sys.modules:
+        return
+
+    client_class = __getattr__("LongPollClient")
+    for referrer in gc.get_referrers(client_class):  # Ray Serve keeps no list of its clients
+        if type(referrer) is client_class:
+            referrer.stop()
 
 
 def deployment_version(deployment: Any) -> Any:

@@ -142,6 +142,7 @@ NAME_CHECKS = {
     "get_deploy_args": accepts("name", "replica config", deployment_config=None, version="1"),
     "override_deployment_info": accepts({}, "entry"),
     "DeploymentID": check_deployment_id,
+    "LongPollClient": has("stop"),
     "LongPollNamespace": has("DEPLOYMENT_TARGETS"),
     "ReplicaID": check_replica_id,
     "RequestMetadata": accepts("request", "internal request", call_method="ask", app_name="shop"),
@@ -219,6 +220,27 @@ def versioned(name, version, **options):
 def test_serve_controller_is_the_handle_that_the_client_keeps():
     source = inspect.getsource(pkgutil.resolve_name(CLIENT).__init__)
     assert "self._controller" in source
+
+
+@pytest.mark.slow
+def test_a_stopped_long_poll_does_not_call_the_controller():
+    program = """
+import asyncio
+from unittest import mock
+from ray import serve
+from coe.utils import private_api as api
+
+loop = asyncio.new_event_loop()
+before, after = mock.Mock(), mock.Mock()
+stopped = api.LongPollClient(before, {}, loop, "stopped")
+api.stop_long_polls()
+running = api.LongPollClient(after, {}, loop, "running")
+loop.run_until_complete(asyncio.sleep(0))
+print(before.listen_for_change.remote.call_count, after.listen_for_change.remote.call_count)
+"""
+    # In a process of its own, because it would also stop the handles of other tests.
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["0", "1"]
 
 
 def test_deployment_version_requires_a_restart_only_for_a_new_version():
