@@ -17,6 +17,7 @@ import yaml
 
 import coe
 from tests.journeys.matrix import Journey
+from tests.journeys.measurements import fixed_measurements
 from tests.journeys.models import SavedModel, save_models
 from tests.journeys.rows import HELD_OUT, UNSEEN, Rows, make_rows, write_rows
 from tests.scoring.provider import Provider
@@ -112,7 +113,7 @@ def model_store(root: Path) -> ModelStore:
 
 @contextmanager
 def generated_project(journey: Journey, store: ModelStore, root: Path) -> Iterator[JourneyProject]:
-    """Write a journey's project below `root`, and run its hosted model meanwhile."""
+    """Write a journey's project below `root`, and meanwhile run its hosted model and fix all measurements."""
     folder = root / "project"
     model_folder, models = store(journey)
     shutil.copytree(model_folder, folder)
@@ -129,7 +130,7 @@ def generated_project(journey: Journey, store: ModelStore, root: Path) -> Iterat
 
     project = JourneyProject(journey, folder, rows, models, data, table, Provider())
     settings = _settings(project)
-    with ExitStack() as stack:
+    with fixed_measurements(), ExitStack() as stack:
         if journey.model == "hosted":
             project.provider.reply = _hosted_replies(rows, models["large"])
             address = stack.enter_context(listening(project.provider.app))

@@ -121,23 +121,22 @@ def check_plan(project: JourneyProject) -> None:
 def check_cluster_files(project: JourneyProject) -> None:
     """`coe plan --write` writes valid YAML files, or gives the cause if such files cannot describe the plan."""
     folder = project.folder.with_name("cluster")
-    if cause := why_no_cluster_files(project.plan):
-        run_refused(project.folder, "plan", "--write", folder, cause=cause)
+    plan = project.plan
+    if any(placement.api for placement in plan.placements):
+        run_refused(project.folder, "plan", "--write", folder, cause="generated files never contain API keys")
         assert not folder.exists()
         return
 
-    run(project.folder, "plan", "--write", folder)
+    notes = " ".join(run(project.folder, "plan", "--write", folder).stderr.split())
     paths = list(folder.rglob("*.yaml"))
-    assert paths
+    assert folder / "serve.yaml" in paths
     for path in paths:
         assert list(yaml.safe_load_all(path.read_text(encoding="utf-8")))
 
-
-def why_no_cluster_files(plan: coe.Plan) -> str:
-    """Return the cause for which `coe plan --write` must refuse a plan, or an empty text if it must not."""
-    if any(placement.api for placement in plan.placements):
-        return "generated files never contain API keys"
-    return ""
+    # The files for `ray up` and Kubernetes cannot describe a machine with several GPU types.
+    has_mixed_gpus = any(plan.offer(node.node_type).part_of for node in plan.nodes)
+    assert ("has several GPU types" in notes) == has_mixed_gpus, notes
+    assert not (has_mixed_gpus and folder / "rayservice.yaml" in paths)
 
 
 def check_simulation(project: JourneyProject) -> None:
@@ -197,7 +196,7 @@ def score_unseen_table(project: JourneyProject) -> float:
     reference = np.array(project.rows.classes, dtype=str)[project.models["large"].answers[scored.index]]
     differs = scored["answer"] != reference
     assert not differs[scored["tier"] == len(bill.job.cascade.tiers)].any()
-    assert differs.mean() <= 1.5 * MAX_DIFFERING  # one job in 20 may exceed its bound, and timings choose its tier
+    assert differs.mean() <= 1.5 * MAX_DIFFERING  # one job in 20 may exceed its bound
 
     fees_usd = sum(line.usd for line in bill.lines if line.node_type == "API")
     assert fees_usd == pytest.approx(project.provider.usd - billed_before_usd)

@@ -12,12 +12,13 @@ import httpx
 import pytest
 
 import coe
+from coe.errors import InvalidInput
 from coe.project.running import running
 from tests.gateway.gateway_case import wait_until
 from tests.journeys import steps
 from tests.journeys.commands import run
 from tests.journeys.matrix import Journey
-from tests.journeys.projects import generated_project
+from tests.journeys.projects import generated_project, model_store
 from tests.stock_cluster import HTTP_OPTIONS, TIMEOUT_S
 
 pytestmark = pytest.mark.serving
@@ -32,8 +33,8 @@ QUERIES_PER_TIER = 15
 
 
 @pytest.mark.parametrize("name", JOURNEYS)
-def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, models, ports, tmp_path):
-    with generated_project(Journey.parse(name), models, tmp_path) as project:
+def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, ports, tmp_path):
+    with generated_project(Journey.parse(name), model_store(tmp_path), tmp_path) as project:
         service_name = f"journey-{project.journey.model}-{ports.http}"
         fit_to_cluster(project, service_name, ports.http)
         steps.score_with_certified_cascade(project)
@@ -44,7 +45,7 @@ def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, model
             run(project.folder, "up", "--yes", "--address", ports.address)
             url = running(coe.open(project.folder)).url
             answers = [predict(url, request_input(project.rows, position)) for position in expected.index]
-            wait_until(lambda: coe.open(project.folder).report().served.answered >= len(answers), TIMEOUT_S)
+            wait_until(lambda: count_billed_answers(project) >= len(answers), TIMEOUT_S)
         finally:
             run(project.folder, "down")
             shutil.rmtree(Path.home() / ".coe" / service_name, ignore_errors=True)
@@ -77,6 +78,13 @@ def predict(url, item):
     response = httpx.post(f"{url}/predict", json={"items": [{"input": item}]}, **HTTP_OPTIONS)
     assert response.status_code == 200, response.text
     return response.json()["answers"][0]
+
+
+def count_billed_answers(project):
+    try:
+        return coe.open(project.folder).report().served.answered
+    except InvalidInput:  # the ledger has no answer yet
+        return 0
 
 
 def check_service_report(project, queries):
