@@ -70,7 +70,7 @@ test-all: setup test-timm test-kubernetes test-focus
 	$(BIN)/pytest -n 2
 
 test-journeys: setup
-	COE_ALL_JOURNEYS=1 $(BIN)/pytest -n 2 tests/journeys
+	COE_ALL_JOURNEYS=1 $(BIN)/pytest -n 2 tests/journeys tests/serving/test_served_journeys.py
 
 # The names of these files keep them out of the other targets. The tests disturb each other, so they run in one process.
 test-faults: setup
