@@ -13,12 +13,14 @@ import numpy as np
 import pytest
 import typer
 import yaml
+from sklearn.ensemble import RandomForestClassifier
 
 import coe
 from coe.cli.main import app
 from coe.project.file import ProjectFile
 from docs.descriptions import INTERNAL_VARIABLES, VARIABLES
 from docs.reference import reference
+from tests.classifier.fixed_timings import fix_timings
 from tests.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parent.parent
@@ -33,7 +35,8 @@ PAGES = sorted([*(ROOT / "docs").glob("*.md"), *(ROOT.glob("*.md")), *(ROOT / "d
         if ">>> " in (text := page.read_text(encoding="utf-8"))
     ],
 )
-def test_python_lines_give_what_is_printed_below_them(page: Path) -> None:
+def test_python_lines_give_what_is_printed_below_them(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fix_timings(monkeypatch, slow=RandomForestClassifier)
     result = doctest.testfile(str(page), module_relative=False)
     assert result.attempted > 5
     assert result.failed == 0

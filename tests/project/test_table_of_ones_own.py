@@ -53,7 +53,9 @@ def test_only_the_training_columns_of_a_table_are_read(tmp_path: Path) -> None:
     encoder = make_column_transformer((OneHotEncoder(), ["Type"]), remainder=StandardScaler())
     model = make_pipeline(encoder, LogisticRegression()).fit(table[:600][FEATURES], table[:600]["Machine failure"])
     skops.io.dump(model, tmp_path / "linear.skops")
-    (tmp_path / "coe.yaml").write_text("models: {linear: linear.skops}\ndata: {file: rest.csv, label: Machine failure}")
+    (tmp_path / "coe.yaml").write_text(
+        "models: {linear: linear.skops}\ndata: {file: rest.csv, label: Machine failure}\nmachines: [aws/c7i.large]\n"
+    )
 
     project = coe.open(tmp_path)
     predictions = project.predictions()
