@@ -136,7 +136,7 @@ def check_cluster_files(project: JourneyProject) -> None:
     # The files for `ray up` and Kubernetes cannot describe a machine with several GPU types.
     has_mixed_gpus = any(plan.offer(node.node_type).part_of for node in plan.nodes)
     assert ("has several GPU types" in notes) == has_mixed_gpus, notes
-    assert not (has_mixed_gpus and folder / "rayservice.yaml" in paths)
+    assert not (has_mixed_gpus and (folder / "ray-head.service").exists())
 
 
 def check_simulation(project: JourneyProject) -> None:

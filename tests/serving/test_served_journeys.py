@@ -24,7 +24,10 @@ from tests.stock_cluster import HTTP_OPTIONS, TIMEOUT_S
 
 pytestmark = pytest.mark.serving
 
-# CI runs the first, which needs no torch, ONNX exporter or boosted trees: `make test-newest` has none of them.
+# Only `make test-journeys` collects this file's tests.
+__test__ = bool(os.environ.get("COE_ALL_JOURNEYS"))
+
+# These need no torch, ONNX exporter or boosted trees, which the environment of `make test-newest` lacks.
 JOURNEYS = (
     "sklearn-records-parquet-no_students-written-recall-groups-names-planned-servers-constant-fixed",
     "function-images-folders-no_students-outlined-accuracy-rows-binary-planned-servers-peak-fixed",
@@ -33,7 +36,7 @@ JOURNEYS = (
 QUERIES_PER_TIER = 15
 
 
-@pytest.mark.parametrize("name", JOURNEYS if os.environ.get("COE_ALL_JOURNEYS") else JOURNEYS[:1])
+@pytest.mark.parametrize("name", JOURNEYS)
 def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, ports, tmp_path):
     with generated_project(Journey.parse(name), model_store(tmp_path), tmp_path) as project:
         service_name = f"journey-{project.journey.model}-{ports.http}"
