@@ -192,7 +192,7 @@ def test_several_models_need_no_labels_either(folder):
     file = yaml.safe_load(FILE) | {"models": {"small": "small.skops", "large": "large.skops"}}
     file["timings"] = {"large": file["timings"]["large"], "small": file["timings"]["student-mlp"]}
     (folder / "coe.yaml").write_text(yaml.safe_dump(file))
-    with pytest.raises(InvalidInput, match="must name the reference model.*`differs: at most 1% from "):
+    with pytest.raises(InvalidInput, match="must name the reference model.*`differs: at most 2% from "):
         coe.open(folder).check()
     plan = changed(folder, "at most 2%", "at most 2% from large").plan()
     assert (plan.cascade.members[0], plan.cascade.certificate.claim) == ("small", "disagreement")
