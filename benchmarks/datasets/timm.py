@@ -8,6 +8,7 @@ from typing import Any
 
 from benchmarks.datasets.dataset import DataSet, Downloads, Files, Repository
 from benchmarks.datasets.formats import read_csv, write_csv
+from coe.profiling.importers.timm import PUBLISHED
 
 TIMM = Repository(
     "huggingface/pytorch-image-models",
@@ -20,15 +21,6 @@ FILE_NAME = re.compile(
     r"-(?P<device>\w+)(?P<compiled>-dynamo)?\.csv"
 )
 DEVICES = {"rtx3090": "rtx3090", "rtx4090": "rtx4090", "4090": "rtx4090", "i9_10940x": "cpu_i9_10940x"}
-COLUMNS = {
-    "img_size": "infer_img_size",
-    "batch_size": "infer_batch_size",
-    "samples_per_s": "infer_samples_per_sec",
-    "step_ms": "infer_step_time",
-    "params_m": "param_count",
-    "gmacs": "infer_gmacs",
-    "macts": "infer_macts",
-}
 
 
 def read_timings(files: Files) -> list[dict[str, Any]]:
@@ -48,7 +40,7 @@ def read_timings(files: Files) -> list[dict[str, Any]]:
             "compile": int(bool(name["compiled"])),
         }
         for row in read_csv(local):
-            figures = {column: row.get(source_column) for column, source_column in COLUMNS.items()}
+            figures = {column: row.get(source_column) for column, source_column in PUBLISHED.items()}
             timings.append({"model": row["model"], **setup, **figures})
     return timings
 
