@@ -54,7 +54,7 @@ def _dump(value: Any) -> str:
 
 
 def _normalize(value: Any) -> Any:
-    """Write whole numbers as integers, and keys as strings."""
+    """Write floats without a fraction as integers, and keys as strings."""
     if isinstance(value, dict):
         return {str(key): _normalize(inner) for key, inner in value.items()}
     if isinstance(value, list):

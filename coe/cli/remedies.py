@@ -16,7 +16,7 @@ from coe.storage.parsing import flow_yaml
 
 _PROPOSED_COMMAND = re.compile(
     r"(?P<lead>(?::|, or|&&|\b[Rr]un) |\b(?:[Rr]un|[Uu]se|with|repeat) `|`coe down` and `)"
-    r"coe (?P<verb>bench|check|down|gateway|plan|report|score|simulate|up)\b"
+    r"coe (?P<name>bench|check|down|gateway|plan|report|score|simulate|up)\b"
     r"(?!` (?:here|there|on it))(?P<log> \S+\.jsonl)?"
 )
 """A command after words that propose it. Other mentions, such as "the jobs of `coe score`", do not match."""
@@ -34,10 +34,10 @@ def add_folder_to_commands(text: str, folder: Path) -> str:
     argument = shlex.quote(str(folder))
 
     def with_folder(command: re.Match[str]) -> str:
-        lead, verb, log = command.group("lead", "verb", "log")
+        lead, name, log = command.group("lead", "name", "log")
         if log:  # a log is checked against the project in the current directory
-            return f"{lead}cd {argument} && coe {verb}{log}"
-        return f"{lead}coe {verb} {'--project ' if verb == 'score' else ''}{argument}"
+            return f"{lead}cd {argument} && coe {name}{log}"
+        return f"{lead}coe {name} {'--project ' if name == 'score' else ''}{argument}"
 
     return _PROPOSED_COMMAND.sub(with_folder, text)
 

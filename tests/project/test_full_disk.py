@@ -188,8 +188,8 @@ def test_gap_reaches_the_shared_store(tmp_path):
 
 
 def test_gateway_report_states_the_calls_that_could_not_be_written(tmp_path, capsys):
-    models = ", ".join(f"{name}: {{openai: gpt-4o}}" for name in ("a", "b", "dear", "judge"))
-    (tmp_path / "coe.yaml").write_text(f"models: {{{models}}}\nroutes: {{gpt-4o: {{ask: [a, b], else: dear}}}}\n")
+    models = ", ".join(f"{name}: {{openai: gpt-4o}}" for name in ("a", "b", "large", "judge"))
+    (tmp_path / "coe.yaml").write_text(f"models: {{{models}}}\nroutes: {{gpt-4o: {{ask: [a, b], else: large}}}}\n")
     with served(tmp_path / ".coe/gateway") as case:
         case.ask()
         case.settle()
