@@ -199,8 +199,10 @@ class ConnectionPool:
             log.warning("%s: %d replicas did not report their address (%s)", deployment, len(missing), error)
             addresses = ()
 
-        self._unreachable[deployment].clear()
         new_addresses = [address for address in addresses if address is not None and address.replica in missing]
+
+        # A replica stays unreachable during another attempt, which behind a firewall lasts until its timeout.
+        self._unreachable[deployment] &= {address.replica for address in new_addresses}
         await asyncio.gather(*(self._connect(deployment, address) for address in new_addresses))
         self._rebuild_balancer(deployment)
 
@@ -227,6 +229,7 @@ class ConnectionPool:
             )
             self._unreachable[deployment].add(address.replica)
         else:
+            self._unreachable[deployment].discard(address.replica)
             self._connections[deployment][address.replica] = connection
 
     def _disconnect(self, deployment: str, connection: ReplicaConnection) -> None:

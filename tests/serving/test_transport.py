@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import replace
+from select import select
 from socket import AF_INET, SHUT_RDWR, socket
 from threading import Event
 from typing import Any
@@ -360,6 +361,22 @@ class HeldModel:
         self._may_finish.set()
 
 
+def router_sockets(server: ReplicaServer) -> list[socket]:
+    """Return the replica's ends of its connections to routers. The model must be running a batch."""
+    sockets = [key.fileobj for key in server._model._selector.get_map().values()]
+    return [end for end in sockets if end.family == AF_INET]
+
+
+async def wait_for_unread_batches(server: ReplicaServer, count: int) -> None:
+    """Wait until batches have reached a replica whose model is held. uvloop does not send them at once."""
+    await wait_until(lambda: len(select(router_sockets(server), [], [], 0)[0]) == count)
+
+
+async def wait_for_closed_sockets(connection: ReplicaConnection) -> None:
+    """Wait until the router has noticed that a replica has stopped."""
+    await wait_until(lambda: all(end.transport.is_closing() for end in connection._idle_sockets))
+
+
 async def open_two_sockets(connection: ReplicaConnection) -> None:
     """After this, two calls are sent at once, without waiting for a handshake."""
     await asyncio.gather(connection.predict(BATCH), connection.predict(BATCH))
@@ -375,13 +392,14 @@ def test_closing_server_finishes_queued_batches_and_rejects_new_ones() -> None:
         await wait_until(lambda: server._model.is_closing)
 
         after = connection.predict(BATCH)
+        await wait_for_unread_batches(server, 1)
         model.release()
         with pytest.raises(ReplicaClosing):
             await after
         assert (await before).busy_s == 1000.0
 
         await closing
-        await wait_until(lambda: all(end.transport.is_closing() for end in connection._idle_sockets))
+        await wait_for_closed_sockets(connection)
         with pytest.raises(ReplicaClosing):
             await connection.predict(BATCH)
 
@@ -411,6 +429,7 @@ def test_connection_counts_other_routers_batches_until_they_should_be_done() -> 
 
         ours = await model.hold(connection)
         theirs = [other.predict(BATCH) for _ in range(2)]
+        await wait_for_unread_batches(server, 2)
         model.release()
         await ours
 
@@ -458,10 +477,14 @@ class World:
 
     def cut_off(self, name: str) -> None:
         """End a replica's connections, as the system does where its process is killed."""
-        for key in self.ports.pop(name)._model._selector.get_map().values():
-            assert isinstance(key.fileobj, socket)
-            if key.fileobj.family == AF_INET:
-                key.fileobj.shutdown(SHUT_RDWR)
+        for end in router_sockets(self.ports.pop(name)):
+            end.shutdown(SHUT_RDWR)
+
+    async def stop(self, name: str) -> None:
+        """Stop a replica in good order, and wait until the router has no open socket to it."""
+        connection = self.lines._connections[NAME][name]
+        await self.ports.pop(name).close()
+        await wait_for_closed_sockets(connection)
 
     async def settled(self) -> None:
         """Wait until the router has polled the replicas and updated its connections."""
@@ -539,13 +562,39 @@ def test_only_overflow_calls_use_serve_if_a_replica_is_unreachable(
     async def seen(world: World) -> None:
         world.out_of_reach.add("b")
         await world.settled()
-        await wait_until(lambda: world.lines._unreachable[NAME])
         assert await world.ask(2) == ["a", "a"]
         await asyncio.gather(*[world.lines.call(MEMBER, BATCH) for _ in range(4)])
         assert world.lines.calls == {"direct": 4, "serve": 2}
 
     in_a_world(seen, "a", "b")
     assert "127.0.0.1:1 cannot be reached" in caplog.text
+
+
+def test_overflow_calls_use_serve_until_a_reconnection_has_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
+    attempts = []
+    may_connect = asyncio.Event()
+    open_connection = ReplicaConnection.open
+
+    async def open_behind_a_firewall(connection: ReplicaConnection) -> None:
+        attempts.append(connection.address.replica)
+        if connection.address.replica == "b":
+            if attempts.count("b") == 1:
+                raise TimeoutError
+            await may_connect.wait()
+        await open_connection(connection)
+
+    async def scenario(world: World) -> None:
+        await wait_until(lambda: attempts.count("b") == 2)
+        await asyncio.gather(*[world.lines.call(MEMBER, BATCH) for _ in range(4)])
+        assert world.lines.calls == {"direct": 2, "serve": 2}
+
+        may_connect.set()
+        await world.settled()
+        await asyncio.gather(*[world.lines.call(MEMBER, BATCH) for _ in range(8)])
+        assert world.lines.calls == {"direct": 10, "serve": 2}
+
+    monkeypatch.setattr(ReplicaConnection, "open", open_behind_a_firewall)
+    in_a_world(scenario, "a", "b")
 
 
 def test_silent_replica_is_isolated_and_only_new_addresses_are_fetched() -> None:
@@ -586,12 +635,11 @@ def test_pool_tracks_replicas_and_survives_a_controller_outage() -> None:
         await world.settled()
         assert sorted(await world.ask(2)) == ["a", "b"]
         world.has_controller = True
-        await world.ports.pop("a").close()
+        await world.stop("a")
         assert await world.ask(2) == ["b", "b"]
         world.has_controller = False
         await world.settled()
-        await world.ports.pop("b").close()
-        await world.settled()
+        await world.stop("b")
         assert await world.ask(2) == ["serve", "serve"]
 
     in_a_world(seen, "a")
