@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import subprocess
 import sys
+from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -105,8 +106,8 @@ HEAVY = {
         "coe/scoring/",
         "deployments/",
     ),
-    "scipy.optimize": ("coe/planner/milp.py", "coe/profiling/roofline.py"),
-    "typer": ("coe/cli/", "coe/cli/legacy.py"),
+    "scipy.optimize": ("coe/planner/milp.py", "coe/profiling/roofline.py", "coe/methods/temperature_scaling.py"),
+    "typer": ("coe/cli/",),
     "sklearn": (
         "coe/classifier/",
         "coe/students/",
@@ -127,20 +128,28 @@ def sources() -> list[Path]:
     return sorted(p for folder in (PACKAGE, ROOT / "deployments") for p in folder.rglob("*.py"))
 
 
+def imported_names(node: ast.AST, *, is_for_types: bool = False) -> Iterator[tuple[str, bool]]:
+    """Yield the dotted names that a statement imports, each with whether only type checkers import it."""
+    if isinstance(node, ast.Import):
+        yield from ((alias.name, is_for_types) for alias in node.names)
+    elif isinstance(node, ast.ImportFrom) and node.module and node.level == 0:
+        yield node.module, is_for_types
+        yield from ((f"{node.module}.{alias.name}", is_for_types) for alias in node.names)
+
+    is_guard = isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING"
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.expr):  # Expressions are most of a file, and contain no import.
+            yield from imported_names(child, is_for_types=is_for_types or (is_guard and child in node.body))
+
+
 @cache
+def file_imports(path: Path) -> frozenset[tuple[str, bool]]:
+    return frozenset(imported_names(ast.parse(path.read_text(encoding="utf-8"))))
+
+
 def imports(path: Path, *, for_types: bool = False) -> frozenset[str]:
     """Dotted names of everything that a file imports, also inside functions. for_types: and for type checking alone."""
-    tree = ast.parse(path.read_text(encoding="utf-8"))
-    for node in ast.walk(tree):
-        if not for_types and isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING":
-            node.body = []
-    found: set[str] = set()
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            found |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module and node.level == 0:
-            found |= {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}
-    return frozenset(found)
+    return frozenset(name for name, is_for_types in file_imports(path) if for_types or not is_for_types)
 
 
 def package(module: str) -> str:
