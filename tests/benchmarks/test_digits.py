@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from sklearn.svm import SVC
 
 from benchmarks.classifiers.digits import Result, measure, pool, summary
+from tests.classifier.fixed_timings import fix_timings
 
 
 def test_the_summary_includes_splits_without_a_certificate() -> None:
@@ -22,7 +24,8 @@ def test_the_summary_includes_splits_without_a_certificate() -> None:
 
 
 @pytest.mark.slow
-def test_one_split_is_measured() -> None:
+def test_one_split_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    fix_timings(monkeypatch, slow=SVC)
     result = measure(pool, 0)
     assert result.is_certified
     assert result.cost > 0

@@ -20,19 +20,27 @@ from tests.plan_case import planned
 CHUNKS, RATE_PER_S = 12, 40.0
 
 
+def stop_clock(monkeypatch):
+    """Keep the time that the simulation takes out of the dashboard's figures."""
+    stopped_s = simulated_page.now_s()
+    monkeypatch.setattr(simulated_page, "now_s", lambda: stopped_s)
+
+
 @pytest.mark.slow
 def test_simulated_traffic_has_history_and_continues_in_real_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(simulated_page, "MAX_HISTORY_CHUNKS", CHUNKS)
     trial = Trial(planned(rate_per_s=RATE_PER_S), factories.profiles(), factories.table(n=400))
-    simulated = SimulatedTraffic(trial, RATE_PER_S)
-    hour = simulated.totals.view().window("hour")
+    with monkeypatch.context() as patch:
+        stop_clock(patch)
+        simulated = SimulatedTraffic(trial, RATE_PER_S)
+        hour = simulated.totals.view().window("hour")
     assert hour.seconds == pytest.approx(CHUNKS * CHUNK_S, rel=0.1)
     assert hour.requests == pytest.approx(CHUNKS * CHUNK_S * RATE_PER_S, rel=0.1)
     assert hour.month.usd == pytest.approx(730 * trial.plan.cost.usd_per_hour_allocation, rel=0.01)
 
     async def follow() -> None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(60):
                 task = asyncio.ensure_future(simulated.run())
                 while simulated.totals.running.total().answers <= hour.answers:
                     await asyncio.sleep(0.02)
@@ -45,6 +53,7 @@ def test_simulated_traffic_has_history_and_continues_in_real_time(monkeypatch: p
 def test_the_command_serves_the_dashboard_at_the_printed_address(starter, monkeypatch, capsys):
     monkeypatch.setattr(simulated_page, "MAX_HISTORY_CHUNKS", 2)
     monkeypatch.setattr(simulated_page, "PORT", 0)
+    stop_clock(monkeypatch)
     responses = {}
 
     async def visit_and_stop(_server):

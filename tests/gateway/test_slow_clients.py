@@ -7,6 +7,7 @@ import select
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import openai
@@ -33,7 +34,8 @@ def test_a_body_that_comes_byte_by_byte_is_refused(case: Case, kind: str, monkey
     monkeypatch.setattr("coe.gateway.exchange.BODY_S", 0.5)
     with connected(case, f"/v1/files HTTP/1.1\r\ncontent-type: {kind}\r\ncontent-length: 1000000") as link:
         while not select.select([link], [], [], 0.05)[0]:
-            link.sendall(b" ")
+            with suppress(ConnectionError):  # The gateway may have closed the connection just now.
+                link.sendall(b" ")
         told = b""
         while b"}" not in told:
             told += link.recv(10_000)

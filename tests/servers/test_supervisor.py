@@ -102,7 +102,9 @@ def test_only_a_server_without_progress_is_given_up(tmp_path: Path, monkeypatch:
         assert running.status.restarts == 0, "it responds to nothing, but its tokens progress"
 
         (tmp_path / f"busy-{running.status.pid}").unlink()
-        for _ in range(4):  # The first step still sees a change of the counter.
+        deadline_s = clock.now_s + 250  # The first two steps may still see a change of the counter.
+        while not running.status.restarts:
+            assert clock.now_s < deadline_s
             clock.advance(50)
         wait_until(lambda: is_replaced(running))
         assert "no token for 120 s" in running.status.last_failure
