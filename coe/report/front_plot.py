@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import textwrap
 from dataclasses import dataclass
+from itertools import pairwise
 
 import numpy as np
 
@@ -18,6 +19,8 @@ TOP_PX = 38
 BOTTOM_PX = 340
 LINE_PX = 15
 NOTE_FONT_PX = 10
+LABEL_OFFSETS_PX = (11, -11, 26, -26, 41)
+"""How far below its point a label may stand, in order of preference."""
 LOG_COST_RATIO = 8
 """The cost axis is logarithmic if the highest cost is more than this multiple of the lowest."""
 
@@ -39,7 +42,7 @@ def front_plot(front: Front) -> str:
 
 @dataclass(frozen=True)
 class _Area:
-    """The space that a label, a marker or a horizontal line occupies. `y` is its vertical center."""
+    """The space that a label, a marker or a line occupies. `y` is its vertical center."""
 
     left: float
     y: float
@@ -104,9 +107,6 @@ class _FrontPlot:
         self.canvas.add_line([(LEFT_PX, y), (RIGHT_PX, y)], "good", width=1.5, dashed=True)
         self._occupied.append(_Area(LEFT_PX, y, RIGHT_PX - LEFT_PX, height=2))
 
-        text = f"{self._front.reference} minus {formatting.points(self._front.epsilon)}"
-        self._draw_label(RIGHT_PX, y + LINE_PX * 0.7, text, "good")
-
     def draw_points(self) -> None:
         positions = [self._position(point) for point in self._front.points]
 
@@ -117,25 +117,29 @@ class _FrontPlot:
             stairs += [(x, previous_y), (x, y)]
         self.canvas.add_line(stairs, "tier1", width=1.5)
 
-        for x, y in positions:
-            self.canvas.add_marker(x, y, CIRCLE, "tier1")
-            self._occupied.append(_Area(x - 4, y, width=8, height=8))
+        for (left, start_y), (right, end_y) in pairwise(stairs):
+            self._occupied.append(_Area(left, (start_y + end_y) / 2, right - left, height=abs(end_y - start_y)))
+
+        for point in self._front.points:
+            self._draw_marker(point, CIRCLE, "tier1", size_px=8)
         for single in self._front.singles:
-            self.canvas.add_marker(*self._position(single), DIAMOND, "tier2")
+            self._draw_marker(single, DIAMOND, "tier2", size_px=10)
         if self._front.chosen is not None:
-            self.canvas.add_marker(*self._position(self._front.chosen), STAR, "bad")
+            self._draw_marker(self._front.chosen, STAR, "bad", size_px=20)
 
     def draw_names(self) -> None:
+        if self._floor is not None:
+            text = f"{self._front.reference} minus {formatting.points(self._front.epsilon)}"
+            self._draw_label(RIGHT_PX, self._accuracy_axis.position(self._floor), text, "good", gap_px=0)
+
         chosen = self._front.chosen
         if chosen is not None:
             tiers = chosen.cascade.tiers
             name = ", then ".join(" + ".join(tier.members) for tier in tiers)
-            x, y = self._position(chosen)
-            self._draw_label(x + 12, y + 12, name, "ink", bold=True)
+            self._draw_label(*self._position(chosen), name, "ink", gap_px=12, bold=True)
 
         for single in self._front.singles:
-            x, y = self._position(single)
-            self._draw_label(x + 8, y + 11, single.cascade.members[0], "soft")
+            self._draw_label(*self._position(single), single.cascade.members[0], "soft", gap_px=8)
 
     def draw_footer(self) -> float:
         """Draw the legend and the source of the prices, and return the height of the whole plot."""
@@ -161,20 +165,31 @@ class _FrontPlot:
     def _position(self, point: FrontPoint) -> tuple[float, float]:
         return self._cost_axis.position(point.cost_per_1k), self._accuracy_axis.position(point.stats.accuracy)
 
-    def _draw_label(self, x: float, y: float, text: str, color: str, *, bold: bool = False) -> None:
-        """Draw text that starts near a point, moved to stay within the plot and to avoid what is already drawn."""
+    def _draw_marker(self, point: FrontPoint, outline: str, color: str, *, size_px: float) -> None:
+        x, y = self._position(point)
+        self.canvas.add_marker(x, y, outline, color)
+        self._occupied.append(_Area(x - size_px / 2, y, width=size_px, height=size_px))
+
+    def _draw_label(self, x: float, y: float, text: str, color: str, *, gap_px: float, bold: bool = False) -> None:
+        """Draw text beside a point, within the plot, where it covers the least of what is already drawn."""
         text = shortened(text, RIGHT_PX - LEFT_PX)
         width = text_width_px(text)
-        left = min(x, RIGHT_PX - width)
+        right_of_point = min(x + gap_px, RIGHT_PX - width)
+        left_of_point = max(x - gap_px - width, LEFT_PX)
 
-        candidates = [_Area(left, y + lines * LINE_PX, width) for lines in (0, 1, -1.5, 2, -2.5)]
+        candidates = [
+            _Area(left, y + offset_px, width)
+            for offset_px in LABEL_OFFSETS_PX
+            for left in (right_of_point, left_of_point)
+        ]
         label = min(candidates, key=lambda candidate: sum(map(candidate.overlaps, self._occupied)))
         self._occupied.append(label)
 
-        if left < x:
-            self.canvas.add_text(RIGHT_PX, label.y, text, color, anchor="end", bold=bold)
+        # The width is an estimate, so the text is anchored at its end that is nearer to the point.
+        if label.left + width / 2 < x:
+            self.canvas.add_text(label.left + width, label.y, text, color, anchor="end", bold=bold)
         else:
-            self.canvas.add_text(left, label.y, text, color, bold=bold)
+            self.canvas.add_text(label.left, label.y, text, color, bold=bold)
 
 
 def _accuracy_floor(front: Front) -> float | None:

@@ -6,11 +6,13 @@ import re
 import xml.etree.ElementTree as ET
 from collections.abc import Callable
 from html.parser import HTMLParser
+from itertools import pairwise
 
 import numpy as np
 import pytest
 
 from coe.report import formatting
+from coe.report.drawing import FONT_PX, text_width_px
 from coe.report.front_plot import front_plot
 from coe.report.html import render_html
 from coe.report.plots import report_plots
@@ -218,7 +220,7 @@ def test_plots_without_data_are_left_out(report: Report, bare: Report) -> None:
     assert set(report_plots(bare)) == {"savings", "bill", "tiers", "members", "latency"}
 
 
-def test_the_front_stands_alone() -> None:
+def three_point_front(chosen_usd: float) -> Front:
     first, last = Tier(members=("small", "other"), quorum=2), Tier(members=("large",))
 
     def point(cascade: Cascade, usd: float, accuracy: float) -> FrontPoint:
@@ -235,9 +237,9 @@ def test_the_front_stands_alone() -> None:
         return FrontPoint(cascade=cascade, stats=stats, cost_per_1k=usd)
 
     small, large = (Cascade(tiers=(Tier(members=(m,)),)) for m in ("small", "large"))
-    chosen = point(Cascade(tiers=(first, last)), 0.1, 0.955)
+    chosen = point(Cascade(tiers=(first, last)), chosen_usd, 0.955)
     singles = (point(small, 0.02, 0.88), point(large, 0.5, 0.96))
-    front = Front(
+    return Front(
         reference="large",
         epsilon=0.02,
         delta=0.05,
@@ -254,6 +256,10 @@ def test_the_front_stands_alone() -> None:
         verdict="",
         chosen_on=ItemHashes.of(np.arange(100, dtype=np.uint64), "id"),
     )
+
+
+def test_the_front_stands_alone() -> None:
+    front = three_point_front(chosen_usd=0.1)
     svg = front_plot(front)
     root = ET.fromstring(svg)
     assert root.tag.endswith("svg")
@@ -262,3 +268,20 @@ def test_the_front_stands_alone() -> None:
     for word in ("small + other, then large", "chosen", "$0.05", "a price list for tests (2026-11-01)"):
         assert word in svg
     assert front_plot(front) == svg
+
+
+@pytest.mark.parametrize("chosen_usd", [0.025, 0.1, 0.3, 0.45])
+def test_the_name_of_the_chosen_cascade_does_not_cross_the_front(chosen_usd):
+    root = ET.fromstring(front_plot(three_point_front(chosen_usd)))
+    (label,) = root.findall("*[@font-weight='bold']")
+    (line,) = root.findall("*[@class='stroke-tier1']")
+    corners = [tuple(map(float, corner.split(","))) for corner in line.get("points").split()]
+
+    width = text_width_px(label.text)
+    left = float(label.get("x")) - (width if label.get("text-anchor") == "end" else 0)
+    baseline = float(label.get("y"))
+
+    for (x1, y1), (x2, y2) in pairwise(corners):
+        is_beside = x2 < left or x1 > left + width
+        is_above_or_below = y1 < baseline - FONT_PX or y2 > baseline
+        assert is_beside or is_above_or_below
