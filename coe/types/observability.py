@@ -14,10 +14,7 @@ OTLP_PATH = "/v1/traces"
 
 
 class LedgerLimits(ExtendedModel):
-    """Ledger rotation, retention and buffering. The defaults suit about 1,000 queries/s.
-
-    At that rate, a router writes about 14 GB a day (5.4 GB compressed).
-    """
+    """Ledger rotation, retention and buffering. The defaults suit about 1,000 queries/s."""
 
     model_config = ConfigDict(strict=True)
 

@@ -175,8 +175,8 @@ class ScalingSettings(Scaling):
 
     max_replicas: Annotated[PositiveCount | dict[Name, PositiveCount], _replica_limit(1)] | None = 100
     """Maximum replicas per model and instance type: a number, one per model, or `null` for the planned replicas. The
-    default applies only to settings that release 0.4.0 accepted, and rents no nodes beyond the plan. With
-    `scaling: true`, a varying load or any newer setting, the default is the planned replicas.
+    default of 100 rents no nodes beyond the plan. The default is `null` instead with `scaling: true`, a varying load,
+    a `min_replicas` of 0 or per model, `target_utilization`, `peak_window_s`, `node_start_s` or `rent_beyond_plan`.
     """
 
     @model_validator(mode="before")

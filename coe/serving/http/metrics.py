@@ -80,7 +80,7 @@ METRICS = {
         "cost_basis",
     ),
     "coe_cost_saved_usd_total": gauge(
-        "Alias of coe_cost_saved_usd under its name in release 0.2. A gauge despite its suffix.",
+        "Alias of coe_cost_saved_usd. A gauge despite its suffix.",
         "baseline",
         "cost_basis",
     ),
