@@ -1,32 +1,37 @@
 """The activation function at the end of an ONNX graph, which says whether an output holds probabilities.
 
-ONNX Runtime does not list a graph's nodes, and the `onnx` package is optional. This module reads them from the file's
-Protocol Buffers encoding, and skips the weights.
+ONNX Runtime does not list a graph's nodes, and the `onnx` package is optional. This module parses the file with the few
+fields of onnx.proto that connect the nodes.
 """
 
 from __future__ import annotations
 
 import mmap
-from collections.abc import Iterator
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
 import numpy as np
+from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 from numpy.typing import NDArray
+
+from coe.utils.protobuf_classes import Field, message_classes
 
 Activation = Literal["softmax", "quantized softmax", "sigmoid", "log sigmoid"]
 
-# Field numbers in onnx.proto.
-_MODEL_GRAPH = 7
-_GRAPH_NODE = 1
-_NODE_INPUT = 1
-_NODE_OUTPUT = 2
-_NODE_OP_TYPE = 4
-
-# Wire types of Protocol Buffers.
-_VARINT = 0
-_LENGTH_DELIMITED = 2
-_FIXED_BYTES = {1: 8, 5: 4}
+# Names are bytes, because ONNX does not require valid UTF-8. Weights and attributes are listed although they are not
+# used: some versions of protobuf collect unlisted fields in a buffer that doubles as it grows.
+_MESSAGES = {
+    "Model": (Field("graph", 7, "Graph"),),
+    "Graph": (Field("nodes", 1, "Node", "many"), Field("weights", 5, "bytes", "many")),
+    "Node": (
+        Field("inputs", 1, "bytes", "many"),
+        Field("outputs", 2, "bytes", "many"),
+        Field("op_type", 4, "bytes"),
+        Field("attributes", 5, "bytes", "many"),
+    ),
+}
+_Model = message_classes("onnx", _MESSAGES)["Model"]
 
 _VALUE_PRESERVING = {
     "Cast",
@@ -46,23 +51,45 @@ _VALUE_PRESERVING = {
 """Operators that pass on the values of their first input, at most rounded."""
 
 
-class _Node(NamedTuple):
+class Node(NamedTuple):
+    """An operator in a graph, and the name of its first input."""
+
     op_type: str
     first_input: str
 
 
-def final_activation(graph: Path, output: str) -> Activation | None:
-    """Return the activation that produces an output, or None if there is none or the nodes cannot be read.
+def read_nodes(graph: Path) -> dict[str, Node]:
+    """Return the nodes of the main graph by the name of their first output, or none if the file cannot be parsed.
+
+    The parser holds a copy of the weights until this function returns. Call it before ONNX Runtime loads the file, so
+    that the two copies are never in memory together.
+    """
+    try:
+        with graph.open("rb") as file:
+            content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        model = _Model.FromString(memoryview(content))
+    except (OSError, ValueError, DecodeError):  # ONNX Runtime also has a format of its own
+        return {}
+
+    nodes = {}
+    for node in model.graph.nodes:
+        nodes[_first_name(node.outputs)] = Node(node.op_type.decode(errors="replace"), _first_name(node.inputs))
+    nodes.pop("", None)  # the name of an omitted input or output
+    return nodes
+
+
+def _first_name(names: Sequence[bytes]) -> str:
+    return names[0].decode(errors="surrogateescape") if names else ""
+
+
+def final_activation(nodes: Mapping[str, Node], output: str) -> Activation | None:
+    """Return the activation that produces an output, or None if there is none.
 
     A LogSoftmax counts as none, since log-probabilities are logits.
     """
-    try:
-        producers = _read_producers(graph)
-    except (OSError, ValueError, IndexError):  # ONNX Runtime also has a format of its own
-        return None
-
+    unvisited = dict(nodes)  # a malformed graph may have a cycle
     operators = []
-    while (node := producers.pop(output, None)) is not None:
+    while (node := unvisited.pop(output, None)) is not None:
         operators.append(node.op_type)
         output = node.first_input
 
@@ -87,50 +114,3 @@ def to_probabilities(values: NDArray[np.float32], activation: Activation) -> NDA
     # Independent sigmoids and quantized probabilities do not add up to 1.
     positive = np.maximum(values, np.finfo(np.float32).tiny)
     return np.asarray(positive / positive.sum(axis=1, keepdims=True))
-
-
-def _read_producers(graph: Path) -> dict[str, _Node]:
-    """Return the nodes of the main graph by the name of their first output."""
-    producers = {}
-    with graph.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        for main_graph in _fields(data, slice(0, len(data)), _MODEL_GRAPH):
-            for node in _fields(data, main_graph, _GRAPH_NODE):
-                output = _first_text(data, node, _NODE_OUTPUT)
-                producers[output] = _Node(_first_text(data, node, _NODE_OP_TYPE), _first_text(data, node, _NODE_INPUT))
-    producers.pop("", None)  # the name of an omitted input or output
-    return producers
-
-
-def _first_text(data: mmap.mmap, message: slice, number: int) -> str:
-    return data[next(_fields(data, message, number), slice(0))].decode()
-
-
-def _fields(data: mmap.mmap, message: slice, number: int) -> Iterator[slice]:
-    """Yield the position of each string or nested message that has this field number."""
-    position = message.start
-    while position < message.stop:
-        tag, position = _read_varint(data, position)
-        field_number, wire_type = divmod(tag, 8)
-
-        if wire_type == _VARINT:
-            _, position = _read_varint(data, position)
-        elif wire_type == _LENGTH_DELIMITED:
-            length, position = _read_varint(data, position)
-            if field_number == number:
-                yield slice(position, position + length)
-            position += length
-        elif wire_type in _FIXED_BYTES:
-            position += _FIXED_BYTES[wire_type]
-        else:
-            raise ValueError(f"unknown wire type {wire_type}")
-
-
-def _read_varint(data: mmap.mmap, position: int) -> tuple[int, int]:
-    """Return a variable-length integer, and the position after it."""
-    value = 0
-    for index in range(10):
-        byte = data[position + index]
-        value |= (byte & 0x7F) << (7 * index)
-        if byte < 0x80:
-            return value, position + index + 1
-    raise ValueError("a varint has more than 10 bytes")

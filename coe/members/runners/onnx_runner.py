@@ -48,7 +48,7 @@ from coe.members.devices import CPU, placed_on
 from coe.members.onnx_session import counted, session_of
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
-from coe.members.runners.onnx_activation import Activation, final_activation, to_probabilities
+from coe.members.runners.onnx_activation import Activation, final_activation, read_nodes, to_probabilities
 from coe.members.runners.onnx_inputs import GraphInputs
 from coe.members.runners.onnx_layout import agrees
 from coe.members.runners.onnx_pixels import PIXEL_OPTIONS
@@ -118,6 +118,7 @@ class OnnxRunner(Runner):
 
     def load(self) -> None:
         """Read the graph; `InvalidInput` where it and the pool do not fit together."""
+        nodes = {} if "output" in self._member.options else read_nodes(self._path)  # first, to limit peak memory
         session = self._opened()
         if self._pool.is_text and any(one.name == "input_ids" for one in session.get_inputs()):
             remedy = (
@@ -137,8 +138,8 @@ class OnnxRunner(Runner):
             if self._label_name is not None:
                 raise not_a_score(self._where, f"the label output '{self._label_name}'")
         self._output_name = scores or self._checked_output(session.get_outputs())
-        if self._label_name is None and "output" not in self._member.options:
-            self._activation = final_activation(self._path, self._output_name)
+        if self._label_name is None:
+            self._activation = final_activation(nodes, self._output_name)
         self._session = session
         is_half = any(one.type == "tensor(float16)" for one in session.get_inputs())
         self.variant = Variant("float16" if is_half else "float32", self._member.engine or "onnxruntime")

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from coe.members.runners.onnx_activation import final_activation
+from coe.members.runners.onnx_activation import final_activation, read_nodes
 from tests.members.runners.test_runners_onnx import BIAS, WEIGHTS, X, answers, expected, graph, onnx, pool
 
 CONSTANTS = {"shape": np.array([-1, 3]), "one": np.array(1), "scale": np.float32(1 / 255), "zero": np.uint8(0)}
@@ -58,12 +58,45 @@ def test_one_output_is_the_second_class_whatever_its_activation(tmp_path, ending
 def test_an_activation_inside_the_graph_is_not_final(tmp_path):
     write_graph(tmp_path / "m.onnx", ["Softmax", "Neg"])
 
-    assert final_activation(tmp_path / "m.onnx", "step0") == "softmax"
-    assert final_activation(tmp_path / "m.onnx", "step1") is None
+    nodes = read_nodes(tmp_path / "m.onnx")
+
+    assert final_activation(nodes, "step0") == "softmax"
+    assert final_activation(nodes, "step1") is None
+
+
+def test_the_nodes_are_those_that_the_onnx_package_reads(tmp_path):
+    write_graph(tmp_path / "m.onnx", ["Softmax", CAST, *QUANTIZED])
+
+    nodes = onnx.load(tmp_path / "m.onnx").graph.node
+
+    assert read_nodes(tmp_path / "m.onnx") == {node.output[0]: (node.op_type, node.input[0]) for node in nodes}
+
+
+def test_a_name_that_is_not_utf8_does_not_hide_the_activation(tmp_path):
+    path = tmp_path / "m.onnx"
+    write_graph(path, ["Softmax", "Identity"])
+    path.write_bytes(path.read_bytes().replace(b"step0", b"step\xe9"))
+
+    assert final_activation(read_nodes(path), "step1") == "softmax"
+
+
+def test_a_truncated_file_has_no_nodes(tmp_path):
+    path = tmp_path / "m.onnx"
+    write_graph(path, ["Softmax"])
+    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2])
+
+    assert read_nodes(path) == {}
+
+
+def test_a_cycle_has_no_activation(tmp_path):
+    node = onnx.helper.make_node("Identity", ["y"], ["y"])
+    onnx.save(onnx.helper.make_model(onnx.helper.make_graph([node], "cycle", [], [])), tmp_path / "m.onnx")
+
+    assert final_activation(read_nodes(tmp_path / "m.onnx"), "y") is None
 
 
 @pytest.mark.parametrize("content", [b"", b"\x14\0\0\0ORTM", b"\x3a\x7f\x0a", b"\xff" * 20])
 def test_a_file_in_another_format_has_no_known_activation(tmp_path, content):
     (tmp_path / "m.onnx").write_bytes(content)
 
-    assert final_activation(tmp_path / "m.onnx", "y") is None
+    assert final_activation(read_nodes(tmp_path / "m.onnx"), "y") is None

@@ -2,23 +2,18 @@
 
 The tables below are the wire format: names, numbers and types of the fields that this service reads or writes, as in
 https://github.com/open-inference/open-inference-protocol/blob/main/specification/protocol/open_inference_grpc.proto (Apache-2.0).
-The classes are built from them in a separate descriptor pool: generated code would register the package `inference` for the whole
-process, where a member may use Triton's client, which does the same, and would need a certain version of protobuf.
+A member may use Triton's client, which has the package `inference` too, so the classes are not generated code.
 """
 
 from __future__ import annotations
 
-from typing import Any, Literal, NamedTuple
+from typing import Any
 
 import grpc  # type: ignore[import-untyped]
-from google.protobuf import (  # type: ignore[import-untyped]
-    descriptor_pb2,
-    descriptor_pool,
-    message_factory,
-)
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 
 from coe.serving.http.protocol import refused
+from coe.utils.protobuf_classes import Field, message_classes
 
 Message = Any
 """An instance of one of the classes."""
@@ -28,17 +23,6 @@ SERVICE = f"{PACKAGE}.GRPCInferenceService"
 METHODS = ("ServerLive", "ServerReady", "ServerMetadata", "ModelReady", "ModelMetadata", "ModelInfer")
 SERVICER = f"{__name__}:add_servicer"
 """The dotted path for Serve's `grpc_servicer_functions`."""
-
-
-class Field(NamedTuple):
-    """A field of a message. type: a scalar, or the name of a message."""
-
-    name: str
-    number: int
-    type: str
-    kind: Literal["one", "many", "map", "choice"] = "one"
-    """map: from strings; choice: one of several in the message."""
-
 
 MESSAGES: dict[str, tuple[Field, ...]] = {
     "ServerLiveRequest": (),
@@ -110,47 +94,7 @@ MESSAGES: dict[str, tuple[Field, ...]] = {
     ),
 }
 
-_Proto = descriptor_pb2.FieldDescriptorProto
-
-
-def _classes() -> dict[str, Any]:
-    """Name -> message class."""
-    file = descriptor_pb2.FileDescriptorProto(name="coe/open_inference.proto", package=PACKAGE, syntax="proto3")
-    for name, fields in MESSAGES.items():
-        message = file.message_type.add(name=name)
-        for field in fields:
-            _add(message, field, name)
-    pool = descriptor_pool.DescriptorPool()
-    pool.Add(file)
-    return {name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{PACKAGE}.{name}")) for name in MESSAGES}
-
-
-def _add(message: Any, field: Field, owner: str) -> None:
-    added = message.field.add(name=field.name, number=field.number)
-    added.label = _Proto.LABEL_REPEATED if field.kind in ("many", "map") else _Proto.LABEL_OPTIONAL
-    if field.kind == "choice":
-        if not message.oneof_decl:
-            message.oneof_decl.add(name="parameter_choice")
-        added.oneof_index = 0
-    if field.kind != "map":
-        _set_type(added, field.type)
-        return
-    entry = message.nested_type.add(name=f"{field.name.title()}Entry")
-    entry.options.map_entry = True
-    for number, (name, type_) in enumerate((("key", "string"), ("value", field.type)), 1):
-        part = entry.field.add(name=name, number=number, label=_Proto.LABEL_OPTIONAL)
-        _set_type(part, type_)
-    added.type, added.type_name = _Proto.TYPE_MESSAGE, f".{PACKAGE}.{owner}.{entry.name}"
-
-
-def _set_type(added: Any, type_: str) -> None:
-    if type_ in MESSAGES:
-        added.type, added.type_name = _Proto.TYPE_MESSAGE, f".{PACKAGE}.{type_}"
-    else:
-        added.type = _Proto.Type.Value(f"TYPE_{type_.upper()}")
-
-
-CLASSES = _classes()
+CLASSES = message_classes(PACKAGE, MESSAGES)
 
 
 def read(name: str, body: bytes) -> Message:
