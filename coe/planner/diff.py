@@ -10,6 +10,10 @@ from coe.cost.model import HOURS_PER_MONTH
 from coe.types import CostLine, Placement, Plan, PredictedCost
 
 _USD_TOLERANCE = 1e-9
+_RELATIVE_TOLERANCE = 1e-6
+"""Amounts that are closer than this count as unchanged."""
+
+_LINE_DECIMALS = 4
 
 _MIN_VISIBLE_RATIO = 0.0005
 """Smaller relative changes would be printed as 0.0%."""
@@ -88,7 +92,30 @@ def _total_changes(before: Plan, after: Plan) -> Iterator[PlanChange]:
 
     for name, old in old_totals.items():
         new = new_totals[name]
-        yield PlanChange(name, f"${old:,.2f}", f"${new:,.2f}", new / old - 1 if old else None)
+        new = old if _is_same_amount(old, new) else new
+
+        decimals = max(_decimals_to_show(old), _decimals_to_show(new))
+        decimals = _decimals_to_distinguish(old, new, decimals)
+        yield PlanChange(name, f"${old:,.{decimals}f}", f"${new:,.{decimals}f}", new / old - 1 if old else None)
+
+
+def _is_same_amount(old_usd: float, new_usd: float) -> bool:
+    return math.isclose(old_usd, new_usd, rel_tol=_RELATIVE_TOLERANCE, abs_tol=_USD_TOLERANCE)
+
+
+def _decimals_to_show(usd: float) -> int:
+    """Return the number of decimals for three significant digits, and at least for cents."""
+    if usd < _USD_TOLERANCE:
+        return 2
+    return max(2, 2 - math.floor(math.log10(usd)))
+
+
+def _decimals_to_distinguish(old_usd: float, new_usd: float, minimum: int) -> int:
+    """Return the fewest decimals, from `minimum` on, with which different amounts are printed differently."""
+    decimals = minimum
+    while not _is_same_amount(old_usd, new_usd) and round(old_usd, decimals) == round(new_usd, decimals):
+        decimals += 1
+    return decimals
 
 
 def _totals_usd(plan: Plan, *, with_mistakes: bool) -> dict[str, float]:
@@ -114,14 +141,17 @@ def _line_changes(before: Sequence[CostLine], after: Sequence[CostLine]) -> Iter
         new = new_lines.get(name)
         if old is None or new is None:
             yield PlanChange(name, _format_line(old), _format_line(new))
-        elif max(abs(old.usd - new.usd), abs(old.unit_price_usd - new.unit_price_usd)) > _USD_TOLERANCE:
-            yield PlanChange(name, _format_line(old), _format_line(new), new.usd / old.usd - 1 if old.usd else None)
+        elif not (_is_same_amount(old.usd, new.usd) and _is_same_amount(old.unit_price_usd, new.unit_price_usd)):
+            decimals = _decimals_to_distinguish(old.usd, new.usd, _LINE_DECIMALS)
+            decimals = _decimals_to_distinguish(old.unit_price_usd, new.unit_price_usd, decimals)
+            ratio = new.usd / old.usd - 1 if old.usd else None
+            yield PlanChange(name, _format_line(old, decimals), _format_line(new, decimals), ratio)
 
 
-def _format_line(line: CostLine | None) -> str:
+def _format_line(line: CostLine | None, decimals: int = _LINE_DECIMALS) -> str:
     if line is None:
         return "-"
-    return f"{line.quantity:g} {line.unit} x ${line.unit_price_usd:.4f} = ${line.usd:.4f}"
+    return f"{line.quantity:g} {line.unit} x ${line.unit_price_usd:.{decimals}f} = ${line.usd:.{decimals}f}"
 
 
 def _placement_changes(before: Plan, after: Plan) -> Iterator[PlanChange]:
@@ -183,10 +213,8 @@ def _format_properties(plan: Plan) -> dict[str, str]:
 def format_diff(plan_diff: PlanDiff) -> str:
     """Format the differences for a terminal."""
     monthly = plan_diff.dollars[0]
-    headline = (
-        f"{plan_diff.before} -> {plan_diff.after}: {monthly.before} -> {monthly.after} a month, "
-        f"{_format_increase(plan_diff.cost_increase)}"
-    )
+    amounts = _format_change(monthly, unit=" a month")
+    headline = f"{plan_diff.before} -> {plan_diff.after}: {amounts}, {_format_increase(plan_diff.cost_increase)}"
 
     sections = {
         "Dollars": plan_diff.dollars,
@@ -196,6 +224,12 @@ def format_diff(plan_diff: PlanDiff) -> str:
     }
     blocks = [_format_section(title, changes) for title, changes in sections.items() if changes]
     return "\n\n".join([headline, *blocks]) + "\n"
+
+
+def _format_change(change: PlanChange, unit: str = "") -> str:
+    if change.before == change.after:
+        return f"{change.before}{unit} (unchanged)"
+    return f"{change.before} -> {change.after}{unit}"
 
 
 def _format_increase(increase: float) -> str:
@@ -208,7 +242,7 @@ def _format_section(title: str, changes: Sequence[PlanChange]) -> str:
     width = max(len(change.what) for change in changes)
     lines = [title]
     for change in changes:
-        line = f"  {change.what:<{width}}  {change.before} -> {change.after}"
+        line = f"  {change.what:<{width}}  {_format_change(change)}"
         if change.ratio is not None and abs(change.ratio) >= _MIN_VISIBLE_RATIO:
             line += f"  ({change.ratio:+.1%})"
         lines.append(line)

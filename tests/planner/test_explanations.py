@@ -131,6 +131,26 @@ def test_diff_reports_only_what_changed() -> None:
     assert "the same cost per query" in format_diff(same)
 
 
+@pytest.mark.parametrize("factor", [1.1, 1.0001])
+def test_diff_prints_enough_digits_to_tell_amounts_apart(factor):
+    before = make_plan(rate_per_s=50)
+    costs = {key: 1e-5 for key in before.cost.model_dump() if key.startswith("usd_")}
+    before = before.model_copy(update={"cost": before.cost.model_copy(update=costs)})
+    after = before.model_copy(update={"cost": before.cost.model_copy(update=dict.fromkeys(costs, factor * 1e-5))})
+
+    for change in diff(before, after).dollars:
+        assert float(change.after[1:]) / float(change.before[1:]) == pytest.approx(factor, abs=(factor - 1) / 2)
+
+
+def test_diff_says_that_an_amount_is_unchanged():
+    plan = make_plan(rate_per_s=50)
+
+    text = format_diff(diff(plan, plan))
+
+    assert "a month (unchanged)" in text
+    assert "-> $" not in text
+
+
 def test_timeout_returns_the_incumbent_with_a_lower_bound() -> None:
     calls = iter([60.0] * 3)
     plan = place(
