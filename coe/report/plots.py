@@ -127,7 +127,7 @@ def _saving_sources(report: Report) -> str:
     rows = [(breakdown.baseline, "single", 0.0, breakdown.baseline_usd, dollars(breakdown.baseline_usd))]
     for line in breakdown.lines:
         color = "good" if line.saved_usd >= 0 else "bad"
-        value = f"{line.label} saved" if line.saved_usd >= 0 else f"{line.label.lstrip('-')} more"
+        value = f"{line.label} saved" if line.saved_usd >= 0 else f"{line.label.lstrip('-')} less saved"
         rows.append((line.source, color, line.usd, line.usd + line.saved_usd, value))
     rows.append(("plan", "tier1", 0.0, breakdown.usd, dollars(breakdown.usd)))
 

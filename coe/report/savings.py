@@ -17,6 +17,7 @@ Source = Literal["engine", "precision", "cascade", "placement", "autoscaling"]
 STEP_SOURCES: tuple[Source, ...] = ("engine", "precision", "cascade", "placement")
 NEGLIGIBLE_USD = 0.005
 CENTS_BELOW_USD = 100.0
+SIGN_CONVENTION = "a negative amount reduces the saving"
 
 
 class SavingLine(FrozenModel):
@@ -25,7 +26,7 @@ class SavingLine(FrozenModel):
     Attributes:
         source: The kind of change.
         change: What changes, in words; empty if nothing does.
-        saved_usd: The dollars saved per month; negative if the change costs money.
+        saved_usd: The dollars saved per month; negative if the change reduces the saving.
         usd: The monthly cost after this change and all earlier ones.
         label: `saved_usd` as text, rounded so that the labels add up to that of the total.
     """
@@ -56,6 +57,11 @@ class SavingBreakdown(FrozenModel):
     label: str
     lines: tuple[SavingLine, ...]
 
+    @property
+    def has_negative_line(self) -> bool:
+        """Whether a source reduces the saving, so that readers need `SIGN_CONVENTION`."""
+        return any(line.label.startswith("-") for line in self.lines)
+
     def rows(self) -> list[tuple[str, str, str]]:
         """Return the source, the dollars and the change of each line, followed by the total."""
         rows: list[tuple[str, str, str]] = [(line.source, line.label, line.change) for line in self.lines]
@@ -70,7 +76,8 @@ class SavingBreakdown(FrozenModel):
         rows = self.rows()
         width = max(len(label) for _, label, _ in rows)
         table = [f"  {source:<11}  {label:>{width}}  {change}".rstrip() for source, label, change in rows]
-        return ["", "Saved a month:", *table, ""]
+        title = f"Saved a month ({SIGN_CONVENTION}):" if self.has_negative_line else "Saved a month:"
+        return ["", title, *table, ""]
 
 
 def saving_breakdown(plan: Plan) -> SavingBreakdown | None:
@@ -94,17 +101,17 @@ def saving_breakdown(plan: Plan) -> SavingBreakdown | None:
 
     total_usd = month.single_usd - month.usd
     autoscaling_usd = 0.0 if plan.month is None else total_usd - (fixed_single_usd - before_usd)
-    what_scales = (
-        "both sides scale" if plan.month is not None and plan.month.is_autoscaled else "only the baseline scales"
-    )
-    change = f"{what_scales} with the load" if abs(autoscaling_usd) >= NEGLIGIBLE_USD else ""
-    changes["autoscaling"] = (change, autoscaling_usd)
+    changes["autoscaling"] = ("", autoscaling_usd)
 
     digits = 2 if total_usd < CENTS_BELOW_USD else 0
     lines = []
     so_far_usd = 0.0
     for source, (change, saved_usd) in changes.items():
-        label = _label(round(so_far_usd + saved_usd, digits) - round(so_far_usd, digits), digits)
+        rounded_usd = round(so_far_usd + saved_usd, digits) - round(so_far_usd, digits)
+        label = _label(rounded_usd, digits)
+        if source == "autoscaling" and abs(saved_usd) >= NEGLIGIBLE_USD:
+            change = _describe_autoscaling(round(before_usd - month.usd, digits), rounded_usd, digits)
+
         so_far_usd += saved_usd
         usd = month.single_usd - so_far_usd
         lines.append(SavingLine(source=source, change=change, saved_usd=saved_usd, usd=usd, label=label))
@@ -117,6 +124,14 @@ def saving_breakdown(plan: Plan) -> SavingBreakdown | None:
         label=_label(total_usd, digits),
         lines=tuple(lines),
     )
+
+
+def _describe_autoscaling(plan_saved_usd: float, difference_usd: float, digits: int) -> str:
+    """Describe what autoscaling saves on each side, given the plan's saving and its lead over the baseline's."""
+    baseline_label = _label(plan_saved_usd - difference_usd, digits)
+    if abs(plan_saved_usd) < NEGLIGIBLE_USD:
+        return f"saves the baseline {baseline_label}, the plan nothing"
+    return f"saves the baseline {baseline_label}, the plan {_label(plan_saved_usd, digits)}"
 
 
 def _label(usd: float, digits: int) -> str:

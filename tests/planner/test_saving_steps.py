@@ -99,3 +99,4 @@ def test_a_pinned_placement_that_costs_more_has_a_negative_line():
 
     assert placement.saved_usd < 0
     assert placement.change == "as in coe.yaml"
+    assert "Saved a month (a negative amount reduces the saving):" in saving_breakdown(plan).text()
