@@ -32,6 +32,7 @@ from coe.storage import files
 from coe.storage.parsing import flow_yaml
 from coe.types import Fleet, Offer, Prices
 from coe.types.base import NAME
+from coe.types.hardware import OWN_PRICE
 
 Entry = str | Mapping[str, Any]
 
@@ -45,7 +46,7 @@ ROUTER_VCPUS = 2
 PRICE_LIST = Path(__file__).with_name("prices.json")
 OWN_PRICES = "prices.json"
 """The user's own list, which `coe import prices latest` writes."""
-_OWN_PRICE = "your own price"
+_DATED_OWN_PRICE = "your price"
 _SHOWN = 3
 _MEMORY_TOLERANCE = 0.9
 """A machine sold with 16 GiB reports a little less."""
@@ -112,8 +113,8 @@ def offers(
             a name to its price in US dollars per hour or to the fields of an offer. The docstring of
             `coe.cost.machines` lists all forms.
         here: A function that returns the local hardware. It is called only for the entry ``here``.
-        day: The date (YYYY-MM-DD) to record for prices that you supply. The default is the date of the newest price in
-            the built-in list.
+        day: The date (YYYY-MM-DD) to record for prices that you supply. By default they are shown without a date, and
+            record that of the newest price in the built-in list.
         routers: The number of routers, each on a different node. Routers share the listed instance types with the
             models. A small CPU instance type is added for them only if all listed types are spot instances or have a
             smaller quota.
@@ -130,7 +131,6 @@ def offers(
         [0.1785, 0.55]
     """
     entries = [_split(entry, f"machines[{number}]") for number, entry in enumerate(machines)]
-    day = day or _newest_day()
     alone = next((name for name, _, _ in entries if name in (HERE, LAPTOP, CLUSTER)), None)
     if alone and len(entries) > 1:
         rule = f"'{alone}' cannot be combined with other entries"
@@ -161,6 +161,16 @@ def offers(
     if problems:
         raise InvalidInput(problems)
     return Prices(offers=_add_router_types(found, routers, can_share=True))
+
+
+def _price_origin(given: Mapping[str, Any], day: str | None) -> dict[str, Any]:
+    """Return the source and the date of a price that the user gives. The source shows whether the date is theirs."""
+    stated_day = given.get("date", day)
+    if stated_day is not None:
+        return {"source": given.get("source", _DATED_OWN_PRICE), "date": stated_day}
+
+    source = f"{given['source']}, {OWN_PRICE}" if "source" in given else OWN_PRICE
+    return {"source": source, "date": _newest_day()}
 
 
 def _newest_day() -> str:
@@ -226,16 +236,16 @@ def _split(entry: Entry, where: str) -> tuple[str, Mapping[str, Any], str]:
     return str(name), {"usd_per_hour": given}, f"{where}.{name}"
 
 
-def _entry_offers(name: str, given: Mapping[str, Any], where: str, day: str) -> list[Offer]:
+def _entry_offers(name: str, given: Mapping[str, Any], where: str, day: str | None) -> list[Offer]:
     """Return the offers of one entry of `machines`. given: the keys that the user gives for it."""
     own_machines.refuse_unknown_keys(given, where)
-    own_price = {"source": _OWN_PRICE, "date": day} if "usd_per_hour" in given else {}
+    own_price = _price_origin(given, day) if "usd_per_hour" in given else {}
 
     listed = _listed().get(name.lower()) or _listed().get(name)
     if listed is None:
         if not given.keys() & {"vcpus", "memory_gib", *own_machines.GPU_KEYS}:
             raise InvalidInput(_unknown(name, where))
-        return own_machines.described_offers(name, {**own_price, **given}, where)
+        return own_machines.described_offers(name, {**given, **own_price}, where)
 
     if not own_price and listed.region not in ("all", region := given.get("region", listed.region)):
         remedy = f"give its price there: {{{name}: {{usd_per_hour: {listed.usd_per_hour:g}, region: {region}}}}}"
@@ -243,7 +253,7 @@ def _entry_offers(name: str, given: Mapping[str, Any], where: str, day: str) -> 
         raise InvalidInput(Problem(f"{where}.region", rule, str(region), remedy))
 
     problems: list[Problem] = []
-    offer = checked(lambda: Offer.model_validate({**listed.model_dump(), **own_price, **given}), where, problems)
+    offer = checked(lambda: Offer.model_validate({**listed.model_dump(), **given, **own_price}), where, problems)
     if offer is None:
         raise InvalidInput(problems)
     return [offer]
@@ -413,8 +423,8 @@ def offers_here(
             raise InvalidInput(Problem("machines: here", rule, remedy=remedy))
 
     detected = {"vcpus": hardware.vcpus, "memory_gib": hardware.memory_gib}
-    price = {"usd_per_hour": 0.0, "source": _OWN_PRICE, "date": day or _newest_day()}
-    host = own_machines.host_offer(HERE, {**detected, **price, **given, "node_type": HERE, "quota": 1}, where)
+    keys = {**detected, "usd_per_hour": 0.0, **given, **_price_origin(given, day), "node_type": HERE, "quota": 1}
+    host = own_machines.host_offer(HERE, keys, where)
     parts = own_machines.split_by_gpu_type(host, gpus)
     return tuple(parts if "usd_per_hour" in given else map(_priced_like_a_rental, parts))
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from coe.errors import CoeError
 from coe.project.folder import Notify, ProjectFolder
 from coe.types import ApiPrice, Offer
-from coe.types.hardware import age_days
+from coe.types.hardware import age_days, is_dated
 
 if TYPE_CHECKING:
     from coe.deploy.blueprint import Blueprint
@@ -189,6 +189,7 @@ def written_files_note(folder: Path) -> str:
 def price_age_notes(prices: Iterable[Offer | ApiPrice]) -> list[str]:
     """Return a note on the age of the oldest list price, or nothing if no price is a list price."""
     list_prices = [price for price in prices if isinstance(price, ApiPrice) or price.market in _LIST_PRICE_MARKETS]
+    list_prices = [price for price in list_prices if is_dated(price.source)]
     if not list_prices:
         return []
 

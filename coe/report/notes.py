@@ -10,6 +10,7 @@ from coe.report.timeline import is_autoscaled
 from coe.report.types import BestSingle, CallRow, Latency, NodeRow, ServedQueries, TimeWindow
 from coe.types import Plan
 from coe.types.base import significant
+from coe.types.hardware import is_dated
 
 OLD_PRICE_DAYS = 90
 UNMETERED = 0.01
@@ -84,7 +85,7 @@ def _load_notes(plan: Plan, served: ServedQueries, latency: Latency | None) -> I
 
 def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Iterable[str]:
     planned = {n.node_type: n.usd_per_hour for n in plan.nodes}
-    old = [n for n in nodes if n.age_days > OLD_PRICE_DAYS]
+    old = [n for n in nodes if is_dated(n.source) and n.age_days > OLD_PRICE_DAYS]
     if old:
         which = ", ".join(n.node_type for n in old)
         yield f"Prices are up to {max(n.age_days for n in old)} days old ({which}); a newer price list may change all costs."
@@ -106,7 +107,7 @@ def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Ite
             yield f"{node.node_type} was billed at {prices}."
         if node.usd_idle < -1e-9 * max(node.usd, 1e-12):
             yield f"The busy time of {node.node_type} exceeds its billed time, so its idle cost is negative."
-        if node.age_days < 0:
+        if is_dated(node.source) and node.age_days < 0:
             yield f"The price of {node.node_type} is dated after the reporting period ({node.date})."
 
 

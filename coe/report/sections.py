@@ -7,9 +7,11 @@ from typing import Literal
 
 from coe.report import formatting, timeline_view
 from coe.report.causes import CallsSeen, likely_cause
+from coe.report.savings import SIGN_CONVENTION
 from coe.report.types import PlannedAndMetered, Report, TierRow
 from coe.types import CostLine
 from coe.types.billing import KINDS
+from coe.types.hardware import is_dated
 
 Tone = Literal["plain", "sum", "good", "bad"]
 
@@ -116,7 +118,8 @@ def _saving_sources(report: Report) -> Section:
     rows = [] if breakdown is None else breakdown.rows()
     table_rows = tuple(TableRow(row, "sum" if row is rows[-1] else "plain") for row in rows)
     table = Table(("source", "saved a month", "change"), "lrl", table_rows)
-    return Section("sources", "Sources of the planned saving", table)
+    notes = (f"{SIGN_CONVENTION.capitalize()}.",) if breakdown is not None and breakdown.has_negative_line else ()
+    return Section("sources", "Sources of the planned saving", table, notes)
 
 
 def _promises(report: Report) -> Section:
@@ -397,7 +400,7 @@ def _nodes(report: Report) -> Section:
                 prices[i],
                 dollars[i],
                 formatting.percent(n.usd_idle / n.usd) if n.usd else "-",
-                f"{n.date} {marks[n.source, n.date, n.age_days]}",
+                f"{n.date if is_dated(n.source) else '-'} {marks[n.source, n.date, n.age_days]}",
             )
         )
         for i, n in enumerate(report.nodes)
@@ -414,15 +417,18 @@ def _nodes(report: Report) -> Section:
         "idle",
         "price date",
     )
-    cited = tuple(f"{marks[s]} {s[0]}, {_age(s[1], s[2])}." for s in sources)
+    cited = tuple(f"{marks[s]} {_cite(*s)}." for s in sources)
     declared = "Accelerator names and prices come from the price list; the report does not detect hardware."
     return Section("nodes", "Nodes and prices", Table(titles, "llllrrrrrl", rows), (*cited, declared))
 
 
-def _age(day: str, age_days: int) -> str:
+def _cite(source: str, day: str, age_days: int) -> str:
+    if not is_dated(source):
+        return source
+
     when = (
         "current"
         if age_days == 0
         else f"{abs(age_days)} day{'' if abs(age_days) == 1 else 's'} {'old' if age_days > 0 else 'ahead'}"
     )
-    return f"{day}, {when}"
+    return f"{source}, {day}, {when}"

@@ -24,6 +24,11 @@ from coe.types.variants import Engine, Precision
 
 TimingOrigin = Literal["measured", "interpolated", "estimated", "given"]
 
+OWN_PRICE = "your own price"
+"""The source of a machine's price that the user gave without a date, or the end of that source."""
+OWN_API_PRICE = "coe.yaml"
+"""The source of a hosted model's price that the user gave."""
+
 
 class BatchTiming(ExtendedModel):
     """The time of one batch on one whole accelerator, without queueing and without the network."""
@@ -381,6 +386,14 @@ class Fleet(FrozenModel):
         )
 
 
+def is_dated(source: str) -> bool:
+    """Return whether prices from this source have a real date.
+
+    Files need a date for every price. For the user's undated prices it is a placeholder, which must not be shown.
+    """
+    return source != OWN_API_PRICE and not source.endswith(OWN_PRICE)
+
+
 def age_days(priced: Offer | ApiPrice, today: str) -> int:
     """Days from the price's date to `today` (both YYYY-MM-DD); negative for a price dated later."""
     return (date.fromisoformat(today) - date.fromisoformat(priced.date)).days
@@ -394,9 +407,12 @@ def provenance(offers: Iterable[Offer | ApiPrice], today: str | None = None) -> 
     dates: dict[str, set[str]] = {}
     for offer in offers:
         dates.setdefault(offer.source, set()).add(offer.date)
-    return "; ".join(
-        f"{source} ({', '.join(_aged(day, today) for day in sorted(days))})" for source, days in sorted(dates.items())
-    )
+
+    citations = []
+    for source, days in sorted(dates.items()):
+        when = ", ".join(_aged(day, today) for day in sorted(days))
+        citations.append(f"{source} ({when})" if is_dated(source) else source)
+    return "; ".join(citations)
 
 
 def _aged(day: str, today: str | None) -> str:

@@ -9,7 +9,9 @@ import pytest
 from coe.cost.machines import Hardware, name_of, offers, price_list, with_cpu_nodes
 from coe.cost.own_machines import GpuGroup, at_whole_price
 from coe.errors import InvalidInput
+from coe.project.kind import price_age_notes
 from coe.types import Offer
+from coe.types.hardware import provenance
 
 
 def test_names_stand_for_hardware_and_price_of_the_list() -> None:
@@ -21,8 +23,24 @@ def test_names_stand_for_hardware_and_price_of_the_list() -> None:
 
 def test_your_own_price_is_one_word_and_says_that_it_is_yours() -> None:
     listed, own = offers(["aws/c7i.xlarge", {"aws/g6.xlarge": 0.55}], day="2026-12-01").offers
-    assert (own.accelerator, own.usd_per_hour, own.source, own.date) == ("L4", 0.55, "your own price", "2026-12-01")
+    assert (own.accelerator, own.usd_per_hour, own.source, own.date) == ("L4", 0.55, "your price", "2026-12-01")
     assert listed.source != own.source
+
+
+@pytest.mark.parametrize(
+    ("entry", "citation"),
+    [
+        ({"aws/g6.xlarge": 0.55}, "your own price"),
+        ({"box": {"vcpus": 4, "memory_gib": 8, "usd_per_hour": 0.55}}, "your own price"),
+        ({"aws/g6.xlarge": {"usd_per_hour": 0.55, "source": "our contract"}}, "our contract, your own price"),
+        ({"aws/g6.xlarge": {"usd_per_hour": 0.55, "date": "2026-12-01"}}, "your price (2026-12-01, 2 days old)"),
+    ],
+)
+def test_your_own_price_is_cited_with_a_date_only_if_you_gave_one(entry, citation):
+    prices = offers([entry]).offers
+
+    assert provenance(prices, "2026-12-03") == citation
+    assert bool(price_age_notes(prices)) == ("2026" in citation)
 
 
 def test_a_machine_of_ones_own_is_described() -> None:

@@ -17,6 +17,7 @@ from coe.cost.own_machines import GpuGroup
 from coe.cost.rentals import MAX_NAME
 from coe.project.rollout import offer_here
 from coe.types import Offer, Placement, Plan, PlannedNodes, RouterPlacement
+from coe.types.hardware import OWN_PRICE, is_dated
 
 ESTIMATE = "an estimate: the price of the machines that the plan would rent"
 RAY_UNITS = 10_000
@@ -174,7 +175,8 @@ def _priced(plan: Plan, offers: Sequence[Offer], moved: dict[str, list[Placement
         weights = [1.0] * len(offers)
 
     rent_usd_per_hour = sum(node.count * node.usd_per_hour for node in plan.nodes)  # fees are billed by the call
+    source = ESTIMATE if is_dated(plan.nodes[0].source) else f"{ESTIMATE}, at {OWN_PRICE}"  # they have that node's date
     return [
-        offer.model_copy(update={"usd_per_hour": rent_usd_per_hour * (weight / sum(weights))})
+        offer.model_copy(update={"usd_per_hour": rent_usd_per_hour * (weight / sum(weights)), "source": source})
         for offer, weight in zip(offers, weights, strict=True)
     ]

@@ -19,11 +19,11 @@ from coe.profiling.quote import quotes
 from coe.project.classifiers.inputs import Inputs
 from coe.project.classifiers.timings_key import timing_keys
 from coe.project.classifiers.unused_gpus import can_estimate
-from coe.project.file import FILE
 from coe.project.folder import ProjectFolder, location
 from coe.project.offers import is_cluster, offers_of, router_count
 from coe.storage import files
 from coe.types import ApiPrice, Member, Pool, Prices, Profiles
+from coe.types.hardware import OWN_API_PRICE
 from coe.types.variants import is_variant_of
 
 PROFILES_FILE = "profiles.yaml"
@@ -159,7 +159,8 @@ def _hosted_price(project: ProjectFolder, member: Member) -> ApiPrice:
     stated = {key: value for key, value in entry.items() if key.startswith("usd_")} if isinstance(entry, dict) else {}
     refuse_half_price(where, stated)
     if stated:
-        fields = {"model": model, "provider": "own", "source": FILE, "date": date.today().isoformat(), **stated}
+        origin = {"provider": "own", "source": OWN_API_PRICE, "date": date.today().isoformat()}
+        fields = {"model": model, **origin, **stated}
         return files.validated(where, fields, ApiPrice)
 
     list_price = listed_price(model, [str(member.options["base_url"])])
