@@ -113,8 +113,12 @@ class WrittenCascade:
             chosen_on=item_hashes(prepared.raw),
         )
 
-    def certifiable_loss(self, looks: Looks) -> float | None:
+    def certifiable_loss(self, looks: Looks, minimum: float = 0.0) -> float | None:
         """Find about the smallest `max_accuracy_loss` above the current one with which the next attempt passes.
+
+        Args:
+            looks: The attempts so far.
+            minimum: The smallest loss to consider.
 
         Returns:
             A multiple of 0.1 points, or None if no loss is large enough, as when the cascade misses a recall target.
@@ -125,7 +129,8 @@ class WrittenCascade:
             return len(certified) > 1  # the reference model alone is always included
 
         current_per_mille = math.floor(1000 * self._workload.max_accuracy_loss)
-        larger_losses = [per_mille / 1000 for per_mille in range(current_per_mille + 1, 1000)]
+        first_per_mille = max(current_per_mille + 1, math.ceil(round(1000 * minimum, 6)))
+        larger_losses = [per_mille / 1000 for per_mille in range(first_per_mille, 1000)]
 
         first_passing = bisect_left(larger_losses, True, key=passes)
         return larger_losses[first_passing] if first_passing < len(larger_losses) else None

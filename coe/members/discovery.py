@@ -39,7 +39,7 @@ def models_in(folder: Path, base_dir: Path) -> dict[Path, dict[str, Any]]:
     forms: dict[Path, dict[str, Any]] = {}
     roles: dict[Path, str] = {}
     for path in (folder, *entries(folder)):
-        kind = _kind_of_folder(path) if path.is_dir() else _kind_of_file(path)
+        kind = _kind_of_folder(path) if path.is_dir() else kind_of_file(path)
         if kind in ("sklearn", "joblib"):
             roles[path] = _role(pickles.plain_bytes(path))
         if kind and roles.get(path, "pipeline") in ("pipeline", "classifier"):
@@ -67,7 +67,7 @@ def _kind_of_folder(path: Path) -> str:
     return "transformers" if has_weights and config.is_file() and b'"model_type"' in _start(config, 2**20) else ""
 
 
-def _kind_of_file(path: Path) -> str:
+def kind_of_file(path: Path) -> str:
     """The kind of model that a file holds; empty for other files."""
     ending = path.suffix.lower()
     if kind := {".skops": "sklearn", ".ubj": "xgboost", ".cbm": "catboost", ".onnx": "onnx"}.get(ending):

@@ -37,7 +37,7 @@ from coe.cost.hosted import ADDRESSES
 from coe.data.labels import in_yaml
 from coe.errors import InvalidInput, Problem
 from coe.members import pickles
-from coe.members.discovery import is_whole_module
+from coe.members.discovery import is_whole_module, kind_of_file
 from coe.members.hub.source import HubOptions, is_export
 from coe.members.packaged.forms import KINDS, inner_form, packaged_kind
 from coe.members.remote import check_scheme, is_uri
@@ -81,6 +81,10 @@ _ENDINGS = {
     ".onnx": "onnx",
     ".npz": "table",
 }
+_COMMON_KEYS = ("description", "threshold", "score", "columns")
+"""Keys that every type of model accepts."""
+_UNTYPED_KEYS = ("model", "file", "path", "url", "uri", "weights")
+"""Keys that users write in place of a model's type."""
 _FUNCTION_PATH = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 _VARIABLE = re.compile(r"[A-Z_][A-Z0-9_]*")
 
@@ -177,6 +181,38 @@ def refusal(kind: str, where: str, value: str = "") -> InvalidInput:
     return _invalid(where, rule, value or kind, remedy.format(stem=stem, file=flow_yaml(value or "FILE")))
 
 
+def _file_refusal(where: str, path: str, folder: Path) -> InvalidInput:
+    """Return the error for a file whose extension is in `REFUSED`. A `.model` file may turn out to be a pickle."""
+    extension = PurePosixPath(path).suffix.lower().lstrip(".")
+    is_pickle = REFUSED[extension] is _BOOSTER and kind_of_file(folder / Path(path).expanduser()) == "joblib"
+    return refusal("pickle" if is_pickle else extension, where, path)
+
+
+def _missing_type(where: str, form: Mapping[str, Any], folder: Path) -> InvalidInput:
+    """Return the error for an entry without a known model type, such as ``{model: ridge.skops}``.
+
+    Raises:
+        InvalidInput: The model would be refused in the short form too, such as a pickle.
+    """
+    key = next((key for key in form if key not in _COMMON_KEYS), next(iter(form), ""))
+    value = form.get(key)
+    if key.lower() not in _UNTYPED_KEYS:
+        return refusal(key, where, value if isinstance(value, str) else "")
+
+    rule = f"'{key}' is not a model type"
+    if not isinstance(value, str) or not value:
+        return _invalid(where, rule, remedy=FORMS)
+
+    kind = _kind_of_text(where, value, folder)
+    inner_form({kind: value}, folder, where, is_short=True)  # writing a package's type opts in to the pickles in it
+    if kind == "callable":
+        has_torch_weights = str(form.get("weights")).lower().endswith((".safetensors", *TORCH_FILES))
+        kind = "torch" if has_torch_weights else "function"
+
+    line = flow_yaml({kind: value})[1:-1]
+    return _invalid(where, rule, remedy=f"write `{line}` instead of `{key}`")
+
+
 def _kind_of_text(where: str, text: str, folder: Path) -> str:
     """The kind of a model that is given as one text: a file, a folder, a function or an address."""
     ending = PurePosixPath(text).suffix.lower()
@@ -200,7 +236,7 @@ def _kind_of_text(where: str, text: str, folder: Path) -> str:
     if (folder / Path(text).expanduser()).is_dir():
         return "transformers"
     if ending.lstrip(".") in REFUSED:
-        raise refusal(ending, where, text)
+        raise _file_refusal(where, text, folder)
     if re.fullmatch(r"[\w-]+/[\w.-]+", text):
         raise _invalid(
             where,
@@ -216,9 +252,7 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
     kinds = [key for key in form if runner_called(key) in OPTIONS or key.lower() in (*ADDRESSES, *HUB_KINDS)]
     kinds += [key for key in form if key.lower() in PICKLE_KINDS and not isinstance(form[key], bool)]
     if not kinds:
-        unknown = next(iter(form), "")
-        value = form.get(unknown)
-        raise refusal(unknown, where, value if isinstance(value, str) else "")
+        raise _missing_type(where, form, folder)
     if len(kinds) > 1:
         raise _invalid(where, "must have exactly one model type", " and ".join(kinds), "give each model its own entry")
     kind, value = kinds[0], form[kinds[0]]
@@ -229,9 +263,7 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
         rest |= {"then": pieces} if pieces else {}
     if not isinstance(value, str) or not value:
         raise _invalid(at, "must name the model", repr(value), FORMS)
-    fields: dict[str, Any] = {
-        key: rest.pop(key) for key in ("description", "threshold", "score", "columns") if key in rest
-    }
+    fields: dict[str, Any] = {key: rest.pop(key) for key in _COMMON_KEYS if key in rest}
     options = dict(rest.pop("options", None) or {})
     if kind.lower() in ADDRESSES:
         return {**fields, "runner": "openai", "options": _language_model(where, kind.lower(), value, rest) | options}
@@ -399,7 +431,7 @@ def _file(where: str, path: str, folder: Path, ending: str | None) -> str:
     found = PurePosixPath(path).suffix.lower()
     if ending is not None and found != ending:
         if found.lstrip(".") in REFUSED:
-            raise refusal(found, where, path)
+            raise _file_refusal(where, path, folder)
         raise _invalid(where, f"must be a {ending} file", path, FORMS)
     if is_uri(path):
         check_scheme(path, where)
@@ -421,7 +453,7 @@ def _function(where: str, path: str, folder: Path) -> str:
     if not _FUNCTION_PATH.fullmatch(path):
         ending = PurePosixPath(path).suffix.lower()
         if ending.lstrip(".") in REFUSED:
-            raise refusal(ending, where, path)
+            raise _file_refusal(where, path, folder)
         raise _invalid(
             where,
             "must be a function in the form 'module:function'",

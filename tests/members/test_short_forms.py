@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pickle
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from coe.errors import InvalidInput
 from coe.members.base import RUNNERS
@@ -127,6 +130,9 @@ def test_a_language_model_says_where_it_is_and_which_variable_has_the_key(
             "t.bst",
             r"does not identify the library that saved it, got t.bst; write \{xgboost: t.bst\}, \{lightgbm: t.bst\}",
         ),
+        ({"model": "t.bst"}, "does not identify the library that saved it, got t.bst"),
+        ({"model": "old.pkl"}, r"is a pickle.*write \{joblib: old.pkl\}"),
+        ({"Model": 3}, "'Model' is not a model type; write a file"),
         ("llama.gguf", "start it with Ollama"),
         ("gone.skops", "must be an existing file, got gone.skops; paths are relative to"),
         ("ftp://h/ridge.skops", "has an unsupported URI scheme, got ftp://h/ridge.skops; supported: file://"),
@@ -172,3 +178,36 @@ def test_every_runner_has_a_short_form_and_no_kind_is_both_run_and_refused() -> 
     assert set(OPTIONS) | {"openai"} == set(RUNNERS) - {"encoder", "overlap"} == set(RUNNERS_ALSO_CALLED)
     others = {name for names in RUNNERS_ALSO_CALLED.values() for name in names}
     assert not set(REFUSED) & (set(RUNNERS) | others | set(ADDRESSES))
+
+
+@pytest.mark.parametrize(
+    ("form", "runner"),
+    [
+        ({"model": "ridge.skops"}, "sklearn"),
+        ({"columns": ["age"], "file": "trees.onnx"}, "onnx"),
+        ({"path": "t.cbm"}, "catboost"),
+        ({"weights": "t.ubj"}, "xgboost"),
+        ({"model": "bert"}, "transformers"),
+        ({"model": "nets:small"}, "callable"),
+        ({"model": "nets:small", "weights": "small.safetensors"}, "torch"),
+        ({"url": "http://h:8000/v2/models/churn"}, "endpoint"),
+    ],
+)
+def test_an_entry_without_a_type_gets_the_key_that_fits_its_model(form, runner, folder):
+    with pytest.raises(InvalidInput, match="is not a model type") as caught:
+        member_from("m", form, folder)
+
+    line, old_key = re.search(r"write `(.*)` instead of `(.*)`", str(caught.value)).groups()
+    corrected = {key: value for key, value in form.items() if key != old_key} | yaml.safe_load(line)
+
+    assert member_from("m", corrected, folder).runner == runner
+
+
+@pytest.mark.parametrize("form", ["m.model", {"model": "m.model"}, {"sklearn": "m.model"}])
+def test_a_pickle_with_the_extension_of_a_booster_is_refused_as_a_pickle(form, folder):
+    (folder / "m.model").write_bytes(pickle.dumps({}))
+
+    with pytest.raises(InvalidInput, match=r"is a pickle.*write \{joblib: m.model\}"):
+        member_from("m", form, folder)
+
+    assert member_from("m", {"joblib": "m.model"}, folder).runner == "sklearn"

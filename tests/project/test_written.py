@@ -127,6 +127,7 @@ def test_a_cascade_that_misses_the_guarantee_gets_its_bound_and_is_not_served(fo
     with pytest.raises(CannotCertify, match="a is not certified"):
         up(found, local=True)
     remedy = re.search(r"Write `accuracy: (.*?)`", text)[1]
+    assert float(re.search(r"at most ([\d.]+) points", text)[1]) <= float(re.search(r"[\d.]+", remedy)[0])
     assert project(folder, cascade=["a"], promise={"accuracy": remedy}).plan().cascade.certificate is not None
 
 
@@ -135,6 +136,7 @@ def test_a_missed_recall_guarantee_is_named(folder: Path) -> None:
     refusal = project(folder, cascade=["a"], promise=promise).check().refusal
     assert "Its recall of class 'yes'" in refusal
     assert "Write `accuracy" not in refusal, "no loss of accuracy would help"
+    assert "and the guarantee allows 20 points" in refusal
 
 
 @pytest.mark.parametrize(

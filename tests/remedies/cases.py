@@ -55,6 +55,12 @@ def with_promise(guarantee="accuracy: within 3% of large", load="5/s"):
     return f"promise: {{{guarantee}, p99: 2 s, load: {load}}}\n"
 
 
+def with_student(name, recipe="trees"):
+    """Return the keys of a project that trains one recipe, and whose cascade starts with this student."""
+    keys = f"students: [{recipe}]\ncascade: [{{ask: {name}, answer_if: confidence}}, large]\n"
+    return keys + with_promise("accuracy: within 8% of large")
+
+
 def load_case(complaint, content, choice=0, *, load="'load, May.csv'", **options):
     """Return a case whose load is a file with a name that needs quotes."""
     return Case(complaint, with_promise(load=load), {"load, May.csv": content}, choice, **options)
@@ -103,6 +109,12 @@ MODELS = {
     "misspelled file": Case("must be an existing file", with_large("lrage.skops"), {"large.skops": estimator()}),
     "misspelled type": Case(
         "not a known model type", with_large("{sklaern: large.skops}"), {"large.skops": estimator()}
+    ),
+    "no type": Case(
+        "is not a model type",
+        with_large("{model: 'large, v2.skops', description: ours}"),
+        {"large, v2.skops": estimator()},
+        keeps="description: ours",
     ),
     "misspelled option": Case(
         "is not a valid key",
@@ -203,6 +215,11 @@ GUARANTEE = {
         'models: {small: "remedy_models:poor", large: "remedy_models:large"}\ncascade: [small]',
         choice="accuracy",
     ),
+    "student that does not apply": Case(
+        "does not apply to large", with_student("student-int8"), keeps="answer_if: confidence"
+    ),
+    "misspelled student": Case("no recipe is named", with_student("student-tree"), keeps="student-trees"),
+    "student that is not listed": Case("does not list its recipe", with_student("student-trees", recipe="mlp")),
     "combine in first tier": Case("combine applies only", "cascade: [{ask: small, combine: margin}, large]"),
     "one model agrees": Case("cannot disagree", "cascade: [{ask: small, answer_if: all agree}, large]"),
 }

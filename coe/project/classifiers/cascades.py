@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
@@ -24,6 +25,7 @@ from coe.planner.call_prices import call_prices
 from coe.project.cache import digest
 from coe.project.classifiers.cascade_key import parse_tiers
 from coe.project.classifiers.distillation import Distillation
+from coe.project.classifiers.missing_students import check_students_exist
 from coe.project.classifiers.not_certified import NotCertified, explain_failure
 from coe.project.classifiers.predictions import Predictions
 from coe.project.classifiers.pricing import Pricing
@@ -73,6 +75,7 @@ class Cascades:
         Raises:
             NotCertified: No configuration of the explicit cascade passes.
         """
+        check_students_exist(self._project, self._students)
         if not self._project.file.cascade:
             return self._certify(self.front())
 
@@ -236,6 +239,7 @@ class Cascades:
     # --- Explicit cascades --------------------------------------------------------------------------------------------
 
     def _explicit_tiers(self) -> tuple[WrittenTier, ...]:
+        check_students_exist(self._project, self._students)
         return self._parse_tiers(self._project.file.cascade)
 
     def _parse_tiers(self, entries: Sequence[TierEntry]) -> tuple[WrittenTier, ...]:
@@ -287,7 +291,7 @@ class Cascades:
             front,
             reference,
             self._predictions.table().split(CERTIFICATION_SPLIT),
-            certifiable_loss=self._explicit_cascade().certifiable_loss(reference.certificate.looks),
+            find_limit=partial(self._explicit_cascade().certifiable_loss, reference.certificate.looks),
             is_label_free=self._project.file.is_label_free,
         )
         return NotCertified(reason, front.candidates[0].cascade)

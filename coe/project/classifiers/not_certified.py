@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from decimal import ROUND_CEILING, Context
+
 from coe.cascade.certify import initial_levels
 from coe.cascade.counts import PairedCounts, class_losses, class_passes
 from coe.cascade.evaluate import collapsed_class, recall_by_class, route
@@ -12,6 +15,8 @@ from coe.types.tables import PredictionTable
 
 MAX_CLASSES = 3
 """The explanation names at most this many classes."""
+LIMIT_STEP = 0.001
+"""Proposed limits are multiples of this loss."""
 
 
 class NotCertified(CannotCertify):
@@ -27,7 +32,12 @@ class NotCertified(CannotCertify):
 
 
 def explain_failure(
-    front: Front, reference: Cascade, sample: PredictionTable, *, certifiable_loss: float | None, is_label_free: bool
+    front: Front,
+    reference: Cascade,
+    sample: PredictionTable,
+    *,
+    find_limit: Callable[[float], float | None],
+    is_label_free: bool,
 ) -> str:
     """Explain why the most accurate configuration of an explicit cascade is not certified.
 
@@ -35,7 +45,7 @@ def explain_failure(
         front: The configurations that were tested.
         reference: The reference model alone, which carries the result of the test.
         sample: The predictions for the certification rows.
-        certifiable_loss: A larger loss at which the cascade would pass, if there is one.
+        find_limit: Returns a limit of at least its argument at which the cascade would pass, if there is one.
         is_label_free: Whether the guarantee is `differs`.
     """
     certificate = reference.certificate
@@ -47,18 +57,21 @@ def explain_failure(
     answers = route(cascade, sample).answer
     counts = PairedCounts.from_answers(answers, sample, front.reference, front.claim, front.strata_limits)
     bound = counts.upper_bound(initial_levels(front, certificate.tested_at)[0], front.epsilon)
+    is_too_high = bound > front.epsilon  # otherwise the cascade fails on a class
+    bound = _round_up(max(bound, 0.0))
 
     sentences = [f"{cascade.in_words} is not certified."]
-    confidence = f"with {100 * (1 - front.delta):.4g}% confidence, but the guarantee allows only"
+    allows = "but the guarantee allows only" if is_too_high else "and the guarantee allows"
+    confidence = f"with {100 * (1 - front.delta):.4g}% confidence, {allows}"
     if is_label_free:
         sentences.append(
-            f"It differs from {front.reference} on {counts.rate:.1%} of the rows, and on at most {bound:.1%} "
-            f"{confidence} {front.epsilon:.1%}."
+            f"It differs from {front.reference} on {_percent(counts.rate)} of the rows, and on at most "
+            f"{_percent(bound)} {confidence} {_percent(front.epsilon)}."
         )
     else:
         sentences.append(
             f"Its accuracy is {sample.mean(answers == sample.labels):.1%} ({front.reference}: "
-            f"{comparison.reference_accuracy:.1%}), at most {points(max(bound, 0))} lower {confidence} "
+            f"{comparison.reference_accuracy:.1%}), at most {points(bound)} lower {confidence} "
             f"{points(front.epsilon)}."
         )
 
@@ -71,8 +84,23 @@ def explain_failure(
     elif comparison.new_labels:
         sentences.append(f"About {comparison.new_labels:,} more held-out rows would probably be enough.")
 
-    sentences.append(_remedies(front.reference, certifiable_loss, is_label_free))
+    # The bound is tuned to the current limit, so a test of another limit can pass slightly below it. A message that
+    # proposed such a limit would contradict itself.
+    limit = find_limit(bound)
+    if is_too_high and limit is not None and limit > bound + LIMIT_STEP:
+        sentences.append("The next test on the same rows is stricter, so it needs a limit above this bound.")
+
+    sentences.append(_remedies(front.reference, limit, is_label_free))
     return " ".join(sentences)
+
+
+def _round_up(bound: float) -> float:
+    """Round an upper bound up to the three significant digits that are printed."""
+    return float(Context(prec=3, rounding=ROUND_CEILING).create_decimal(repr(float(bound))))
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.3g}%"
 
 
 def _failed_classes(answers: IntArray, sample: PredictionTable, front: Front, level: float) -> list[str]:
@@ -99,6 +127,6 @@ def _remedies(reference: str, certifiable_loss: float | None, is_label_free: boo
     if certifiable_loss is None:
         return f"Make {alternatives}"
 
-    loss = f"{100 * certifiable_loss:.3g}%"
+    loss = _percent(certifiable_loss)
     line = f"differs: at most {loss} from {reference}" if is_label_free else f"accuracy: within {loss} of {reference}"
     return f"Write `{line}` to accept the loss, or make {alternatives}"
