@@ -37,6 +37,7 @@ def integrated(hits: int, draws: int, m: float, prior: Prior) -> float:
     return float(beta.cdf(m, *prior)) + quad(won, m, 1, limit=200)[0]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 30), st.integers(0, 30), st.floats(0.02, 0.9), st.sampled_from([RARE, ANY]))
 def test_evidence_equals_the_mixture_integral(hits: int, misses: int, m: float, prior: Prior) -> None:
     found = math.exp(log_evidence(hits, hits + misses, m, prior))

@@ -219,6 +219,7 @@ def test_unknown_reference_is_rejected() -> None:
         certify_path([factories.cascade()], factories.table().split("certification"), "giant", EPSILON, DELTA)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edit", "reason"),
     [

@@ -55,6 +55,7 @@ def test_search_finds_a_cascade_that_meets_a_recall_target() -> None:
     assert "and recall of 'fraud' at most 5 points lower, with 95% confidence" in str(certificate)
 
 
+@pytest.mark.slow
 def test_edited_class_count_fails_verification() -> None:
     predictions = table()
     front = coe.search(predictions, COSTS, "large", max_loss=0.04, max_class_loss=0.05)

@@ -55,6 +55,7 @@ def with_content(table: PredictionTable) -> PredictionTable:
     return replace(table, content=np.array([f"{i:016x}" for i in range(len(table))]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", [True, False], ids=["by content", "by id"])
 def test_a_front_is_not_certified_on_the_items_it_was_searched_on(known: bool) -> None:
     table = factories.table(n=2000)

@@ -78,6 +78,7 @@ def test_path_is_used_only_for_certification(table: PredictionTable, front: Fron
         assert certificate.tested_at <= front.delta
 
 
+@pytest.mark.slow
 def test_path_lowers_the_certified_cost(table: PredictionTable, front: Front) -> None:
     both = certify(front, table)
     without = certify(front.model_copy(update={"path": ()}), table)

@@ -30,11 +30,13 @@ def outputs_of(seed: int, items: int = 40, members: int = 3, classes: int = 6, c
     return Outputs(probs.argmax(axis=2).astype(np.int64), probs, classes=classes, texts=tuple("abcdefgh"[:classes]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(RULES))
 def test_every_rule_keeps_the_contract(name: str) -> None:
     check_rule(RULES[name])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quorum", [2, 3])
 def test_both_keeps_the_contract_at_any_quorum(quorum: int) -> None:
     check_rule(both(quorum))

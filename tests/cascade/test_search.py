@@ -49,6 +49,7 @@ def test_reference_is_chosen_if_small_models_cost_almost_as_much() -> None:
     assert front.verdict.startswith("No cascade cheaper than large ($2,000.00 per 1,000 queries)")
 
 
+@pytest.mark.slow
 def test_explanation_states_both_costs() -> None:
     front = search(factories.table(n=4000), COST, "large", 0.03, DELTA, PLAIN, claim="loss")
     assert front.chosen.cost_per_1k < 2000
@@ -61,6 +62,7 @@ def test_reference_is_chosen_if_the_sample_is_too_small() -> None:
     assert front.explain().startswith("No cascade cheaper than large")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("claim", ["excess", "loss", "disagreement"])
 def test_candidates_are_in_descending_order_of_cost(claim: Claim) -> None:
     front = search(factories.table(n=4000, seed=2), COST, "large", 0.03, claim=claim)

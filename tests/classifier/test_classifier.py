@@ -107,6 +107,7 @@ def test_certificate_and_cost_are_those_of_the_cascade(model: CascadeClassifier)
     assert 0 < model.cost_ < model.reference_cost_ == pytest.approx(1000 * COSTS["neighbours"])
 
 
+@pytest.mark.slow
 def test_duplicates_of_held_out_rows_are_not_trained_on() -> None:
     x, y = make_classification(1500, random_state=0)
     x, y = np.concatenate([x, x]), np.concatenate([y, y])
@@ -212,6 +213,7 @@ def test_the_saved_folder_is_a_project_with_the_same_models(
     assert "of neighbours" in (tmp_path / "digits/coe.yaml").read_text()
 
 
+@pytest.mark.slow
 def test_save_records_the_spent_error_budget(model: CascadeClassifier, tmp_path: Path) -> None:
     certificate = coe.open(model.save(tmp_path)).cascades()[0].certificate
     assert certificate is not None
@@ -256,6 +258,7 @@ def test_accepts_text_input(tmp_path: Path) -> None:
     assert coe.open(fitted.save(tmp_path)).data.is_text
 
 
+@pytest.mark.slow
 def test_saved_project_matches_on_mixed_columns_with_missing_values(tmp_path: Path) -> None:
     pandas = pytest.importorskip("pandas")
     rng = np.random.default_rng(0)
@@ -295,6 +298,7 @@ def test_save_rejects_unsupported_cell_types(model: CascadeClassifier, tmp_path:
     assert not (tmp_path / "saved").exists()
 
 
+@pytest.mark.slow
 def test_missing_values_are_rejected_if_any_estimator_rejects_them(digits: Any) -> None:
     x, y = digits[0].copy(), digits[1]
     x[5, 5] = np.nan
@@ -307,6 +311,7 @@ def test_missing_values_are_rejected_if_any_estimator_rejects_them(digits: Any) 
         assert CascadeClassifier(pairs, max_loss=0.3, random_state=0).fit(x, y).score(x, y) > 0.7
 
 
+@pytest.mark.slow
 def test_the_bench_has_rows_of_a_saved_folder_to_send(
     model: CascadeClassifier, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -50,6 +50,7 @@ def test_model_that_memorizes_groups_is_certified_only_without_groups() -> None:
         assert cascade(KNeighborsClassifier(1)).fit(x, y, groups=patient).certificate_ is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_gap", [False, True], ids=["npz", "jsonl"])
 def test_the_groups_reach_the_certificate_and_the_saved_project(tmp_path: Path, with_gap: bool) -> None:
     x, y, patient = visits(600, 3)
@@ -95,6 +96,7 @@ PREFIT = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", PREFIT)
 def test_an_estimator_that_was_fitted_before_is_used_with_a_warning(kind: str) -> None:
     x, y, _ = visits(1000, 1)

@@ -65,6 +65,7 @@ def test_backslash_escapes_are_read_across_lines(monkeypatch):
         assert parse(file, detect_dialect(file))[0] == rows
 
 
+@pytest.mark.slow
 def test_every_line_of_a_damaged_file_is_in_a_row_or_reported_whatever_the_chunks(monkeypatch):
     rng = random.Random(2)
     for _ in range(600):

@@ -165,6 +165,7 @@ def test_a_category_that_a_model_has_never_seen_is_told_with_its_row(tmp_path: P
         coe.predict(pool, tmp_path, data)
 
 
+@pytest.mark.slow
 def test_members_get_what_they_were_trained_on(tmp_path: Path) -> None:
     """A pipeline by names, one that reads dates, one that takes gaps, and a function."""
     rows = table()

@@ -313,6 +313,7 @@ def test_the_service_config_in_the_ray_service_reaches_pods() -> None:
     assert SERVE["http_options"]["host"] == "127.0.0.1"
 
 
+@pytest.mark.slow
 def test_every_file_fits_the_schema_of_ray_or_kubernetes() -> None:
     for plan in PLANS.values():
         check_launcher(yaml.safe_load(to_blocks(launcher(plan, SETUP))))

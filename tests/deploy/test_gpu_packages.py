@@ -89,6 +89,7 @@ def test_vllm_gets_an_environment_of_its_own(tmp_path: Path) -> None:
         assert f"{SERVERS_FOLDER}/bin/pip install" in texts[file]
 
 
+@pytest.mark.slow
 def test_ray_serve_llm_and_its_nodes_use_rays_name_of_the_gpu(tmp_path: Path) -> None:
     texts, serve = of_servers(tmp_path, "", {"b": RAY_LLM}, machines=["gcp/a2-highgpu-1g"])
     assert serve["applications"][1]["args"]["llm_configs"][0]["accelerator_type"] == in_ray.NVIDIA_A100
@@ -98,6 +99,7 @@ def test_ray_serve_llm_and_its_nodes_use_rays_name_of_the_gpu(tmp_path: Path) ->
     assert (node["resources"]["accelerator_type:A100"], node["labels"][ACCELERATOR_LABEL]) == (1, "A100")
 
 
+@pytest.mark.slow
 def test_vllm_is_not_planned_in_a_precision_that_the_gpu_lacks(tmp_path: Path) -> None:
     def machines(entry: dict[str, Any], *offered: str) -> set[str]:
         keys = {"machines": list(offered), "promise": {"load": "0.1/s", "p99": "60 s"}}

@@ -105,6 +105,7 @@ CHANGES = {
 """The running plan, the new one, and what KubeRay would do without the revision label."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new", "without_label"), CHANGES.values(), ids=CHANGES)
 def test_a_new_plan_gets_a_new_cluster_with_its_nodes(old, new, without_label):
     running = written(old)
@@ -118,6 +119,7 @@ def test_a_new_plan_gets_a_new_cluster_with_its_nodes(old, new, without_label):
     assert 1 + sum(group["replicas"] for group in workers) == sum(node.count for node in new.nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -132,6 +134,7 @@ def test_new_settings_get_a_new_cluster(old, new):
     assert reaction(written(PLAN, **old), written(PLAN, **new)) == NEW_CLUSTER
 
 
+@pytest.mark.slow
 def test_new_weights_in_the_image_get_a_new_cluster(tmp_path):
     def with_weights(content):
         (tmp_path / "weights.bin").write_bytes(content)

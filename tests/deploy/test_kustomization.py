@@ -41,6 +41,7 @@ def test_secret_and_budget_are_those_of_the_pods(plan: Plan) -> None:
     assert budget["spec"]["minAvailable"] == sum(node.count for node in plan.nodes) - 1
 
 
+@pytest.mark.slow
 def test_the_image_has_a_new_tag_for_new_content_alone(tmp_path: Path) -> None:
     """A new tag must be built and pushed, so another price or load must not bring one."""
     plan, setup = aws_plan(), replace(SETUP, content="")

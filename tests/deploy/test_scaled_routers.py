@@ -17,6 +17,7 @@ def config(plan: Plan, scaling: Scaling | None, host: str = "0.0.0.0") -> dict[s
     return serve_config(plan, ledger_dir=None, scaling=scaling, access=Access(anyone=True), host=host)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cloud", "plan"), [("aws", aws_plan()), ("gcp", gcp_plan())])
 def test_machines_are_rented_for_routers_alone_and_the_balancer_finds_all(
     cloud: str, plan: Plan, tmp_path: Path
@@ -41,6 +42,7 @@ def test_machines_are_rented_for_routers_alone_and_the_balancer_finds_all(
     assert "Autoscaling" not in (tmp_path / "rayservice.yaml").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2])
 def test_no_gpu_node_is_rented_for_a_router_that_shares_its_node(count: int, tmp_path: Path) -> None:
     plan = shared_router_plan(snapshot("g4dn.xlarge"), count)

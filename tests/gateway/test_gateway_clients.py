@@ -106,6 +106,7 @@ def test_curl(case: Case) -> None:
     assert asked(case, lambda: ask(stream=True)).endswith("data: [DONE]\n\n")
 
 
+@pytest.mark.slow
 def test_an_agent_framework(case: Case) -> None:
     """It calls a tool, gives the result back, and calls another one to end."""
     from smolagents import OpenAIModel, ToolCallingAgent, tool

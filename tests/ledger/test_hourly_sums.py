@@ -58,6 +58,7 @@ def expire(folder: Path) -> None:
     assert not list(folder.glob("run*.jsonl*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compress", [False, True])
 def test_sums_give_the_bill_of_the_lines_also_when_these_are_deleted(tmp_path: Path, compress: bool) -> None:
     write(tmp_path, records := traffic(20), compress=compress)

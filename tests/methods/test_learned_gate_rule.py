@@ -35,6 +35,7 @@ def gate(features: tuple[str, ...] = ("max_prob", "margin", "vote_share"), seed:
     return Gate(features, rng.normal(size=width), np.full(width, 0.5), layers, **changes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("features", [("max_prob",), ("entropy", "disagreement", "lowest", "log_odds", "top")])
 def test_a_gate_keeps_the_contract_of_rules(features: tuple[str, ...]) -> None:
     width = sum(5 if f == "top" else 1 for f in features)

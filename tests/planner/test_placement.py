@@ -183,6 +183,7 @@ def test_baseline_is_the_cheapest_sufficiently_accurate_model() -> None:
     assert plan.unproven is None
 
 
+@pytest.mark.slow
 def test_cheaper_uncertified_model_is_reported_beside_the_reference_baseline() -> None:
     lenient = make_plan(workload=factories.workload(max_accuracy_loss=0.3, rate_per_s=300.0))
     assert lenient.baseline is not None
@@ -294,6 +295,7 @@ def test_usage_cost_breaks_ties_in_allocation_cost() -> None:
     assert any(line.startswith(f"{higher_threshold.in_words}: $") for line in plan.rejected)
 
 
+@pytest.mark.slow
 def test_plan_minimizes_allocation_plus_misclassification_cost() -> None:
     """Compares with each cascade planned separately, plus its misclassification cost counted by hand."""
     table = factories.table(n=4000)

@@ -29,6 +29,7 @@ def router_usd(plan: Plan) -> float:
     return sum(line.usd for line in plan.allocation_lines if line.name.startswith("router: "))
 
 
+@pytest.mark.slow
 def test_router_count_and_cost_scale_with_the_load() -> None:
     """Each router has a dedicated node and one core, of which the load may take 60%."""
     for rate in (100.0, 10_000.0):
@@ -43,6 +44,7 @@ def test_router_count_and_cost_scale_with_the_load() -> None:
     assert f"{plan.router.replicas} routers, each {plan.router.utilisation:.0%} busy" in str(plan)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "first"),
     [({"router_s_per_query": 0.1, "rate_per_s": 5.0}, "the router is saturated"), ({"rate_per_s": 400.0}, "@")],
@@ -65,6 +67,7 @@ def test_plan_warns_if_the_load_saturates_the_proxy() -> None:
     assert "the proxy on one cpu-node handles about 12,000/s" in str(make_plan(rate_per_s=40_000.0))
 
 
+@pytest.mark.slow
 def test_baseline_gets_routers_for_its_lower_call_rate() -> None:
     """A single model makes fewer calls. Routers are billed on both sides of the comparison."""
     small, alone = (

@@ -44,6 +44,7 @@ def world(
     return found
 
 
+@pytest.mark.slow
 @settings(max_examples=8)
 @given(st.floats(0.2, 0.9), st.floats(0.05, 0.9))
 def test_efficiencies_are_recovered(compute: float, memory: float) -> None:
@@ -97,6 +98,7 @@ def test_the_band_holds_for_nine_of_ten() -> None:
     assert np.mean(within) == pytest.approx(0.9, abs=0.01)
 
 
+@pytest.mark.slow
 def test_time_rises_with_the_batch() -> None:
     found = fit(world(0.5, 0.3, overhead_s=0.001, batches=(1, 64), models=5))
     work = WorkPerItem(4e9, 1e7, 1e8)

@@ -65,6 +65,7 @@ def planned_devices(check):
     return {check.plan.offer(placement.node_type).accelerator for placement in check.plan.placements}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("example", re.findall(r"```yaml\n(.*?)```", GUIDE.read_text(), re.DOTALL))
 def test_the_examples_of_the_guide_are_planned_on_their_own_machines(example, tmp_path, monkeypatch):
     install_gpus(tmp_path, monkeypatch, [])
@@ -84,6 +85,7 @@ def test_a_machine_with_one_vcpu_is_a_whole_cluster(tmp_path, monkeypatch):
     assert check.plan.cost.usd_per_hour_allocation == pytest.approx(0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("chosen", "other"), [("T4", "L4"), ("L4", "T4")])
 def test_a_model_runs_on_the_chosen_gpu_type_and_pays_for_the_machine(chosen, other, tmp_path, monkeypatch):
     install_gpus(tmp_path, monkeypatch, [T4, L4])
@@ -175,6 +177,7 @@ def test_timings_for_other_gpus_are_accepted_and_noted(tmp_path):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machines", ["[aws/g4dn.xlarge]", "{here: 0.5}"])
 def test_a_cascade_that_no_machine_can_run_does_not_prevent_a_plan(machines, tmp_path, monkeypatch):
     install_gpus(tmp_path, monkeypatch, [T4])

@@ -72,6 +72,7 @@ def test_report_of_a_gateway_matches_the_command(gateway, capsys):
     assert gateway.report().model_dump(mode="json") == json.loads(command_output(capsys, "report", gateway, "--json"))
 
 
+@pytest.mark.slow
 def test_plan_and_check_of_self_hosted_models_match_the_command(self_hosted, capsys):
     forecast = json.loads(command_output(capsys, "plan", self_hosted, "--json"))
 
@@ -79,6 +80,7 @@ def test_plan_and_check_of_self_hosted_models_match_the_command(self_hosted, cap
     assert self_hosted.check().as_dict()["forecast"] == forecast
 
 
+@pytest.mark.slow
 def test_load_and_what_if_apply_to_self_hosted_models(self_hosted):
     assert self_hosted.plan(load="10/s").load_per_s == 10
     assert self_hosted.check(load=10).as_dict()["forecast"]["load_per_s"] == 10

@@ -129,6 +129,7 @@ def test_hourly_sums_give_the_same_hours_and_a_note_on_the_baseline(report, tmp_
     assert any("hourly means" in note for note in summed.notes)
 
 
+@pytest.mark.slow
 def test_the_routers_own_report_equals_that_of_the_ledger(report):
     live = report_so_far(running_until(START_S + 3 * 3600))
 

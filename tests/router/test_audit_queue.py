@@ -145,6 +145,7 @@ def test_audits_change_no_answer_or_latency_with_spare_replicas() -> None:
     assert with_audits.outcomes()["same"] > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap_s", [0.3, 0.03, 0.01], ids=["idle", "half busy", "overfull"])
 def test_audits_delay_only_escalated_queries_by_at_most_one_batch(gap_s: float) -> None:
     """One replica in the last tier: the worst case, where an audit may have just begun."""
@@ -266,6 +267,7 @@ def test_auditing_resumes_after_a_call_hangs() -> None:
     assert "dropped" not in router.outcomes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [0, 1, 2])
 def test_stricter_gates_match_offline_evaluation(step: int) -> None:
     cascade = Cascade(tiers=(Tier(members=("small", "other"), rule="mean", threshold=0.6), Tier(members=("large",))))

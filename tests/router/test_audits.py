@@ -243,6 +243,7 @@ def test_audit_figures_do_not_depend_on_record_order(rng: object) -> None:
     assert counted(shuffled) == counted(records)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("differs", "verdict"), [(0.0, "kept"), (0.071, "open"), (0.2, "drift")], ids=["well below", "at it", "far above"]
 )
@@ -262,6 +263,7 @@ def test_drift_does_not_refute_a_loss_claim() -> None:
     assert not found.is_broken
 
 
+@pytest.mark.slow
 def test_drift_keeps_the_time_of_its_first_detection() -> None:
     rng = np.random.default_rng(5)
     bad = stream(rng, 400, 0.8, 0.3)

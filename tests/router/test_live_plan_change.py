@@ -22,6 +22,7 @@ def with_threshold(threshold: float) -> Plan:
     return PLAN.model_copy(update={"cascade": cascade})
 
 
+@pytest.mark.slow
 def test_thresholds_change_live_and_placements_do_not() -> None:
     assert reasons_to_redeploy(with_threshold(0.9), PLAN) == []
     bigger = planned(rate_per_s=2000.0)
@@ -32,6 +33,7 @@ def test_thresholds_change_live_and_placements_do_not() -> None:
     assert "classes or inputs differ" in reasons_to_redeploy(PLAN.model_copy(update={"pool": fewer}), PLAN)
 
 
+@pytest.mark.slow
 def test_plan_change_is_written_to_the_deployed_file() -> None:
     deployed = serve_config(PLAN, ledger_dir=None)
     changed = live_config(with_threshold(0.9), deployed)

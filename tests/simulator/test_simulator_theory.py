@@ -157,6 +157,7 @@ def test_tandem_with_splitting() -> None:
     assert np.nanmean(second[QUERIES // 10 :]) == pytest.approx(1 / (1 / 1.5 - rate * share), rel=0.08)
 
 
+@pytest.mark.slow
 def test_little() -> None:
     """Mean number in the system is the rate times the mean time there, whatever the network."""
     arrivals = gamma(stream(6, "arrivals"), 5.0, 4000.0, 2.0)
@@ -172,6 +173,7 @@ def both(net: Network, queries: QueryLoad, jitter: np.ndarray) -> tuple[Outcome,
     return Engine(net, queries, jitter).run(), compiled_engine.run(net, queries, jitter)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("staged", [False, True])
 @pytest.mark.parametrize("seed", range(6))
 def test_both_engines_do_the_same(seed: int, staged: bool) -> None:
@@ -217,6 +219,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert not np.array_equal(again[0][:10], poisson(stream(9, "items"), 10.0, 100.0)[:10])
 
 
+@pytest.mark.slow
 def test_simpy_says_the_same() -> None:
     """The same cascade as SimPy processes: other code, other library, the same times."""
     net, queries = simulator_speed.network(500.0), simulator_speed.load(650.0, 3_000)  # busy enough for batches to wait

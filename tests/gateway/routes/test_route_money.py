@@ -50,6 +50,7 @@ def test_months_are_those_of_the_calendar() -> None:
     assert bill.months["1970-01"].unknown_calls == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("price", [DEAR, None], ids=["tokens known", "tokens unknown"])
 def test_the_estimate_holds_the_truth_nearly_always(price: TokenPrice | None) -> None:
     rng, held = np.random.default_rng(0), 0

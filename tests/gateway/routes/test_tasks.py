@@ -81,6 +81,7 @@ def test_short_replies_are_compared_for_any_prompt(prompt: str, reply: Callable[
     assert [proof.status for proof in state.proofs.values() if proof.seen > 1] == ["saving"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("system", ["", "You are a helpful assistant."])
 @pytest.mark.parametrize("answers", [None, ["positive", "negative"]])
 def test_label_task_does_not_delay_or_bill_a_chat_task(system: str, answers: Any) -> None:

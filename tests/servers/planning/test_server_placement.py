@@ -40,6 +40,7 @@ def by_trying(routes: ServedRoutes, model: str, within_s: float) -> float:
     return least
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate_per_s", [0.5, 23, 90])
 def test_the_plan_is_the_cheapest_of_all_and_keeps_its_promise(all_own: ServedRoutes, rate_per_s: float) -> None:
     routes = all_own.at_load(rate_per_s)
@@ -118,6 +119,7 @@ def test_tensor_parallelism_is_chosen_where_the_command_takes_it(tmp_path: Path)
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("promise", "machines"),
     [
