@@ -4,6 +4,7 @@ site_description: Cut your inference bill with cascades of ensembles
 docs_dir: docs
 site_dir: build/site
 exclude_docs: "*.py"
+extra_css: [extra.css]
 theme:
   name: material
   font: false                       # no third-party requests
@@ -41,13 +42,17 @@ plugins:
             show_bases: false
             members: false          # whatever the guide lists is public, so each class names its methods
             docstring_section_style: list
+            docstring_options: {returns_multiple_items: false, returns_named_value: false}
             extensions: [docs/docstring_examples.py]
             merge_init_into_class: true
             separate_signature: true
+            line_length: 88
             show_signature_annotations: true
 markdown_extensions:
   - toc: {permalink: true}
-  - pymdownx.highlight
+  - pymdownx.highlight:
+      extend_pygments_lang:         # the console lexer takes output such as "$7.09 saved" for a command
+        - {name: console, lang: text}
   - pymdownx.superfences
 validation: {links: {anchors: warn}}
 nav:

@@ -20,7 +20,7 @@ class Plan(PlanFields):
         cascade: The cascade to serve.
         workload: The load and requirements that the plan meets.
         stats: The cascade's results on the certification split.
-        scales: Each tier's probability calibration; empty in plans from release 0.2.0 and earlier.
+        scales: Each tier's probability calibration; empty in older plans.
         pool: The models.
         placements: The replicas and batch size of each model on each instance type.
         router: The routers' instance type and number, and their vCPUs if they share nodes with models.
@@ -39,14 +39,14 @@ class Plan(PlanFields):
             not be certified.
         cheapest_single: The model that would be the baseline if students, variants and faster engines counted. None if
             that is `baseline`.
-        saving_steps: The changes that lead from the baseline to this plan; empty in plans from release 0.4.0 and earlier.
+        saving_steps: The changes that lead from the baseline to this plan; empty in older plans.
         month: The monthly costs under the project's load, with and without autoscaling. None for a constant load on a
             fixed fleet. All other costs of the plan are those at the peak load.
         python_path: The folder of the pool file, which must be importable where the models run.
         rejected: The cheapest alternatives that were not chosen, with reasons.
         sensitivities: The binding constraints, and the cost if each were relaxed slightly.
         loads: The cost of the cascade and the baseline at other loads, in increasing order of load.
-        tried: The models and cascades considered, cheapest first; empty in plans from release 0.2.0 and earlier.
+        tried: The models and cascades considered, cheapest first; empty in older plans.
         profile_origins: By deployment, the origin of its timings (measured, interpolated, estimated or given), with
             source and date.
         simulated: The result of simulating the plan, if it was simulated.
