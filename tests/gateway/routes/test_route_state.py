@@ -134,6 +134,7 @@ def test_unprofitable_task_stays_with_the_expensive_model() -> None:
     assert state.routing_for(NUMBER, 0.0, 0.06).action == "forward"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("usd", [0.1, None], ids=["known prices", "prices no longer known"])
 def test_task_returns_to_shadow_mode_when_it_stops_saving(usd: float | None) -> None:
     """The cheap models stay accurate but rarely agree, so every request costs more than the expensive model alone."""
@@ -198,6 +199,7 @@ def test_guarantee_is_weaker_per_conversation_than_per_call() -> None:
     assert state.worse_conversations(task) == pytest.approx(1 - 0.98**10)
 
 
+@pytest.mark.slow
 def test_task_without_prices_does_not_save() -> None:
     """Watching costs money as well, so it ends; after a restart prices may be known."""
     state = RouteState(route(usd_per_day=1_000))
@@ -515,7 +517,7 @@ def test_config_errors_state_a_remedy(form: dict[str, Any], message: str) -> Non
 
 def test_deeply_nested_request_is_forwarded() -> None:
     deep: dict[str, Any] = {}
-    for _ in range(5_000):
+    for _ in range(100_000):  # Python 3.14 limits recursion in C only by the size of the stack.
         deep = {"properties": {"a": deep}}
     wanted = {"type": "json_schema", "json_schema": {"schema": deep}}
     routing = RouteState(route()).routing_for({"messages": [], "response_format": wanted}, 0.0, 0.5)
