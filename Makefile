@@ -3,6 +3,7 @@
 #   make serve   the same, but keep the service running until `make stop`
 #   make demo-text  build a cascade from DistilBERT, serve it and measure it; SENTENCES=folder replaces the data's download
 #   make test    the fast tests     make test-slow   the others     make test-all   both
+#   make test-smoke    the quickstart on a real Ray cluster; part of test-slow
 #   make test-newest   the Ray tests, with the newest allowed dependencies
 #   make newest test-newest UNCAPPED=1   the same, with Ray and uvicorn above their caps
 #   make test-gpu      the model runners on this machine's GPU, or on a stand-in if it has none
@@ -27,7 +28,7 @@ INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-u
 # Some container images disable bytecode caching, which makes every process recompile its imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo demo-text serve stop test test-slow test-all test-journeys test-faults test-focus test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-data bench-digits constraints prices release clean
+.PHONY: setup demo demo-text serve stop test test-slow test-all test-smoke test-journeys test-faults test-focus test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-data bench-digits constraints prices release clean
 
 setup: .venv/dev
 
@@ -63,8 +64,11 @@ stop: .venv/demo
 test: setup
 	$(BIN)/pytest -n 2 -m 'not slow'
 
-test-slow: setup test-timm
-	$(BIN)/pytest -n 2 -m slow
+test-slow: setup test-smoke test-timm
+	$(BIN)/pytest -n 2 -m 'slow and not smoke'
+
+test-smoke: setup
+	$(BIN)/pytest -m smoke tests/serving/test_readme.py
 
 test-all: setup test-timm test-kubernetes test-focus
 	$(BIN)/pytest -n 2

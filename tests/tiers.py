@@ -44,7 +44,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if "fleet_cluster" in fixtures:
             item.add_marker(pytest.mark.serving)
         markers = {marker.name for marker in item.iter_markers()}
-        if "starter" in fixtures or (markers.intersection(SLOW_NEEDS) and "smoke" not in markers):
+        if "starter" in fixtures or markers.intersection(SLOW_NEEDS):
             item.add_marker(pytest.mark.slow)
         if "xdist_group" not in markers:
             group = "cluster" if "serving" in markers else "starter" if "starter" in fixtures else str(item.path)
