@@ -42,8 +42,7 @@ def make_importable(base_dir: Path) -> None:
             Problem(str(base_dir), "is not a folder on this node", remedy="it must contain the pool file and its code")
         )
     folder = str(base_dir.resolve())
-    if not isinstance(sys.path_importer_cache.get(folder), OwnModules):
-        sys.path_importer_cache[folder] = OwnModules(folder)
+    _install_finder(base_dir)
     if sys.path[:1] == [folder]:
         return
     if folder in sys.path:
@@ -59,19 +58,53 @@ def make_importable(base_dir: Path) -> None:
     _importable[:] = [*earlier, folder]
 
 
+def unload_modules(base_dir: Path) -> None:
+    """Make the next import of a folder's modules read their files again."""
+    _install_finder(base_dir).unload()
+
+
+def _install_finder(base_dir: Path) -> OwnModules:
+    """Give the folder its finder unless it has one, and return it."""
+    folder = str(base_dir.resolve())
+    finder = sys.path_importer_cache.get(folder)
+    if not isinstance(finder, OwnModules):
+        finder = OwnModules(folder)
+        sys.path_importer_cache[folder] = finder
+    return finder
+
+
 def _is_in(file: str, folders: list[str]) -> bool:
     path = Path(file).resolve()
     return any(path.is_relative_to(folder) for folder in folders)
 
 
 def imported(member: Member, base_dir: Path) -> Callable[..., Any]:
-    """The factory or function that `member.model` names; `InvalidInput` where there is none."""
+    """Import the factory or function that `member.model` names.
+
+    The folder's modules are imported again after an edit. Otherwise a long-running process, such as a notebook, would
+    cache the old code's answers under the new code's fingerprint.
+
+    Raises:
+        InvalidInput: It cannot be imported.
+    """
     if ":" not in member.model:
         found = f"'{member.model}'" if member.model else "nothing"
         rule = f"runner '{member.runner}' needs `model`, an import path like package.module:name"
         raise InvalidInput(Problem(f"model '{member.name}'", rule, found))
+
     make_importable(base_dir)
-    return import_path(member.model, f"model of model '{member.name}'")
+    finder = _install_finder(base_dir)
+    if finder.has_changed():
+        finder.unload()
+
+    try:
+        return import_path(member.model, f"model of model '{member.name}'")
+    finally:  # a failed import leaves the modules that it has imported so far
+        finder.track(_with_imports(finder.imported_files(), base_dir.resolve()))
+
+        # A function usually reads its weights when its module is imported.
+        if member.runner == "callable" and member.weights and not is_uri(member.weights):
+            finder.track(weight_files(member, base_dir))
 
 
 def imported_module(name: str, member: Member, base_dir: Path) -> ModuleType:

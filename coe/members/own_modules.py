@@ -1,4 +1,4 @@
-"""Python files beside a `coe.yaml`: who may import them.
+"""Python files beside a `coe.yaml`: who may import them, and when they are imported again.
 
 Such a folder is on the import path, and may hold a `pandas.py`. scikit-learn looks for pandas, and must not run that file.
 """
@@ -6,8 +6,11 @@ Such a folder is on the import path, and may hold a `pandas.py`. scikit-learn lo
 from __future__ import annotations
 
 import dis
+import importlib
 import sys
 import sysconfig
+from collections.abc import Iterable
+from contextlib import suppress
 from importlib.machinery import (
     BYTECODE_SUFFIXES,
     EXTENSION_SUFFIXES,
@@ -44,6 +47,10 @@ class OwnModules(FileFinder):
 
     def __init__(self, folder: str) -> None:
         super().__init__(folder, *LOADERS)
+        self._names: set[str] = set()
+        """The top-level modules that this finder has provided."""
+        self._versions: dict[Path, tuple[int, int] | None] = {}
+        """The files that the imported modules depend on, with their versions at the time of the import."""
 
     def find_spec(self, fullname: str, target: ModuleType | None = None) -> ModuleSpec | None:
         """The module's file, where whoever imports it may have it."""
@@ -53,13 +60,67 @@ class OwnModules(FileFinder):
         importer, is_search = _importer()
         file = importer.f_code.co_filename
         if file in NAMING:
+            self._names.add(fullname)
             return found
         if file.startswith(f"{COE}/"):
             return None
         if _is_installed(file) and (is_search or importer.f_code.co_code[importer.f_lasti] == IMPORT):
             return None
         installed = PathFinder.find_spec(fullname, [path for path in sys.path if PACKAGES & {*Path(path).parts}])
-        return found if installed is None or installed.origin is None else None
+        if installed is not None and installed.origin is not None:
+            return None
+
+        self._names.add(fullname)
+        return found
+
+    def imported_files(self) -> list[Path]:
+        """Return the files of the modules that were imported through this finder."""
+        files = (getattr(module, "__file__", None) for module in self._imported_modules().values())
+        return [Path(file) for file in files if file]
+
+    def track(self, paths: Iterable[Path]) -> None:
+        """Record the current versions of files that the imported modules depend on."""
+        for path in paths:
+            self._versions.setdefault(path, _version(path))
+
+    def has_changed(self) -> bool:
+        """Return whether a tracked file has been edited, replaced or deleted."""
+        return any(_version(path) != version for path, version in list(self._versions.items()))
+
+    def unload(self) -> None:
+        """Make the next import of the folder's modules read their files again."""
+        for name, module in self._imported_modules().items():
+            sys.modules.pop(name, None)
+
+            # Python reuses bytecode if the source has the same size and was modified in the same second.
+            bytecode = getattr(module, "__cached__", None)
+            if bytecode and bytecode != module.__file__:
+                with suppress(OSError):
+                    Path(bytecode).unlink()
+
+        self._versions.clear()
+        importlib.invalidate_caches()
+
+    def _imported_modules(self) -> dict[str, ModuleType]:
+        modules = {}
+        for name, module in list(sys.modules.items()):
+            if name.partition(".")[0] not in self._names:
+                continue
+
+            # A namespace package has no file, and an installed package of the same name takes precedence over it.
+            file = getattr(module, "__file__", None)
+            location = Path(file) if file else Path(self.path, *name.split("."))
+            if location.is_relative_to(self.path) and not _is_installed(str(location)):
+                modules[name] = module
+        return modules
+
+
+def _version(path: Path) -> tuple[int, int] | None:
+    try:
+        status = path.stat()
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_size
 
 
 def _importer() -> tuple[FrameType, bool]:

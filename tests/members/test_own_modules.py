@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import pickle
 import sys
 from collections.abc import Iterator
@@ -13,7 +14,7 @@ import numpy as np
 import pytest
 
 from coe.members.base import make_runner
-from coe.members.code import make_importable
+from coe.members.code import make_importable, unload_modules
 from coe.types import Member, Pool
 
 
@@ -38,9 +39,9 @@ def folder(tmp_path: Path) -> Path:
     return made
 
 
-def answer(folder: Path, model: str = "own_models:answer") -> float:
+def answer(folder: Path, model: str = "own_models:answer", weights: str | None = None) -> float:
     """The first class' probability, from a function in the folder."""
-    member = Member(name="m", runner="callable", model=model)
+    member = Member(name="m", runner="callable", model=model, weights=weights)
     runner = make_runner(member, Pool(classes=("a", "b"), input_shape=(1,), members=(member,)), folder)
     runner.load()
     return float(runner.predict(np.zeros((1, 1)))[0, 0])
@@ -107,3 +108,30 @@ def test_saved_objects_find_their_classes_in_the_folder(folder: Path) -> None:
     (folder / "own_models.py").write_text(load + ANSWER.format("share"))
     assert answer(folder) == 0.25
     assert pickle.loads(b"cown_steps\nShare\n.").value == 0.25
+
+
+@pytest.mark.parametrize("edited", ["own_models.py", "shared_code/constants.py", "weights.txt"])
+def test_a_function_is_imported_again_after_an_edit(folder, edited):
+    (folder / "shared_code").mkdir()
+    (folder / "shared_code/constants.py").write_text("SHARE = 0.1\n")
+    (folder / "weights.txt").write_text("0.1")
+    (folder / "own_models.py").write_text(
+        "from shared_code import constants\n"
+        f"SHARE = 0.1 + constants.SHARE + float(open({str(folder / 'weights.txt')!r}).read())\n"
+        + ANSWER.format("SHARE")
+    )
+    assert answer(folder, weights="weights.txt") == pytest.approx(0.3)
+
+    module = sys.modules["own_models"]
+    answer(folder, weights="weights.txt")
+    assert sys.modules["own_models"] is module
+
+    # Python's own check of its bytecode misses an edit that keeps the size and the second.
+    path = folder / edited
+    modified_ns = path.stat().st_mtime_ns
+    path.write_text(path.read_text().replace("0.1", "0.5", 1))
+    os.utime(path, ns=(modified_ns, modified_ns // 10**9 * 10**9 + (modified_ns + 10**6) % 10**9))
+
+    assert answer(folder, weights="weights.txt") == pytest.approx(0.7)
+    unload_modules(folder)
+    assert not {"own_models", "shared_code", "shared_code.constants"} & sys.modules.keys()

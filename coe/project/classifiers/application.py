@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from coe.deploy import service
 from coe.deploy.blueprint import Blueprint
 from coe.errors import InvalidInput, Problem
+from coe.members.code import unload_modules
 from coe.project.classifiers.scaling_notes import ceiling_notes
 from coe.project.classifiers.serve_config import file_references, project_serve_config
 from coe.project.classifiers.target_nodes import choose_target
@@ -29,6 +30,8 @@ def build_application(project: ClassifierProject, *, is_local: bool, needs_nodes
         needs_nodes: Raise `Unavailable` if the cluster lacks nodes that the plan needs.
         notify: Receives progress messages.
     """
+    unload_modules(project.folder)  # after `serve run --reload`, this process may have the previous version
+
     _check_builder_support(project)
     settings = project.file.service
     target = choose_target(project, is_local=is_local, needs_nodes=needs_nodes, notify=notify)
