@@ -110,7 +110,7 @@ def planned(args: PlannedArgs) -> Application:
             return config_updates.prepare_update(_build_on_head(_build_plan, args), entry, _notify)
 
         if (command := current_command("planned")) is not None:
-            _run_plan(command, args)
+            _run_plan(command)
         return _build_plan(args).application()
 
 
@@ -179,25 +179,30 @@ def _run_project(command: RunCommand, args: ProjectArgs) -> NoReturn:
     _run_in_foreground(command, deploy)
 
 
-def _run_plan(command: RunCommand, args: PlannedArgs) -> NoReturn:
+def _run_plan(command: RunCommand) -> NoReturn:
     """Carry out `serve run coe.serve:planned`."""
-    config = _read_written_config(args.folder or ".")
-    entry = config["applications"][0]
-    if "runtime_env" in entry:
-        rule = "has a runtime_env, which Ray Serve accepts only from the file"
-        raise InvalidInput(Problem("serve.yaml", rule, remedy="run: serve run --non-blocking serve.yaml"))
-
-    def is_ours(served: applications.Served) -> bool:
-        return served.plan is not None and served.plan["name"] == args.plan.name
 
     def deploy(foreground: ForegroundApplication) -> None:
+        # With `--reload`, the folder may have been written again since Ray parsed the arguments.
+        args = PlannedArgs.model_validate(dict(argument.split("=", 1) for argument in command.arguments))
+        folder = args.folder or "."
+        config = _read_written_config(folder)
+        entry = config["applications"][0]
+        if "runtime_env" in entry:
+            rule = "has a runtime_env, which Ray Serve accepts only from the file"
+            raise InvalidInput(Problem("serve.yaml", rule, remedy="run: serve run --non-blocking serve.yaml"))
+
+        def is_ours(served: applications.Served) -> bool:
+            return served.plan is not None and served.plan["name"] == args.plan.name
+
+        if not ray.is_initialized():
+            _connect_or_start_ray()
+
         blueprint = replace(_build_plan(args), config=config, name=entry["name"], route_prefix=entry["route_prefix"])
         mount = choose_mount(command, blueprint, applications.applications(), is_ours, replace=args.replace)
         url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args))
         _notify_ready(mount.name, url)
 
-    if not ray.is_initialized():
-        _connect_or_start_ray()
     _run_in_foreground(command, deploy)
 
 
@@ -205,9 +210,7 @@ def _run_in_foreground(command: RunCommand, deploy: Callable[[ForegroundApplicat
     """Deploy an application and end the command. Ctrl-C or an error deletes that application only."""
     foreground = ForegroundApplication(command, _notify)
     try:
-        deploy(foreground)
-        if command.is_blocking:
-            foreground.block(lambda: deploy(foreground))
+        foreground.run(lambda: deploy(foreground))
     except KeyboardInterrupt:
         foreground.delete()
     except Exception:

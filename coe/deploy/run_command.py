@@ -29,6 +29,8 @@ Log = Callable[[str], None]
 RAY_DEFAULT_NAME = "default"
 """The application name of a project without a `name`, as for any `serve run`, unless another application has it."""
 
+WATCH_TIMEOUT_MS = 200
+
 
 @dataclass(frozen=True)
 class RunCommand:
@@ -219,18 +221,28 @@ class ForegroundApplication:
         self._plan = plan
         return url
 
-    def block(self, redeploy: Callable[[], None]) -> None:
-        """Wait for Ctrl-C. With `--reload`, call `redeploy` after every change in the folder."""
+    def run(self, deploy: Callable[[], None]) -> None:
+        """Call `deploy`, and wait for Ctrl-C if the command blocks. With `--reload`, call it again after every edit."""
         if self._command.reload_folder is None:
-            while True:
+            deploy()
+            while self._command.is_blocking:
                 time.sleep(10)
+            return
 
         import watchfiles
 
         ignored = watchfiles.DefaultFilter(ignore_dirs=[*watchfiles.DefaultFilter.ignore_dirs, ".coe"])
-        for _ in watchfiles.watch(self._command.reload_folder, watch_filter=ignored):
+        watcher = watchfiles.watch(
+            self._command.reload_folder, watch_filter=ignored, rust_timeout=WATCH_TIMEOUT_MS, yield_on_timeout=True
+        )
+
+        # The watcher starts when it is first read. It must not miss the edits during the first deployment.
+        next(watcher)
+        deploy()
+
+        for _ in filter(None, watcher):
             try:
-                redeploy()
+                deploy()
             except Exception as error:  # the folder may be in the middle of an edit
                 self._log(f"Error: {error}")
 

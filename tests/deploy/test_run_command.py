@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import pytest
+import watchfiles
 
 from coe.deploy.applications import Served
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.http_proxy import HttpProxy
-from coe.deploy.run_command import RunCommand, choose_mount
+from coe.deploy.run_command import ForegroundApplication, RunCommand, choose_mount
 from coe.errors import InvalidInput, Unavailable
 from coe.serving.app import CascadeArgs
 from coe.types import Access
 from tests.fleet_case import aws_plan
 
 OURS = {"name": "shop"}
+MAX_POLLS = 500
+"""Ends a watcher that has missed a change."""
 
 
 def mount(running, *, flags=None, replace=False, **project):
@@ -66,3 +71,19 @@ def test_a_proxy_that_other_machines_reach_requires_tokens(host):
 
     HttpProxy(host, 8000).check_access(Access(tokens="tokens.yaml"))
     HttpProxy(host, 8000, location="Disabled").check_access(Access())
+
+
+def test_reload_deploys_an_edit_during_the_first_deployment_and_survives_an_error(tmp_path, monkeypatch):
+    watch = watchfiles.watch
+    monkeypatch.setattr(watchfiles, "watch", lambda *paths, **options: islice(watch(*paths, **options), MAX_POLLS))
+    outcomes = [None, ValueError("unfinished edit"), KeyboardInterrupt()]
+    log = []
+
+    def deploy():
+        (tmp_path / "coe.yaml").write_text(f"name: shop-{len(outcomes)}")
+        if error := outcomes.pop(0):
+            raise error
+
+    with pytest.raises(KeyboardInterrupt):
+        ForegroundApplication(RunCommand("coe.serve:app", reload_folder=str(tmp_path)), log.append).run(deploy)
+    assert log == ["Error: unfinished edit"]
