@@ -1,4 +1,4 @@
-"""A sample of journeys on the shared cluster: served answers equal offline and scored ones, and all are billed."""
+"""Journeys on Ray: served answers equal offline and scored ones, all are billed, and the documented commands work."""
 
 from __future__ import annotations
 
@@ -6,21 +6,35 @@ import csv
 import io
 import json
 import os
+import re
 import shutil
+import signal
+import subprocess
+from collections import Counter
+from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import httpx
+import psutil
 import pytest
+import yaml
+from prometheus_client.parser import text_string_to_metric_families
 
 import coe
+from coe.deploy.applications import applications
+from coe.deploy.local_cluster import free_port
 from coe.errors import InvalidInput
 from coe.project.running import running
-from tests.gateway.gateway_case import wait_until
 from tests.journeys import steps
 from tests.journeys.commands import run
 from tests.journeys.matrix import Journey
 from tests.journeys.projects import generated_project, model_store
-from tests.stock_cluster import HTTP_OPTIONS, TIMEOUT_S
+from tests.servers.server_case import PYTHON, SCRIPT, is_gone
+from tests.serving.test_several_routers import config_with_two_routers
+from tests.serving.test_shared_serve import edit
+from tests.serving.test_shared_serve import wait_until as poll_until
+from tests.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster
 
 pytestmark = pytest.mark.serving
 
@@ -33,14 +47,13 @@ JOURNEYS = (
     "function-images-folders-no_students-outlined-accuracy-rows-binary-planned-servers-peak-fixed",
     "hosted-text-jsonl-students_alone-written-differs-rows-names-planned-servers-trace-autoscaled",
 )
+EDITED_JOURNEY = "function-numbers-csv-no_students-written-accuracy-rows-names-planned-servers-constant-fixed"
 QUERIES_PER_TIER = 15
 
 
 @pytest.mark.parametrize("name", JOURNEYS)
 def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, ports, tmp_path):
-    with generated_project(Journey.parse(name), model_store(tmp_path), tmp_path) as project:
-        service_name = f"journey-{project.journey.model}-{ports.http}"
-        fit_to_cluster(project, service_name, ports.http)
+    with project_on_cluster(name, ports, tmp_path) as project:
         steps.score_with_certified_cascade(project)
         expected = steps.offline_answers(project).groupby("tier").head(QUERIES_PER_TIER)
         assert set(expected["tier"]) == {1, 2}
@@ -48,15 +61,173 @@ def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, ports
         try:
             run(project.folder, "up", "--yes", "--address", ports.address)
             url = running(coe.open(project.folder)).url
-            answers = [predict(url, request_input(project.rows, position)) for position in expected.index]
-            wait_until(lambda: count_billed_answers(project) >= len(answers), TIMEOUT_S)
+            assert_answers(url, project, expected)
+            poll_until(lambda: count_billed_answers(project) >= len(expected))
         finally:
             run(project.folder, "down")
+
+        check_service_report(project, len(expected))
+
+
+def test_serve_run_reload_certifies_and_serves_edited_code(ports, tmp_path):
+    with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
+        before = steps.offline_answers(project)
+
+        with serve_run(["coe.serve:app", "--reload"], project.folder, ports, tmp_path / "log") as wait_until_ready:
+            url = wait_until_ready(1)
+            assert_answers(url, project, before.head(QUERIES_PER_TIER))
+
+            # The small model becomes less confident, so the cascade escalates more rows.
+            edit(project.folder / "small.py", "return MODEL", "return 0.1 + 0.7 * MODEL")
+            wait_until_ready(2)
+            certified = coe.read(project.folder / ".coe/predictions.npz")
+            assert certified.probs[:, certified.members.index("small")].max() <= 0.801
+
+            assert_answers(url, project, changed_answers(project, before))
+
+
+def test_serve_run_serves_a_written_plan_and_reloads_it(ports, tmp_path):
+    folder = tmp_path / "deployment" / "cluster"
+    arguments = ["coe.serve:planned", "folder=cluster", "--reload"]
+
+    with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
+        before = steps.offline_answers(project)
+        run(project.folder, "plan", "--write", folder)
+
+        with serve_run(arguments, folder.parent, ports, tmp_path / "log") as wait_until_ready:
+            url = wait_until_ready(1)
+            assert_answers(url, project, before.groupby("tier").head(QUERIES_PER_TIER))
+
+            edit(project.folder / "coe.yaml", "confidence >= 0.8", "confidence >= 0.95")
+            run(project.folder, "plan", "--write", tmp_path / "rewritten")
+            (tmp_path / "rewritten" / "serve.yaml").replace(folder / "serve.yaml")  # one change, so one deployment
+            wait_until_ready(2)
+            assert_answers(url, project, changed_answers(project, before))
+
+
+def test_a_scrape_counts_the_queries_of_all_routers(ports, deployed):
+    url = f"http://127.0.0.1:{ports.http}"
+    statuses = []
+
+    def queries_by_router():
+        queries = Counter()
+        for family in text_string_to_metric_families(httpx.get(f"{url}/metrics", **HTTP_OPTIONS).text):
+            for sample in family.samples:
+                if sample.name == "coe_requests_total" and sample.labels["status"] != "failed":
+                    queries[sample.labels["router"]] += sample.value
+        return +queries
+
+    def have_both_answered():
+        for _ in range(10):
+            response = httpx.post(f"{url}/predict", json={"items": [{"input": [0.5, 0.5]}]}, **HTTP_OPTIONS)
+            statuses.append(response.status_code)
+        return len(queries_by_router()) == 2
+
+    with deployed(config_with_two_routers()):
+        poll_until(have_both_answered)
+        poll_until(lambda: queries_by_router().total() == statuses.count(200))
+
+
+def test_self_hosted_servers_run_locally_and_doctor_reports_their_restart(tmp_path):
+    command = f"{PYTHON} {SCRIPT.name} --port {{port}} --model"
+    port = free_port()
+    settings = {
+        "models": {name: {"serve": f"{command} {name}", "gpus": 1, "parameters": "4B"} for name in ("small", "large")},
+        "machines": ["aws/g6.xlarge"],
+        "routes": {"chat": {"ask": ["small"], "else": "large", "worse": "at most 2%"}},
+        "promise": {"load": "0.2/s", "p99": "60 s"},
+        "service": {"port": port},
+    }
+    (tmp_path / "coe.yaml").write_text(yaml.safe_dump(settings))
+    shutil.copy(SCRIPT, tmp_path)
+    shell = StockCluster({name: value for name, value in os.environ.items() if not name.startswith("RAY_")})
+
+    def ask_large():
+        """Return the process of the server that answers."""
+        request = {"model": "chat", "messages": [{"role": "user", "content": "Hello"}]}
+        response = httpx.post(f"http://127.0.0.1:{port}/v1/chat/completions", json=request, **HTTP_OPTIONS)
+        reply = response.raise_for_status().json()
+        assert reply["choices"][0]["message"]["content"] == "large"
+        return psutil.Process(int(reply["id"]))
+
+    try:
+        shell.output("coe", "up", "--local", "--yes", cwd=tmp_path)
+        ask_large().kill()
+        replacement = ask_large()
+        diagnosis = shell.output("coe", "doctor", cwd=tmp_path)
+    finally:
+        shell.output("coe", "down", cwd=tmp_path)
+
+    [large, small] = [line for line in diagnosis.splitlines() if line.startswith("server ")]
+    assert f"(pid {replacement.pid}); restarts: 1, last failure" in large, diagnosis
+    assert "small" in small
+    assert "restarts" not in small
+    assert is_gone(replacement)
+
+    servers = coe.open(tmp_path).report().servers
+    assert sum(server.usd for server in servers) > 0
+
+
+@contextmanager
+def project_on_cluster(name, ports, root):
+    """Generate a journey's project for the shared cluster, and afterward delete the ledger that its router wrote."""
+    with generated_project(Journey.parse(name), model_store(root), root) as project:
+        service_name = f"journey-{free_port()}"
+        fit_to_cluster(project, service_name, ports.http)
+        try:
+            yield project
+        finally:
             shutil.rmtree(Path.home() / ".coe" / service_name, ignore_errors=True)
 
-        assert [answer["answer"] for answer in answers] == list(expected["answer"])
-        assert [answer["tier"] for answer in answers] == list(expected["tier"])
-        check_service_report(project, len(answers))
+
+@contextmanager
+def serve_run(arguments, folder, ports, log):
+    """Run `serve run` until Ctrl-C. Yield a function that waits for its n-th deployment, and returns the URL."""
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            [BIN / "serve", "run", *arguments, "--address", ports.address],
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # background jobs ignore it
+        )
+
+    def ready_urls():
+        text = log.read_text()
+        assert process.poll() is None, text
+        assert not re.search("^Error: ", text, re.MULTILINE), text
+        return re.findall(r"is ready at (\S+)/", text)
+
+    def wait_until_ready(deployments):
+        poll_until(lambda: len(ready_urls()) >= deployments)
+        return ready_urls()[-1]
+
+    try:
+        yield wait_until_ready
+    finally:
+        process.send_signal(signal.SIGINT)
+        try:
+            process.wait(TIMEOUT_S)
+        finally:
+            process.kill()
+
+    assert process.returncode == 0, log.read_text()
+    assert not applications()
+
+
+def changed_answers(project, before):
+    """Return the offline answers of an edited project, for some rows whose tier the edit has changed."""
+    after = steps.offline_answers(replace(project))  # a copy has no cached plan
+    changed = after[after["tier"] != before["tier"]]
+    assert len(changed) > 0
+    return changed.head(QUERIES_PER_TIER)
+
+
+def assert_answers(url, project, expected):
+    answers = [predict(url, request_input(project.rows, position)) for position in expected.index]
+    assert [answer["answer"] for answer in answers] == list(expected["answer"])
+    assert [answer["tier"] for answer in answers] == list(expected["tier"])
 
 
 def fit_to_cluster(project, service_name, port):
@@ -73,6 +244,8 @@ def fit_to_cluster(project, service_name, port):
 def request_input(rows, position):
     if rows.inputs == "images":
         return rows.x[position].tolist()
+    if rows.inputs == "numbers":
+        return rows.x.iloc[position].tolist()
     if rows.inputs == "text":
         return rows.x["text"][position]
     return json.loads(rows.x.iloc[position].to_json())

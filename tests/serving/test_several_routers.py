@@ -161,8 +161,7 @@ def test_audits_that_prove_nothing_alone_show_drift_together(tmp_path: Path, tig
     with_routers(story, tmp_path, AUDITS.model_copy(update={"tighten": tighten}))
 
 
-@pytest.mark.serving
-def test_a_busy_router_gets_a_second_one_on_a_cluster(ports: ServePorts, deployed: Deployed) -> None:
+def config_with_two_routers() -> dict:
     """One model; routers of one CPU, of which two fit on the node, and that are planned to be all but idle."""
     plan = plan_of(2)
     router, t4, _ = (node.offer for node in fleet().nodes)
@@ -178,8 +177,13 @@ def test_a_busy_router_gets_a_second_one_on_a_cluster(ports: ServePorts, deploye
     )
     scaling = Scaling(max_replicas=1, max_routers=2, look_back_s=3.0, upscale_delay_s=0.0)
     config = serve_config(plan, ledger_dir=None, scaling=scaling)
+    return {"applications": config["applications"]}
+
+
+@pytest.mark.serving
+def test_a_busy_router_gets_a_second_one_on_a_cluster(ports: ServePorts, deployed: Deployed) -> None:
     with (
-        deployed({"applications": config["applications"]}),
+        deployed(config_with_two_routers()),
         httpx.Client(base_url=f"http://127.0.0.1:{ports.http}", timeout=30) as client,
     ):
         answered, views, end_s = 0, dict[str, tuple[int, int]](), time.monotonic() + 150
