@@ -50,6 +50,8 @@ COPY_BYTES_PER_S = 4e9
 ON_GPU = ("torch", "onnx", "transformers")
 """Runners that use a GPU where there is one."""
 CPU_ONLY = ("sklearn", "lightgbm", "xgboost", "catboost", "endpoint", "openai")
+ONNX_ML_NODE = b"\x3a\x0aai.onnx.ml"
+"""The serialized `domain` field of a classical ML operator. tf2onnx imports that domain even for graphs without one."""
 LIBRARIES = {
     "sklearn": ("scikit-learn",),
     "lightgbm": ("lightgbm",),
@@ -272,7 +274,7 @@ def is_cpu_only(member: Member, folder: Path) -> bool:
     if str(member.weights).startswith(f"{STUDENTS}/"):  # int8 graphs gain nothing on a GPU
         return True
     if member.runner == "onnx" and member.weights:  # trees and other classical models stay on the CPU
-        return b"ai.onnx.ml" in resolved(member.weights, folder).read_bytes()
+        return ONNX_ML_NODE in resolved(member.weights, folder).read_bytes()
     return member.runner in CPU_ONLY
 
 

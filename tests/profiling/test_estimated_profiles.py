@@ -9,7 +9,7 @@ import pytest
 from coe.cost.estimate import CoreTimes, estimated, simulated_speed, speed_of
 from coe.cost.machines import laptop, offers
 from coe.cost.model import usd_per_item
-from coe.profiling.estimate import profiles_on
+from coe.profiling.estimate import is_cpu_only, profiles_on
 from coe.types import Member, Pool, Prices
 
 MACHINES = offers(["aws/c7i.xlarge", "aws/g4dn.xlarge", "aws/g6.xlarge", "gcp/a2-highgpu-1g"])
@@ -91,3 +91,13 @@ def test_a_cpu_only_model_has_no_profile_on_a_gpu(prices: Prices) -> None:
 
 def test_a_network_stays_on_the_simulated_gpus_which_are_slower_than_the_cpus_beside_them() -> None:
     assert {p.accelerator for p in profiles_on([times(0.1)], laptop().prices).profiles} == {"T4", "L4", "A100"}
+
+
+@pytest.mark.parametrize(("operator", "domain", "expected"), [("Relu", "", False), ("Scaler", "ai.onnx.ml", True)])
+def test_an_onnx_graph_is_cpu_only_if_it_uses_a_classical_operator(tmp_path, operator, domain, expected):
+    helper = pytest.importorskip("onnx.helper", reason="needs pip install onnx")
+    graph = helper.make_graph([helper.make_node(operator, ["x"], ["y"], domain=domain)], "network", [], [])
+    opsets = [helper.make_opsetid("", 17), helper.make_opsetid("ai.onnx.ml", 2)]  # as in every export of tf2onnx
+    (tmp_path / "m.onnx").write_bytes(helper.make_model(graph, opset_imports=opsets).SerializeToString())
+
+    assert is_cpu_only(Member(name="m", runner="onnx", weights="m.onnx"), tmp_path) == expected
