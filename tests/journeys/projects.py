@@ -238,7 +238,9 @@ def _placement(journey: Journey) -> dict[str, Any]:
     if journey.model == "hosted":
         cheap = f"student-{RECIPES[journey.inputs][0]}" if journey.students == "students_alone" else "small"
         return {cheap: {"machine": "CPU", "replicas": 2}}
-    if _runs_on_gpu(journey):
+
+    # The other ONNX graphs come from scikit-learn. They run only on CPUs, and their GPU timings must be ignored.
+    if _runs_on_gpu(journey) and (journey.model != "onnx" or journey.inputs == "images"):
         return {"large": "T4"}
     return {"large": {"machine": "CPU", "replicas": 12, "batch_size": 4}}
 
