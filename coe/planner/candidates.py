@@ -18,7 +18,7 @@ from coe.planner.columns import Hosted
 from coe.planner.conflicts import explain_unplaceable_members, format_rounded_up
 from coe.planner.dominance import without_dominated_offers
 from coe.planner.hosted import hosted_member, hosted_model_names
-from coe.planner.pins import Pins
+from coe.planner.pins import Pins, pinned_elsewhere
 from coe.planner.problem import PlacementProblem, Solution, build_problem, clusters, has_profile
 from coe.planner.regions import LATENCY_TOLERANCE_S
 from coe.planner.routers import router_cores
@@ -216,6 +216,9 @@ def _usable_clusters(
         for offers in all_clusters
         if all(member in hosted or has_profile(member, inputs.profiles, offers) for member in cascade.members)
     ]
+
+    # The first cluster explains why a cascade is infeasible, so it should be one that the pins allow.
+    usable.sort(key=lambda offers: bool(pinned_elsewhere(cascade.members, offers, inputs.pins)))
     return usable or all_clusters[:1]
 
 

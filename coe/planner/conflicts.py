@@ -55,7 +55,9 @@ def explain_unplaceable_members(problems: Sequence[PlacementProblem]) -> str:
     unplaceable = dict.fromkeys(member for problem in problems for member in problem.homeless)
     all_cpu_only = {member for problem in problems for member in problem.on_cpus}
     cpu_only = [member for member in unplaceable if member in all_cpu_only]
-    too_large = [member for member in unplaceable if member not in all_cpu_only]
+    all_elsewhere = {member for problem in problems for member in problem.pinned_elsewhere} - all_cpu_only
+    elsewhere = [member for member in unplaceable if member in all_elsewhere]
+    too_large = [member for member in unplaceable if member not in all_cpu_only | all_elsewhere]
 
     reasons = []
     if cpu_only:
@@ -63,6 +65,11 @@ def explain_unplaceable_members(problems: Sequence[PlacementProblem]) -> str:
         reasons.append(
             f"{_join_names(cpu_only)} {verb} on CPUs only, but every instance type for models has a GPU; "
             f"add one without a GPU{_suggest_cpu_offer(problems)}"
+        )
+    if elsewhere:
+        reasons.append(
+            f"`placement` puts {_join_names(elsewhere)} in a cloud or region where other models cannot run, and a "
+            "cluster cannot span several; add an instance type for them there, or change `placement`"
         )
     if too_large:
         verb = "needs" if len(too_large) == 1 else "need"

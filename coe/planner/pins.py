@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from coe.planner.columns import Column
+from coe.types import Offer
 
 
 @dataclass(frozen=True)
@@ -45,6 +46,14 @@ def allowed_columns(columns: Iterable[Column], pins: Pins) -> tuple[Column, ...]
     """Return the columns that a pin allows, and all columns of members without pins."""
     pinned_members = {pin.member for pin in pins}
     return tuple(c for c in columns if c.member not in pinned_members or any(pin.allows(c) for pin in pins))
+
+
+def pinned_elsewhere(members: Iterable[str], offers: Iterable[Offer], pins: Pins) -> tuple[str, ...]:
+    """Return the members whose pins allow none of a cluster's offers."""
+    node_types = {offer.node_type for offer in offers if not offer.for_routers}
+    pinned = {pin.member for pin in pins}
+    pinned_here = {pin.member for pin in pins if pin.node_types & node_types}
+    return tuple(member for member in members if member in pinned - pinned_here)
 
 
 def without_replica_counts(pins: Pins) -> Pins:

@@ -10,7 +10,7 @@ from functools import cached_property
 from coe.cost.model import without_profile
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import HOSTED, Column, Hosted, classes_of, hosted_columns, link_items_per_s, node_columns
-from coe.planner.pins import Pins, allowed_columns
+from coe.planner.pins import Pins, allowed_columns, pinned_elsewhere
 from coe.planner.routers import can_run_router, router_cores, router_offers, router_vcpus
 from coe.types import SURVIVING_UTILISATION, Cascade, CascadeStats, Offer, Prices, Profiles, Workload
 
@@ -42,6 +42,7 @@ class PlacementProblem:
         gap: The relative optimality gap that is acceptable. Closing the last percent is most of the work in a large
             problem.
         counted: The pins that fix a number of replicas. Other pins only remove columns.
+        pinned_elsewhere: The members that are pinned to the instance types of another cluster.
     """
 
     columns: tuple[Column, ...]
@@ -65,6 +66,7 @@ class PlacementProblem:
     has_one_share: bool = False
     gap: float = 0.0
     counted: Pins = ()
+    pinned_elsewhere: tuple[str, ...] = ()
 
     @property
     def tiers(self) -> int:
@@ -247,6 +249,7 @@ def build_problem(
         survive_node_loss=workload.survive_node_loss,
         link_items_per_s=link_items_per_s(workload.sites, workload.target_utilisation),
         on_cpus=tuple(member for member in self_hosted if not has_profile(member, profiles, model_offers)),
+        pinned_elsewhere=pinned_elsewhere(self_hosted, offers, pins),
     )
 
 

@@ -14,6 +14,7 @@ from coe.errors import Infeasible
 from coe.planner import branch_and_bound
 from coe.planner.check import price
 from coe.planner.conflicts import explain_infeasibility
+from coe.planner.pins import Pin
 from coe.planner.problem import PlacementProblem, build_problem
 from coe.types import Offer, Prices, Profiles
 from tests import factories
@@ -116,6 +117,16 @@ def test_proposed_quota_includes_the_router_nodes() -> None:
     needed = int(change.split("a quota of ")[1].split()[0])
     assert not branch_and_bound.is_feasible(make_problem({**quotas, "cpu-node": needed - 1}, **workload))
     assert branch_and_bound.is_feasible(make_problem({**quotas, "cpu-node": needed}, **workload))
+
+
+def test_conflict_names_a_member_that_is_pinned_to_another_cluster() -> None:
+    cascade = factories.cascade()
+    stats = evaluate(cascade, factories.table())
+    pins = (Pin("large", frozenset({"node-in-another-cloud"})),)
+    problem = build_problem(cascade, stats, factories.profiles(), factories.prices(), factories.workload(), pins=pins)
+
+    (message,) = explain_infeasibility(problem).conflict
+    assert message.startswith("`placement` puts large in a cloud or region where other models cannot run")
 
 
 def test_conflict_names_members_that_fit_on_no_node() -> None:
