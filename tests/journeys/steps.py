@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import math
 import re
 from collections.abc import Iterable
 from pathlib import Path
@@ -47,11 +48,22 @@ def check_costs(project: JourneyProject) -> None:
     assert figures == json.loads(json.dumps(check.as_dict()))
     assert printed.text == " ".join(str(check).split())
     assert figures["certified"]
-    assert_mentions_dollars(printed, figures["usd_per_month"], figures["baseline_usd_per_month"])
+    assert_mentions_dollars(printed, figures["usd_per_month"])
+    if is_placed_baseline(project):
+        cheapest_usd = float(re.search(r"Cheapest: \$([\d,.]*\d)", printed.text)[1].replace(",", ""))
+        assert cheapest_usd <= math.ceil(figures["baseline_usd_per_month"])
+    else:
+        assert_mentions_dollars(printed, figures["baseline_usd_per_month"])
     ElementTree.parse(project.folder / "../front.svg")
 
     if sources := figures["saved_usd_per_month_by_source"]:
         assert sum(sources.values()) == pytest.approx(figures["baseline_usd_per_month"] - figures["usd_per_month"])
+
+
+def is_placed_baseline(project: JourneyProject) -> bool:
+    """Return whether the plan is the baseline's model in a more expensive placement. Its headline has no baseline."""
+    cost = coe.monthly(project.plan)
+    return project.journey.placement == "placed" and cost.is_single and not cost.is_same
 
 
 def assert_mentions_dollars(result: Result, *amounts_usd: float | None) -> None:
@@ -97,7 +109,7 @@ def check_plan(project: JourneyProject) -> None:
     cost = coe.monthly(plan)
 
     assert coe.Plan.model_validate(run(project.folder, "plan", "--json").json()) == plan
-    assert_mentions_dollars(printed, cost.usd, cost.single_usd)
+    assert_mentions_dollars(printed, cost.usd, None if is_placed_baseline(project) else cost.single_usd)
     ElementTree.parse(project.folder / "../plan.svg")
     assert plan.workload.rate_per_s == pytest.approx(PEAK_PER_S)
 
