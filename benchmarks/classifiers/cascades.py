@@ -26,7 +26,6 @@ from typing import Any
 
 import numpy as np
 
-from benchmarks.classifiers.gate_search import learned_front
 from benchmarks.classifiers.opponents import (
     Choice,
     Outcome,
@@ -39,7 +38,6 @@ from benchmarks.classifiers.opponents import (
     scored_lists,
     single,
 )
-from benchmarks.classifiers.temperatures import fitted_temperatures
 from benchmarks.figures import publish
 from coe.cascade.candidates import is_path_worth_testing
 from coe.cascade.certify import POOLED_PATH_SHARE
@@ -51,7 +49,9 @@ from coe.cascade.space import Space
 from coe.cost.calls import CallCosts, call_costs, constant
 from coe.members.recorded import PredictionOptions, import_predictions
 from coe.methods import agreement_cascades, idk_cascades
+from coe.methods.gate_search import learned_front
 from coe.methods.gates import save
+from coe.methods.temperature_scaling import fit_temperatures
 from coe.types import Cascade, Front, IntArray, Tier
 from coe.types.tables import PredictionTable
 
@@ -176,7 +176,7 @@ def fronts(data: Data) -> dict[str, Front]:
     for name, space in wanted.items():
         told(f"{data.name}: searching {name}")
         own = data.with_training() if name == "coe" else data
-        fitted = fitted_temperatures(own.split("calibration")[0]) if name == "coe" and white_box else None
+        fitted = fit_temperatures(own.split("calibration")[0]) if name == "coe" and white_box else None
         extra = () if fitted is None else learned(own, fitted)
         result[name] = searched(own, space, fitted, extra)
     return result

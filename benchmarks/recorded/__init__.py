@@ -1,4 +1,1 @@
-"""Readers of the recorded data sets that the benchmarks run on.
-
-import_predictions("benchmarks.recorded.texts:read", folder, PredictionOptions(cost="listed"))
-"""
+"""The readers of recorded data sets, under the paths that releases 0.2.0 to 0.4.0 documented."""

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from coe.cli.console import Out, today, with_common_flags, wrote
+from coe.cli.console import Out, place, today, with_common_flags, wrote
 from coe.cli.import_options import Day, Many, Skip, Source, notify, our_names
 from coe.cli.main import OPTIONS
 from coe.cli.prices import prices
@@ -31,7 +31,7 @@ def profiles(
         str,
         typer.Argument(
             metavar="KIND",
-            help="timm, mlperf-log, batch-latency, perf-analyzer, vllm, yaml, or package.module:reader",
+            help="timm, mlperf, mlperf-log, batch-latency, perf-analyzer, vllm, yaml, or package.module:reader",
         ),
     ],
     paths: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Input files, plain or .gz.")],
@@ -161,7 +161,7 @@ def _pairs(option: str, given: Many) -> dict[str, str]:
 
 
 def predictions(
-    kind: Annotated[str, typer.Argument(metavar="KIND", help="plain, or package.module:reader")],
+    kind: Annotated[str, typer.Argument(metavar="KIND", help="plain, topk, texts, apis, or package.module:reader")],
     path: Annotated[Path, typer.Argument(metavar="PATH", help="Input file or folder.")],
     out: Out = Path("predictions.npz"),
     member: Annotated[Many, typer.Option("--member", help="Keep this model; repeat for more.")] = None,
@@ -184,6 +184,23 @@ def predictions(
             "--sample", help="distinct: duplicate rows count once; traffic: rows are a sample of real traffic."
         ),
     ] = "distinct",
+    task: Annotated[str, typer.Option("--task", help="Data set to read, if the folder has several.")] = "",
+    cost: Annotated[
+        str, typer.Option("--cost", help="Cost of a call: a column of models.csv, or listed or size-class for texts.")
+    ] = "",
+    costs: Annotated[
+        Path | None, typer.Option("--costs", help="Also write the costs of calls to this file.", callback=place)
+    ] = None,
+    drop_uncosted: Annotated[bool, typer.Option("--drop-uncosted", help="Skip models that have no cost.")] = False,
+    complete: Annotated[
+        float | None,
+        typer.Option(
+            "--complete",
+            min=0,
+            max=1,
+            help="Skip models that answered less than this fraction, then items that lack an answer.",
+        ),
+    ] = None,
 ) -> None:
     """Import recorded predictions from a CSV, Parquet or NPZ file with one row per item.
 
@@ -200,11 +217,23 @@ def predictions(
         extract=extract,
         normalise=normalise,
         sample=sample,
+        task=task,
+        cost=cost,
+        uncosted="drop" if drop_uncosted else "refuse",
+        complete=complete,
     )
     found = import_predictions(kind, path, asked)
+    if costs is not None and found.costs is None:
+        remedy = "for the kinds topk, texts and apis, select them with --cost"
+        raise InvalidInput(Problem("--costs", "the input gives no costs of calls", remedy=remedy))
+
     notify(found.notes)
     files.write_predictions(out, found.table)
     wrote(out, f"{len(found.table.members)} models on {len(found.table.items)} items")
+
+    if costs is not None and found.costs is not None:
+        files.write(costs, found.costs, f"Imported by coe import predictions {kind} on {today()}.")
+        wrote(costs, f"costs in {found.costs.unit}, from {found.costs.source}")
 
 
 def _shares(text: str) -> dict[str, float]:

@@ -34,7 +34,8 @@ def prices(
         str | None,
         typer.Argument(
             metavar="[KIND]",
-            help="latest; or skypilot, gpuhunt, fullstack, fullstack-serverless, litellm, owned, yaml, package.module:reader",
+            help="latest; or skypilot, gpuhunt, cloud-vm, fullstack, fullstack-serverless, litellm, llm-csv, owned, "
+            "yaml, package.module:reader",
         ),
     ] = None,
     paths: Annotated[list[Path] | None, typer.Argument(metavar="FILE...", help="Input files, plain or .gz.")] = None,

@@ -2,7 +2,7 @@
 
     files       files of 0.1.0 in today's form
     modules     modules of earlier releases, at their places of today
-    cli/legacy.py        the commands of 0.1.0, which went from file to file
+    cli/legacy/          the commands of 0.1.0, which went from file to file
     deployments/app.py   the application that a serve.yaml of 0.1.0 names
 
 `docs/compatibility.md` says what is promised. Files of today have more keys than those of 0.2.0, and are written without them

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 from sklearn.linear_model import LogisticRegression
 
-from benchmarks.classifiers.gate_search import learned_front
 from coe.cascade.calibrate import calibrate
 from coe.cascade.certificates import verify_certificate
 from coe.cascade.certify import certify
@@ -19,6 +18,7 @@ from coe.cascade.space import Space
 from coe.cost.calls import constant
 from coe.errors import InvalidInput
 from coe.methods.gate_features import matrix
+from coe.methods.gate_search import learned_front
 from coe.methods.gates import Gate, read, save, sigmoid
 from coe.methods.logistic_gates import FEATURES, RIDGE, logistic_gate
 from tests import factories

@@ -596,7 +596,7 @@ def test_import_prices_from_the_command_line(tmp_path: Path, capsys: pytest.Capt
         run(["import", "prices", "skypilot", sample, *asked[:4], "--accelerator", "a100-sxm-40gb", "-o", str(out)]) == 0
     )
     assert run(["import", "prices", "nosuch", sample]) == 2
-    assert "known: fullstack" in capsys.readouterr().err
+    assert "known: cloud-vm, fullstack" in capsys.readouterr().err
 
 
 def test_the_list_that_ships_is_shown_with_ages_and_sources(capsys: pytest.CaptureFixture[str]) -> None:

@@ -172,7 +172,7 @@ def test_between_batch_sizes_time_never_falls_and_beyond_them_nothing_is_said(ti
         ("mlperf-log", "mlperf_log_summary.txt", LOG, "pass --batch-size, once per file"),
         ("vllm", "vllm_open_loop.json", VLLM, "max_concurrency: is null, so the latency"),
         ("vllm", "litellm.json", VLLM, "is not a result of vllm bench serve"),
-        ("nosuch", "batch_latency.csv", {}, "known: batch-latency, mlperf-log"),
+        ("nosuch", "batch_latency.csv", {}, "known: batch-latency, mlperf, mlperf-log"),
     ],
 )
 def test_what_is_missing_is_asked_for(kind: str, name: str, asked: dict, told: str) -> None:

@@ -2,45 +2,32 @@
 
 import json
 import re
-import shutil
 from pathlib import Path
 
+import numpy as np
 import pytest
+import typer
 import yaml
 
 import coe
-from coe.cli.main import run
+from coe.cli import legacy, main
 from coe.ledger import read_ledger
-from coe.types import Costs
+from coe.methods.gates import load
+from coe.types import Costs, Prices
 from coe.types.records import Answer, Audit
-from tests import factories
+from tests import factories, hosted_case
 from tests.project.test_bench import stub
-
-STORED = Path(__file__).parents[1] / "stored" / "0.1.0"
 
 PLAN = (
     "plan cascade.calibrated.yaml --pool pool.yaml --predictions predictions.npz --profiles profiles.yaml "
     "--prices fleet.yaml --workload workload.yaml"
 )
 SIMULATE = "simulate plan.yaml --predictions predictions.npz --profiles profiles.yaml"
+SEARCH = "search table.npz --costs costs.yaml --reference large --epsilon 0.05 --first 2 --last 1"
+SEARCH_BY_PRICE = "search predictions.npz --profiles profiles.yaml --prices fleet.yaml --first 1 --last 1"
 REPORT = "report --plan plan.yaml --ledger ledger"
 BUILD = "build plan.yaml --predictions predictions.npz"
 AUDITS = "kind: audits\nversion: 1\nshare: 1.0\nusd_per_hour: 100.0\n"
-
-
-@pytest.fixture
-def command(tmp_path, monkeypatch, capsys):
-    """Return a function that runs a command in a copy of the project, checks its exit code and returns its output."""
-    shutil.copytree(STORED, tmp_path / "project")
-    monkeypatch.chdir(tmp_path / "project")
-
-    def run_command(line, exit_code=0):
-        actual = run(line.split())
-        output = capsys.readouterr()
-        assert actual == exit_code, output.err
-        return output.err if exit_code else output.out
-
-    return run_command
 
 
 def read_records(ledger, kind):
@@ -49,6 +36,42 @@ def read_records(ledger, kind):
 
 def read_yaml(path):
     return yaml.safe_load(Path(path).read_text())
+
+
+def write_search_inputs():
+    coe.write("table.npz", factories.table(n=2000))
+    coe.write("costs.yaml", Costs(source="invented", per_call=factories.SERVICE_S))
+
+
+def gated_tiers(front_file="front.json"):
+    return [tier for point in coe.read(front_file).points for tier in point.cascade.tiers[:-1]]
+
+
+def arrival_times(ledger):
+    return np.sort([answer.arrival_s for answer in read_records(ledger, Answer)])
+
+
+def test_every_option_of_the_release_is_accepted():
+    """`options.json` was generated from the release's own command line."""
+    released = json.loads(Path(__file__).with_name("options.json").read_text())
+    current = typer.main.get_command(main.app)
+    file_based = typer.main.get_command(legacy.app)
+
+    for name, options in released.items():
+        first, *rest = name.split()
+        group = file_based.commands.get(first) or current.get_command(None, first)
+        parameters = (group.commands[rest[0]] if rest else group).params
+        accepted = {option for parameter in parameters for option in (*parameter.opts, *parameter.secondary_opts)}
+        assert set(options) <= accepted, name
+
+
+@pytest.mark.usefixtures("command")
+def test_global_flags_may_precede_the_command(capsys):
+    assert main.run(["--quiet", "--no-color", "explain", "plan.yaml", "--plot", "plan.svg"]) == 0
+    assert capsys.readouterr().err == ""
+
+    assert main.run(["explain", "plan.yaml", "--plot", "plan.svg"]) == 0
+    assert "wrote plan.svg" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -66,6 +89,14 @@ def read_yaml(path):
         ("bench http://127.0.0.1:1 --data data.npz", "--rate: is missing"),
         ("validate pool.yaml gears.yaml", "gears were removed"),
         ("prices fleet.yaml --accelerator L4", "fleet.yaml"),
+        ("prices fleet.yaml --max-price-age 0", "fleet.yaml: offers: slow-box: its price must be at most 0 days old"),
+        (f"{PLAN} --max-price-age 0", "must be at most 0 days old"),
+        (f"{SEARCH_BY_PRICE} --workload workload.yaml --max-price-age 0", "must be at most 0 days old"),
+        (f"{PLAN} --what-if delta=7", "--what-if delta"),
+        (f"{SIMULATE} --gears gears.yaml --deployed", "coe gears: was removed"),
+        (f"{BUILD} --live serve.yaml --pin accurate", "coe gears: was removed"),
+        (f"{SIMULATE} --item-column item", "add --trace FILE"),
+        (f"{SIMULATE} --compare ledger --format json", "leave out --format json"),
     ],
 )
 def test_invalid_arguments_are_refused_with_their_cause(command, line, message):
@@ -119,15 +150,108 @@ def test_a_trained_gate_can_be_calibrated(command, method):
     assert "--costs: must look like" in command(f"{train} --costs middle", exit_code=2)
 
 
+@pytest.mark.slow
+def test_search_covers_only_the_requested_space(command):
+    write_search_inputs()
+
+    command(f"{SEARCH} --rules margin,entropy --no-carry")
+    assert {tier.rule for tier in gated_tiers()} <= {"margin", "entropy"}
+    assert not any(point.cascade.tiers[-1].carry for point in coe.read("front.json").points)
+
+    command(f"{SEARCH} --method idk-entropy")
+    assert {(tier.rule, len(tier.members)) for tier in gated_tiers()} == {("entropy", 1)}
+
+    command(f"{SEARCH} --max-cost {1.01 * min(factories.SERVICE_S.values())}")
+    assert {len(tier.members) for tier in gated_tiers()} == {1}
+
+    evaluated = []
+    for options in ("", "--dispatch both", "--dispatch both --rules all"):
+        command(f"{SEARCH} {options}")
+        evaluated.append(coe.read("front.json").evaluated)
+    assert evaluated[0] < evaluated[1] < evaluated[2]
+
+
+@pytest.mark.slow
+def test_search_prices_calls_at_the_given_batch_size(command):
+    def unit_cost(batch):
+        command(f"{SEARCH_BY_PRICE} --reference careful --epsilon 0.02 --batch {batch}")
+        return coe.read("front.json").unit_cost["rule-a"]
+
+    assert unit_cost(32) < unit_cost(1) / 2
+
+
+@pytest.mark.slow
+def test_temperatures_and_learned_gates_survive_certification(command):
+    write_search_inputs()
+
+    command(f"{SEARCH} --temperatures --learned gates")
+
+    cascades = [point.cascade for point in coe.read("front.json").points if len(point.cascade.tiers) > 1]
+    assert all(cascade.temperatures.keys() == set(cascade.members) for cascade in cascades)
+    assert any(tier.rule.startswith("gate:gates/") for tier in gated_tiers())
+
+    for epsilon in (0.05, 0.06):
+        command(f"calibrate front.json --predictions table.npz --reference large --epsilon {epsilon} -o certified.yaml")
+        assert coe.read("certified.yaml").certificate.upper_bound <= epsilon
+
+
+@pytest.mark.slow
+def test_train_gate_uses_its_training_options(command):
+    train = (
+        "train-gate cascade.yaml --predictions predictions.npz --split calibration --profiles profiles.yaml "
+        "--prices fleet.yaml --features max_prob,entropy --steps 5 -o gated"
+    )
+
+    def rule_with(options):
+        command(f"{train} {options}")
+        return coe.read("gated/cascade.yaml").tiers[0].rule  # ends with a digest of the weights
+
+    rules = [rule_with(options) for options in ("--seed 1", "--loss log", "--steps 6", "", "", "--hidden 0")]
+
+    gate = load(rules[-1].removeprefix("gate:"))
+    assert (gate.features, len(gate.layers)) == (("max_prob", "entropy"), 1)
+    assert len(set(rules)) == 5
+
+
 # --- Plans ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
 def test_what_if_changes_a_price_and_writes_no_plan(command):
-    output = command(f"{PLAN} --what-if price.SLOW=0.2 -o new.yaml")
+    stored = Path("plan.yaml").read_text()
+
+    output = command(f"{PLAN} --what-if price.SLOW=0.2")
 
     assert "$219.00 -> $146.00 a month" in output  # one node for 730 hours
-    assert not Path("new.yaml").exists()
+    assert Path("plan.yaml").read_text() == stored
+
+
+@pytest.mark.slow
+def test_what_if_writes_the_changed_plan_to_an_explicit_output(command):
+    command(f"{PLAN} --what-if rate=50 --what-if max_accuracy_loss=0.03 --no-reasons --no-simulate -o new.yaml")
+
+    workload = coe.read("new.yaml").workload
+    assert (workload.rate_per_s, workload.max_accuracy_loss) == (50, 0.03)
+
+
+def test_plan_passes_its_options_to_the_planner(command, monkeypatch):
+    calls = []
+
+    def record_call(*_inputs, **options):
+        calls.append(options)
+        return coe.read("plan.yaml")
+
+    monkeypatch.setattr("coe.simulator.planning.plan", record_call)
+
+    command(f"{PLAN} -o new.yaml")
+    command(f"{PLAN} --dispatch either --no-reasons --no-simulate --time-limit 5000 -o new.yaml")
+
+    default, changed = calls
+    keys = ("any_dispatch", "reasons", "simulated")
+    assert [default[key] for key in keys] == [False, True, True]
+    assert [changed[key] for key in keys] == [True, False, False]
+    assert default["remaining"] is None
+    assert 0 < changed["remaining"]() <= 5000
 
 
 def test_explain_plots_the_plan(command):
@@ -152,6 +276,27 @@ def test_prices_lists_the_offers_of_an_accelerator(command):
     assert line.split()[:2] == ["slow-box", "$0.3000"]
 
 
+@pytest.mark.parametrize(
+    ("options", "names"),
+    [
+        ("--sort name", ["fast-box", "slow-box", "small-cpu", "big-1"]),
+        ("--sort accelerator", ["small-cpu", "fast-box", "slow-box", "big-1"]),
+        ("--sort per-accelerator", ["small-cpu", "fast-box", "slow-box", "big-1"]),
+        ("--sort age", ["slow-box", "fast-box", "small-cpu", "big-1"]),
+        ("--region nowhere-*", ["slow-box"]),
+        ("--market spot", ["fast-box"]),
+        ("--provider p", ["big-1"]),
+    ],
+)
+def test_prices_filters_and_sorts(command, options, names):
+    cpu, slow, fast = (node.offer for node in coe.read("fleet.yaml").nodes)
+    slow = slow.model_copy(update={"date": "2020-01-01"})
+    fast = fast.model_copy(update={"market": "spot", "accelerators_per_node": 8})
+    coe.write("prices.yaml", Prices(offers=(cpu, slow, fast), apis=(hosted_case.price(),)))
+
+    assert [line.split()[0] for line in command(f"prices prices.yaml {options}").splitlines()] == names
+
+
 # --- Simulation -------------------------------------------------------------------------------------------------------
 
 
@@ -165,10 +310,80 @@ def test_simulate_replays_a_scaled_trace(command):
 
 def test_bursts_raise_the_simulated_latency(command):
     def p99_s(options):
-        output = command(f"{SIMULATE} --duration 30 --replications 2 --parallel {options}")
+        output = command(f"{SIMULATE} --duration 30 --replications 2 {options}")
         return float(re.search(r"latency, p99 +([\d.]+) ±", output)[1])
 
     assert p99_s("--arrivals bursty --burstiness 5") > 1.2 * p99_s("--arrivals poisson")
+
+
+def test_on_off_arrivals_have_silent_periods(command):
+    command(f"{SIMULATE} --arrivals on-off --on 1 --off 3 --rate 20 --duration 200 --ledger simulated.jsonl")
+
+    arrival_s = arrival_times("simulated.jsonl")
+    gaps_s = np.diff(arrival_s)
+    assert len(arrival_s) == pytest.approx(20 * 200, rel=0.35)
+    assert gaps_s[gaps_s > 0.2].sum() / 200 == pytest.approx(0.75, abs=0.1)
+
+
+def test_diurnal_arrivals_follow_a_sine_wave(command):
+    command(f"{SIMULATE} --arrivals diurnal --period 100 --swing 1 --duration 100 --ledger simulated.jsonl")
+
+    arrival_s = arrival_times("simulated.jsonl")
+    assert len(arrival_s) == pytest.approx(40 * 100, rel=0.05)
+    assert np.mean(arrival_s < 50) == pytest.approx(0.5 + 1 / np.pi, abs=0.02)
+
+
+def test_a_trace_selects_the_items_to_replay(command):
+    table = coe.read("predictions.npz").split("certification")
+    table = table.only(["rule-a", "rule-b"])
+    all_wrong = table.items[(table.answers != table.labels[:, None]).all(axis=1)]
+    all_right = table.items[(table.answers == table.labels[:, None]).all(axis=1)]
+    replay = f"{SIMULATE} --trace trace.csv --item-column item --split certification --format json"
+
+    def write_trace(items):
+        Path("trace.csv").write_text("t_s,item\n" + "".join(f"{row / 10},{item}\n" for row, item in enumerate(items)))
+
+    write_trace([all_wrong[0]] * 30 + [all_right[0]] * 10)
+    assert json.loads(command(replay))[0]["accuracy"] == 0.25
+
+    write_trace(["point-0", all_right[0]])
+    assert "1 requests name items that are not in the split" in command(replay, exit_code=2)
+
+
+def test_the_warm_up_is_excluded_from_the_figures(command):
+    (whole,) = json.loads(command(f"{SIMULATE} --duration 20 --format json"))
+    (warm,) = json.loads(command(f"{SIMULATE} --duration 20 --warm-up 10 --format json"))
+
+    assert warm["queries"] == pytest.approx(whole["queries"] / 2, rel=0.15)
+
+
+def test_the_engine_can_be_chosen(command):
+    assert "engine: the router's own code" in command(f"{SIMULATE} --duration 1 --engine router")
+    assert "engine: compiled" in command(f"{SIMULATE} --duration 1 --engine compiled")
+
+
+def test_a_simulation_matches_its_own_ledger(command):
+    command(f"{SIMULATE} --duration 10 --ledger simulated.jsonl")
+
+    output = command(f"{SIMULATE} --duration 10 --compare simulated.jsonl")
+
+    differences = re.findall(r"([+-][\d.]+)%$", output, re.MULTILINE)
+    assert len(differences) == 9
+    assert {float(difference) for difference in differences} == {0.0}
+
+
+def test_a_simulation_is_compared_with_the_stored_ledger(command):
+    output = command(f"{SIMULATE} --duration 10 --compare ledger")
+
+    observed_reach = float(re.search(r"reach of tier 2 +\S+ +(\S+)", output)[1])
+    assert observed_reach == pytest.approx(np.mean([answer.tier for answer in read_records("ledger", Answer)]))
+
+
+@pytest.mark.slow
+def test_parallel_replications_give_the_same_figures(command):
+    line = f"{SIMULATE} --duration 2 --replications 2 --engine router --format json"
+
+    assert command(f"{line} --parallel") == command(line)
 
 
 def test_the_simulation_gate_fails_under_overload(command):
@@ -213,6 +428,15 @@ def test_build_puts_every_settings_file_in_serve_yaml(command):
     assert arguments["tracing"]["service_name"] == "shop"
     assert 0 < arguments["audits"]["alarm_above"] < 1
     assert "--predictions: is required" in command("build plan.yaml --uncertified --audits audits.yaml", exit_code=2)
+
+
+@pytest.mark.slow
+def test_build_needs_no_predictions_for_audits_with_a_threshold(command):
+    Path("audits.yaml").write_text(f"{AUDITS}alarm_above: 0.2\n")
+
+    command("build plan.yaml --audits audits.yaml -o new.yaml")
+
+    assert read_yaml("new.yaml")["applications"][0]["args"]["audits"]["alarm_above"] == 0.2
 
 
 @pytest.mark.slow

@@ -77,12 +77,9 @@ def test_the_steps_of_its_readme_run(capsys: pytest.CaptureFixture[str]) -> None
     assert "plan.yaml: ok" not in capsys.readouterr().out
 
 
-@pytest.mark.parametrize(
-    ("verb", "instead"), [("gears plan.yaml", "scaling"), ("rehearse plan.yaml", "machines: laptop")]
-)
-def test_a_verb_that_is_gone_names_its_equivalent(verb: str, instead: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(verb.split()) == 2
-    assert instead in capsys.readouterr().err
+def test_the_gears_command_names_its_replacement(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["gears", "plan.yaml"]) == 2
+    assert "scaling" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ from coe.simulator import planning, verify
 from coe.simulator.arrivals import gamma, poisson, replay, stream, summary
 from coe.simulator.compiled_run import records_of, run_compiled
 from coe.simulator.figures import interval
+from coe.simulator.observed import observed
 from coe.simulator.planning import plan, verified
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.trial import simulate as simulation
@@ -29,7 +30,6 @@ from coe.storage import files
 from coe.types import Cascade, Failures, Link, NodeLoss, Plan, Profiles, Scenario, Sites, Tier, Workload
 from coe.types.records import Answer
 from tests import factories, hosted_case, plan_case
-from tests.simulator.observed_figures import observed
 
 TABLE = factories.table(n=2000)
 SAMPLE = TABLE.split("certification")
@@ -209,8 +209,8 @@ def test_a_link_adds_its_round_trip() -> None:
 
 def test_simulated_and_observed_side_by_side() -> None:
     found = run_compiled(PLAN, PROFILES, SAMPLE, arrivals())
-    for name, of, value in observed(PLAN, records_of(PLAN, SAMPLE, found)).rows():
-        assert of(found.figures) == pytest.approx(value, rel=1e-6), name
+    for name, (simulated, actual) in observed(PLAN, records_of(PLAN, SAMPLE, found)).beside(found.figures).items():
+        assert simulated == pytest.approx(actual, rel=1e-6), name
 
 
 def test_what_was_observed_is_counted_without_keeping_the_records() -> None:

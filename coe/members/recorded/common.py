@@ -75,7 +75,7 @@ def _costed(table: PredictionTable, costs: Costs, asked: PredictionOptions, rema
     if not lacking:
         return table
     if asked.uncosted != "drop":
-        remedy = "select the models to keep with --member"
+        remedy = "select the models to keep with --member, or add --drop-uncosted"
         raise InvalidInput(Problem("costs", f"no cost is recorded for {', '.join(lacking)}", remedy=remedy))
     remarks.append(f"excluded because no cost is recorded: {', '.join(lacking)}")
     return table.only([m for m in table.members if m not in lacking])

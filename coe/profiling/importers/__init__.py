@@ -13,7 +13,7 @@ from coe.cost.accelerators import Precision, accelerator, find
 from coe.cost.sources import shown
 from coe.cost.sources.table import finite, rows
 from coe.errors import InvalidInput, Problem
-from coe.profiling.importers import batch_latency, mlperf_log, perf_analyzer, timm, vllm
+from coe.profiling.importers import batch_latency, mlperf, mlperf_log, perf_analyzer, timm, vllm
 from coe.profiling.importers.options import TYPES, ProfileOptions, ProfileReading, profiles_of
 from coe.profiling.roofline import MeasuredBatch, WorkPerItem, estimate, fit, peak_of
 from coe.storage import files
@@ -37,6 +37,7 @@ def read_yaml(path: Path, asked: ProfileOptions) -> ProfileReading:
 
 READERS: dict[str, Reader] = {
     "timm": timm.read,
+    "mlperf": mlperf.read,
     "mlperf-log": mlperf_log.read,
     "batch-latency": batch_latency.read,
     "perf-analyzer": perf_analyzer.read,
