@@ -7,6 +7,8 @@ MODEL_KEYS = {
     "description": "Free text.",
     "threshold": "Decision threshold, such as `{fraud: 0.15}`; for a model with one score, the cut between its "
     "two classes.",
+    "score": "For a model with one score, what `threshold` is compared with: the `raw` output, or its `sigmoid`. "
+    "The [default](formats.md#scores-with-a-threshold) depends on the model.",
     "columns": "The table columns that the model reads, in order. Defaults to those named in its file, or all.",
     "precision": "`float32` (default), `float16` or `bfloat16`, for torch and transformers. A list makes one "
     "model of each.",

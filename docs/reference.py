@@ -30,7 +30,7 @@ from coe.members.shorthand import OpenAIOptions
 from coe.project.file import ProjectFile
 from coe.project.load.settings import LoadSettings
 from coe.serving.http import metrics as service_metrics
-from coe.types import Offer
+from coe.types import Member, Offer
 from coe.types.servers import ServedModel
 from coe.web.prometheus import Definition
 from docs.descriptions import MACHINE_KEYS, MODEL_KEYS, VARIABLES
@@ -44,7 +44,7 @@ SHARED_OPTIONS = ("--json", "--yes")
 """Options that are described once, above the commands."""
 LINKS = {"deferral rule": "accuracy-guarantee.md#deferral-rules", "recipes": "distillation.md#student-recipes"}
 """Term in a key's description -> the section that explains it."""
-KEYS_OF_ALL_KINDS = ("description", "threshold", "columns", "precision", "engine", "weights", "options")
+KEYS_OF_ALL_KINDS = tuple(key for key in Member.model_fields if key not in ("name", "runner", "model", "sha256"))
 LATENCY_HISTOGRAM = ("`coe_request_latency_seconds`", "histogram", "–", "Time from a query's arrival to its answer.")
 EXIT_CODES = {
     "0": "Success",
