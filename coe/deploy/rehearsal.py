@@ -41,6 +41,8 @@ NUM_QUERIES = 8
 
 _ANSWER_TIMEOUT_S = 20.0
 """The proxy starts to route a moment after Ray Serve reports that the application is running."""
+_CPU_SHARE = 0.5
+"""Any share below 1 makes a node simulate its GPUs; with 1, replicas would require real ones."""
 _RETRY_S = 0.5
 _SHARE_TOLERANCE = 1e-6
 
@@ -120,7 +122,7 @@ def format_checks(checks: Sequence[Check]) -> str:
 
 def _local_fleet(plan: Plan) -> Fleet:
     """Return the plan's nodes. The router's node is the head if it is a single CPU node; otherwise a head is added."""
-    nodes = [FleetNode(offer=plan.offer(node.node_type), count=node.count, cpu_share=1.0) for node in plan.nodes]
+    nodes = [FleetNode(offer=plan.offer(node.node_type), count=node.count, cpu_share=_CPU_SHARE) for node in plan.nodes]
     nodes.sort(key=lambda node: node.offer.node_type != plan.router.node_type)
 
     if nodes[0].count > 1 or nodes[0].offer.accelerators_per_node:

@@ -335,18 +335,19 @@ def test_diurnal_arrivals_follow_a_sine_wave(command):
 
 def test_a_trace_selects_the_items_to_replay(command):
     table = coe.read("predictions.npz").split("certification")
-    table = table.only(["rule-a", "rule-b"])
-    all_wrong = table.items[(table.answers != table.labels[:, None]).all(axis=1)]
-    all_right = table.items[(table.answers == table.labels[:, None]).all(axis=1)]
+    first_tier = table.only(["rule-b"])
+    is_accepted = first_tier.probs[:, 0].max(axis=1) > 0.96
+    is_right = first_tier.answers[:, 0] == table.labels
+    wrong, right = table.items[is_accepted & ~is_right][0], table.items[is_accepted & is_right][0]
     replay = f"{SIMULATE} --trace trace.csv --item-column item --split certification --format json"
 
     def write_trace(items):
         Path("trace.csv").write_text("t_s,item\n" + "".join(f"{row / 10},{item}\n" for row, item in enumerate(items)))
 
-    write_trace([all_wrong[0]] * 30 + [all_right[0]] * 10)
+    write_trace([wrong] * 30 + [right] * 10)
     assert json.loads(command(replay))[0]["accuracy"] == 0.25
 
-    write_trace(["point-0", all_right[0]])
+    write_trace(["point-0", right])
     assert "1 requests name items that are not in the split" in command(replay, exit_code=2)
 
 

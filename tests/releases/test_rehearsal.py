@@ -25,5 +25,14 @@ def test_misplaced_and_missing_replicas_fail_their_checks():
     assert failures(as_planned | {first: ["head"]}) == {f"replicas {first}", "devices of one small-cpu"}
 
 
+@pytest.mark.long
+@pytest.mark.serving
+def test_the_stored_plan_is_rehearsed_on_real_nodes(command):
+    table = command("rehearse plan.yaml --time-limit 300")
+
+    assert "MISSING" not in table
+    assert "4 by tier 1, 4 by tier 2" in table
+
+
 def test_a_plan_with_too_many_processes_is_refused(command):
     assert "pass --max-processes 5" in command("rehearse plan.yaml --max-processes 4", exit_code=2)

@@ -37,7 +37,7 @@ class StandInRunner(Runner):
         """Return class probabilities that depend only on the first value of each item."""
         first_values = np.asarray(batch).reshape(len(batch), -1)[:, 0]
         is_hard = first_values != 0 if first_values.dtype.kind in "iuf" else first_values == _HARD_TEXT
-        return np.where(is_hard[:, None], self._uncertain, self._certain).astype(np.float32)
+        return np.asarray(np.where(is_hard[:, None], self._uncertain, self._certain), dtype=np.float32)
 
     def close(self) -> None:
         """Do nothing, since no resources are held."""
