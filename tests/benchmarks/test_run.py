@@ -13,8 +13,18 @@ from benchmarks import run
 from benchmarks.run import FOLDERS, PAGE, ROOT, Command, commands, main
 
 QUOTED = commands(PAGE.read_text(encoding="utf-8"))
+MODULES = sorted({command.module for command in QUOTED})
 TOOLS = {"run", "build", "picture", "open_streams", "replay_provider"}
 """Programs in benchmarks/ that measure nothing themselves."""
+WRITE_USAGES = """
+import contextlib, runpy, sys
+
+folder, *modules = sys.argv[1:]
+for module in modules:
+    sys.argv = [module, "--help"]
+    with open(f"{folder}/{module}", "w") as file, contextlib.redirect_stdout(file), contextlib.suppress(SystemExit):
+        runpy.run_module(module, run_name="__main__", alter_sys=True)
+"""
 SAMPLE = """
 Prose with `python -m ignored`.
 
@@ -141,11 +151,20 @@ def test_every_data_folder_is_known_and_documented() -> None:
         assert [folder for folder in named.union(*FOLDERS.values()) if f"`{folder}`" not in text] == []
 
 
+@pytest.fixture(scope="module")
+def usages(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with the help of each benchmark. One process writes them all, so that libraries are imported once."""
+    folder = tmp_path_factory.mktemp("usages")
+    subprocess.run([sys.executable, "-c", WRITE_USAGES, folder, *MODULES], cwd=ROOT, check=True)
+    return folder
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("module", sorted({command.module for command in QUOTED}))
-def test_the_quoted_options_exist(module: str) -> None:
-    program = [sys.executable, "-m", module, "--help"]
-    usage = subprocess.run(program, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+@pytest.mark.parametrize("module", MODULES)
+def test_the_quoted_options_exist(module: str, usages: Path) -> None:
+    usage = (usages / module).read_text()
+    assert usage.startswith("usage:")
+
     options = {
         word for command in QUOTED if command.module == module for word in command.words if word.startswith("--")
     }
