@@ -2,9 +2,9 @@
 #   make demo    serve a cascade on simulated GPUs and report its cost
 #   make serve   the same, but keep the service running until `make stop`
 #   make demo-text  build a cascade from DistilBERT, serve it and measure it; SENTENCES=folder replaces the data's download
-#   make test    the fast tests     make test-slow   the others     make test-all   both
+#   make test    the fast tests     make test-slow   the slow ones     make test-long   the longest     make test-all   all
 #   make test-smoke    the quickstart on a real Ray cluster; part of test-slow
-#   make test-newest   the Ray tests, with the newest allowed dependencies
+#   make test-newest   the Ray tests, with the newest allowed dependencies; LONG=1 adds the long ones
 #   make newest test-newest UNCAPPED=1   the same, with Ray and uvicorn above their caps
 #   make test-gpu      the model runners on this machine's GPU, or on a stand-in if it has none
 #   make test-journeys all commands on generated projects that cover every pair of features
@@ -28,7 +28,7 @@ INDEX = $(or $(PIP_INDEX_URL),$(shell $(PYTHON) -m pip config get global.index-u
 # Some container images disable bytecode caching, which makes every process recompile its imports.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: setup demo demo-text serve stop test test-slow test-all test-smoke test-journeys test-faults test-focus test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-data bench-digits constraints prices release clean
+.PHONY: setup demo demo-text serve stop test test-slow test-long test-all test-smoke test-journeys test-faults test-focus test-gpu test-kubernetes test-timm test-newest newest lint format docs bench bench-data bench-digits constraints prices release clean
 
 setup: .venv/dev
 
@@ -60,12 +60,15 @@ serve: .venv/demo
 stop: .venv/demo
 	@$(BIN)/coe down deployments/digits
 
-# The two test tiers; see CONTRIBUTING.md.
+# The three test tiers; see CONTRIBUTING.md.
 test: setup
 	$(BIN)/pytest -n 2 -m 'not slow'
 
 test-slow: setup test-smoke test-timm
-	$(BIN)/pytest -n 2 -m 'slow and not smoke'
+	$(BIN)/pytest -n 2 -m 'slow and not smoke and not long'
+
+test-long: setup
+	$(BIN)/pytest -n 2 -m long
 
 test-smoke: setup
 	$(BIN)/pytest -m smoke tests/serving/test_readme.py
@@ -74,7 +77,7 @@ test-all: setup test-timm test-kubernetes test-focus
 	$(BIN)/pytest -n 2
 
 test-journeys: setup
-	COE_ALL_JOURNEYS=1 $(BIN)/pytest -n 2 tests/journeys tests/serving/test_served_journeys.py
+	$(BIN)/pytest -n 2 tests/journeys tests/serving/test_served_journeys.py
 
 # The names of these files keep them out of the other targets. The tests disturb each other, so they run in one process.
 test-faults: setup
@@ -130,7 +133,7 @@ OVERRIDES = $(if $(UNCAPPED),--overrides .venv/uncapped.txt)
 	@printf '%s\n' 'ray[serve]' 'uvicorn[standard]' > $@
 
 test-newest: .venv-newest/test
-	.venv-newest/bin/pytest -n 2 -m 'not network and not smoke' $(sort $(RAY_TESTS))
+	.venv-newest/bin/pytest -n 2 -m 'not network and not smoke$(if $(LONG),, and not long)' $(sort $(RAY_TESTS))
 
 .venv-newest/test: pyproject.toml newest.txt | setup .venv/uncapped.txt
 	@test -x .venv-newest/bin/python || $(PYTHON) -m venv .venv-newest

@@ -1,6 +1,6 @@
 """A pytest plugin that puts each test into a tier, and distributes the tests among processes.
 
-`make test` runs the tests that are not `slow`. The markers `serving`, `network` and `system` imply `slow`.
+`make test` runs the tests that are not `slow`. The markers `long`, `serving`, `network` and `system` imply `slow`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-SLOW_NEEDS = ("serving", "network", "system")
+SLOW_NEEDS = ("long", "serving", "network", "system")
 SLOW_FILE = re.compile(rf"^pytestmark = .*\bmark\.({'|'.join(('slow', *SLOW_NEEDS))})\b", re.MULTILINE)
 OWN_CERTIFICATES = {name: os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR")}
 NO_CERTIFICATES = {"SSL_CERT_FILE": "", "SSL_CERT_DIR": str(Path(__file__).parent / "golden")}

@@ -23,7 +23,7 @@ def test_the_summary_includes_splits_without_a_certificate() -> None:
     assert row["reported minus measured: largest"] == "-5%"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_one_split_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     fix_timings(monkeypatch, slow=SVC)
     result = measure(pool, 0)

@@ -35,7 +35,7 @@ def test_tail_matches_the_multinomial(n: int, observed: float, epsilon: float, t
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("n", "most"), [(40, 40), (200, 50), (600, 50)])
+@pytest.mark.parametrize(("n", "most"), [(40, 40), (200, 50), pytest.param(600, 50, marks=pytest.mark.long)])
 @pytest.mark.parametrize("epsilon", [0.005, 0.02])
 def test_type_i_error_is_at_most_the_level(n: int, most: int, epsilon: float) -> None:
     """The exact probability, summed over all outcomes, for every discordance that leaves nearly none beyond `most`."""

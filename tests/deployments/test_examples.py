@@ -84,6 +84,7 @@ def test_the_encoder_of_texts_gives_probabilities_and_tells_alike_from_other(tmp
     assert found.sum(axis=1) == pytest.approx([1, 1])
 
 
+@pytest.mark.long
 @pytest.mark.network
 @pytest.mark.xdist_group("hub")
 def test_the_example_of_the_hub_is_trained_and_certified(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 MODEL = f"{NAME}@{REVISIONS[NAME]}"
 
 
+@pytest.mark.long
 @pytest.mark.serving
 def test_a_real_server_is_asked_by_an_ensemble_and_by_the_model_that_it_replaces(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -219,7 +219,7 @@ def busy(state: RouteState, rng: random.Random, number: int) -> None:
     state.observe(routing, seen, at_s)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_merging_by_sums_matches_replaying_every_event(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     repeated: list[str] = []
     repeat = RouteState.repeat

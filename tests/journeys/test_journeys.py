@@ -1,8 +1,6 @@
-"""A sample of the matrix of journeys, and the combinations that coe refuses. `make test-journeys` runs all journeys."""
+"""The matrix of journeys, and the combinations that coe refuses. CI runs a sample of the journeys."""
 
 from __future__ import annotations
-
-import os
 
 import pytest
 
@@ -13,7 +11,8 @@ from tests.journeys.projects import generated_project
 
 pytestmark = pytest.mark.slow
 
-JOURNEYS = all_journeys() if os.environ.get("COE_ALL_JOURNEYS") else sample_journeys()
+SAMPLE = sample_journeys()
+JOURNEYS = [pytest.param(journey, marks=() if journey in SAMPLE else pytest.mark.long) for journey in all_journeys()]
 
 
 @pytest.mark.parametrize("journey", JOURNEYS, ids=str)

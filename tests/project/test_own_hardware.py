@@ -126,6 +126,7 @@ def test_an_unlisted_local_gpu_is_named_until_it_is_measured(tmp_path, monkeypat
         assert "Unused GPU" not in str(after)
 
 
+@pytest.mark.long
 @pytest.mark.serving
 def test_each_local_gpu_type_is_measured_on_its_own_gpu(tmp_path, monkeypatch):
     install_gpus(tmp_path, monkeypatch, [T4, RTX_4070])

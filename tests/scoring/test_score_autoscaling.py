@@ -19,6 +19,7 @@ timings: {small: {core: {1: 0.1 ms, 64: 1 ms}}, large: {core: {1: 90 s, 64: 5760
 """
 
 
+@pytest.mark.long
 def test_the_pass_of_the_reference_model_makes_the_autoscaler_add_a_gpu_node(log):
     rows = case.table(4000)
     case.write_project(Path(), SETTINGS)

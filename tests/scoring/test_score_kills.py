@@ -77,6 +77,7 @@ def test_job_resumes_after_a_full_disk(log: Path, limit_kib: int, place: str) ->
     assert (repeated(log, "small") > 0) == bool(limit_kib)
 
 
+@pytest.mark.long
 @pytest.mark.serving
 def test_job_survives_the_loss_of_a_node(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LARGE_S", "0.002")

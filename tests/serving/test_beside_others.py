@@ -50,6 +50,7 @@ def deploy_theirs(folder: Path, *names: str) -> None:
     _get_global_client().deploy_apps(ServeDeploySchema.model_validate({"applications": entries}))
 
 
+@pytest.mark.long
 def test_each_project_changes_without_the_others(ray_session: str, ports: ServePorts, tmp_path: Path) -> None:
     rows = [f"My invoice number {n} is wrong,{'billing' if n % 10 else 'technical'}" for n in range(400)]
     tickets, chats = tmp_path / "tickets", tmp_path / "chats"

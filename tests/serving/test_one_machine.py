@@ -141,6 +141,7 @@ def test_the_readme_is_served_on_one_gpu_machine_beside_another_application(tmp_
     assert machine["usd"] == pytest.approx(hours * coe.machines(["aws/g4dn.xlarge"]).offers[0].usd_per_hour, rel=0.01)
 
 
+@pytest.mark.long
 def test_each_model_runs_on_its_gpu_type_of_a_mixed_machine(tmp_path, monkeypatch):
     install_gpus(tmp_path, monkeypatch, [("Tesla T4", 15360), ("NVIDIA L4", 23034), ("Tesla T4", 15360)])
     monkeypatch.setenv(CPU_SHARE_ENV, "1")
@@ -166,6 +167,7 @@ def test_each_model_runs_on_its_gpu_type_of_a_mixed_machine(tmp_path, monkeypatc
     assert {row.node_type for row in project.report().nodes} == {"here-T4", "here-L4"}
 
 
+@pytest.mark.long
 def test_a_proxy_that_cannot_start_is_reported_with_the_cause(tmp_path):
     folder = write_gpu_project(tmp_path / "shop", machines=["aws/g4dn.xlarge"], service={"port": free_port()})
     (tmp_path / "not-a-folder").touch()

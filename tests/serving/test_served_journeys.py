@@ -38,12 +38,9 @@ from tests.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster
 
 pytestmark = pytest.mark.serving
 
-# Only `make test-journeys` collects this file's tests.
-__test__ = bool(os.environ.get("COE_ALL_JOURNEYS"))
-
 # These need no torch, ONNX exporter or boosted trees, which the environment of `make test-newest` lacks.
-JOURNEYS = (
-    "sklearn-records-parquet-no_students-written-recall-groups-names-planned-servers-constant-fixed",
+JOURNEY = "sklearn-records-parquet-no_students-written-recall-groups-names-planned-servers-constant-fixed"
+LONG_JOURNEYS = (
     "function-images-folders-no_students-outlined-accuracy-rows-binary-planned-servers-peak-fixed",
     "hosted-text-jsonl-students_alone-written-differs-rows-names-planned-servers-trace-autoscaled",
 )
@@ -51,7 +48,7 @@ EDITED_JOURNEY = "function-numbers-csv-no_students-written-accuracy-rows-names-p
 QUERIES_PER_TIER = 15
 
 
-@pytest.mark.parametrize("name", JOURNEYS)
+@pytest.mark.parametrize("name", [JOURNEY, *(pytest.param(name, marks=pytest.mark.long) for name in LONG_JOURNEYS)])
 def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, ports, tmp_path):
     with project_on_cluster(name, ports, tmp_path) as project:
         steps.score_with_certified_cascade(project)
@@ -69,6 +66,7 @@ def test_served_answers_equal_offline_and_scored_ones_and_are_billed(name, ports
         check_service_report(project, len(expected))
 
 
+@pytest.mark.long
 def test_serve_run_reload_certifies_and_serves_edited_code(ports, tmp_path):
     with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
         before = steps.offline_answers(project)
@@ -86,6 +84,7 @@ def test_serve_run_reload_certifies_and_serves_edited_code(ports, tmp_path):
             assert_answers(url, project, changed_answers(project, before))
 
 
+@pytest.mark.long
 def test_serve_run_serves_a_written_plan_and_reloads_it(ports, tmp_path):
     folder = tmp_path / "deployment" / "cluster"
     arguments = ["coe.serve:planned", "folder=cluster", "--reload"]
@@ -105,6 +104,7 @@ def test_serve_run_serves_a_written_plan_and_reloads_it(ports, tmp_path):
             assert_answers(url, project, changed_answers(project, before))
 
 
+@pytest.mark.long
 def test_a_scrape_counts_the_queries_of_all_routers(ports, deployed):
     url = f"http://127.0.0.1:{ports.http}"
     statuses = []
@@ -128,6 +128,7 @@ def test_a_scrape_counts_the_queries_of_all_routers(ports, deployed):
         poll_until(lambda: queries_by_router().total() == statuses.count(200))
 
 
+@pytest.mark.long
 def test_self_hosted_servers_run_locally_and_doctor_reports_their_restart(tmp_path):
     command = f"{PYTHON} {SCRIPT.name} --port {{port}} --model"
     port = free_port()

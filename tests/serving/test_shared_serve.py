@@ -169,6 +169,7 @@ def test_ctrl_c_stops_only_the_project(cluster, folder, tmp_path):
         assert cluster.applications().keys() == {"default"}
 
 
+@pytest.mark.long
 def test_a_taken_name_is_refused_with_a_command_that_works(cluster, folder):
     edit(folder / "coe.yaml", "data:", "name: default\ndata:")
     with always(hello, "hello"):
@@ -183,6 +184,7 @@ def test_a_taken_name_is_refused_with_a_command_that_works(cluster, folder):
     cluster.output("python", "-c", "import ray.serve; ray.init('auto'); ray.serve.delete('default-2')")
 
 
+@pytest.mark.long
 def test_an_unchanged_config_file_deploys_the_changed_project_without_an_outage(cluster, folder, tmp_path):
     # Ray Serve runs the builder on the nodes that all deployments of the file select: here, the worker.
     keeper = {
@@ -234,6 +236,7 @@ def test_an_unchanged_config_file_deploys_the_changed_project_without_an_outage(
     wait_until(lambda: cluster.applications().keys() == {"default"})
 
 
+@pytest.mark.long
 def test_a_model_scales_from_zero_and_back(cluster, folder, tmp_path):
     scaling = {"min_replicas": {"large": 0}, "interval_s": 0.5, "look_back_s": 2, "peak_window_s": 5}
     edit(folder / "coe.yaml", "data:", yaml.safe_dump({"service": {"scaling": scaling}}) + "data:")
