@@ -130,8 +130,11 @@ def plan_in(path: Path) -> str | None:
 
 def deleted_by(path: Path) -> Iterator[Deleted]:
     """The deletions recorded in a file. They were made when it began, so its records need not be read."""
-    for number, line, is_whole in _numbered(path):
-        if number > 1 and not (is_whole and line.startswith(REMARKS)):
+    lines = _numbered(path)
+    next(lines)  # the header, which a killed writer may not have finished
+
+    for number, line, is_whole in lines:
+        if not (is_whole and line.startswith(REMARKS)):
             return
         entry = understood(_parsed(path, number, line))
         if isinstance(entry, Deleted):

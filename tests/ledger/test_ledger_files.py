@@ -59,6 +59,17 @@ def test_files_rotate_by_age_and_are_read_in_order(tmp_path: Path, compress: boo
     assert (read.unaccounted, read.notes) == (0, ())
 
 
+@pytest.mark.parametrize("compress", [False, True], ids=["plain", "gzip"])
+@pytest.mark.parametrize("header_bytes", [0, 20])
+def test_a_writer_killed_while_starting_a_file_leaves_a_readable_ledger(tmp_path, compress, header_bytes):
+    records = written_hourly(tmp_path, 3, compress=compress)
+    os.truncate(max(tmp_path.glob("*.jsonl*")), header_bytes)
+
+    read = read_ledger(tmp_path)
+    assert list(read.records) == records[:2]
+    assert "was killed" in read.notes[-1]
+
+
 def test_files_rotate_by_size(tmp_path: Path) -> None:
     ledger = opened(tmp_path, max_part_mib=1)
     for i in range(30_000):
