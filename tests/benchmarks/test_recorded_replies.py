@@ -46,6 +46,7 @@ def write_set(folder: Path) -> None:
             table.writerow(dict(zip(table.fieldnames or (), (model, 400, price, price), strict=True)))
 
 
+@pytest.mark.slow
 def test_a_set_with_gaps_is_replayed_and_needs_no_option(tmp_path: Path) -> None:
     write_set(tmp_path / "tools")
     (recorded,) = read_sets(tmp_path)

@@ -52,6 +52,7 @@ def test_299_labels_without_loss_certify_one_percent() -> None:
     assert p_value(int(np.ceil(0.005 * n)), n, 0.01) <= 0.05
 
 
+@pytest.mark.slow
 def test_threshold_path_only_loosens() -> None:
     table = factories.table(n=2000)
     steps = threshold_path(factories.cascade(), table.split("calibration"))

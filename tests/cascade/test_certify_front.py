@@ -34,6 +34,7 @@ def test_certified_cascade_is_cheaper_than_the_reference(claim: Claim) -> None:
     assert "with 95% confidence" in explanation
 
 
+@pytest.mark.slow
 def test_reference_stays_if_small_models_are_expensive() -> None:
     """A walk down the whole front would end at a cascade that costs more than the reference."""
     table = factories.table(n=8000)

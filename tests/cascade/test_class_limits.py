@@ -72,6 +72,7 @@ def test_edited_class_count_fails_verification() -> None:
             verify_certificate(cascade.model_copy(update={"certificate": certificate}), predictions)
 
 
+@pytest.mark.slow
 def test_search_covers_every_cascade_that_meets_the_targets() -> None:
     """Against a walk over all thresholds: the cheapest that finds as much fraud as the reference."""
     predictions = table(n=500)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from unittest import mock
 
 import numpy as np
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +17,7 @@ from coe.types import ABSTAINED, Tier
 from tests.cascade.test_cascade_oracles import MEMBERS, eighths
 
 
+@pytest.mark.slow
 @given(
     seed=st.integers(0, 2**16),
     classes=st.integers(2, 5),

@@ -87,6 +87,7 @@ def test_single_leaked_item_is_rejected() -> None:
         certify(front, replace(labelled, content=content))
 
 
+@pytest.mark.slow
 def test_copies_of_a_request_are_new_items_in_a_sample_of_traffic() -> None:
     table = replace(with_content(factories.table(n=2000)), sample="traffic")
     assert table.content is not None

@@ -35,6 +35,7 @@ def test_prevalence_weights_the_predictions() -> None:
         coe.predictions({"a": labels}, labels, np.arange(100), prevalence={"froud": 0.1})
 
 
+@pytest.mark.slow
 def test_rebalanced_sample_gives_the_stats_of_a_natural_one() -> None:
     balanced, natural = rebalanced(), table(50_000, IN_SERVICE, seed=4)
     cascade = coe.Cascade(

@@ -42,6 +42,7 @@ def test_models_without_probabilities_are_searched_by_vote() -> None:
     assert front.evaluated > 10
 
 
+@pytest.mark.slow
 def test_reference_is_chosen_if_small_models_cost_almost_as_much() -> None:
     expensive = {**COST, "small": 1.9, "middle": 1.9, "other": 1.9}
     front = search(factories.table(n=2000), constant(expensive), "large", 0.03, DELTA, PLAIN, claim="loss")

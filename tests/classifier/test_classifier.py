@@ -352,6 +352,7 @@ def test_per_class_guarantee_is_certified_and_saved(tmp_path: Path) -> None:
         CascadeClassifier(ESTIMATORS, max_class_loss=5, **options).fit(x, y)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")
 def test_the_same_fit_has_the_same_measured_costs(digits: tuple[np.ndarray, np.ndarray]) -> None:
     estimators = [DecisionTreeClassifier(), GaussianNB()]

@@ -73,6 +73,7 @@ def test_output_that_nobody_reads_on_is_no_error(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (1, "")
 
 
+@pytest.mark.slow
 def test_the_installed_program_speaks_on_the_right_streams(tmp_path: Path) -> None:
     program = Path(sys.executable).parent / "coe"
     done = subprocess.run([program, "check"], cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -80,6 +81,7 @@ def test_the_installed_program_speaks_on_the_right_streams(tmp_path: Path) -> No
     assert done.stderr == "error: coe.yaml: does not exist; create one in this folder: coe init\n"
 
 
+@pytest.mark.slow
 def test_routes_are_described_on_a_terminal_too() -> None:
     """There every line is written at once, and not at the end."""
     command = [Path(sys.executable).parent / "coe", "check", ROUTES]

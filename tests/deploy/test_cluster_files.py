@@ -550,6 +550,7 @@ def test_gates_of_a_cascade_with_and_without_digests() -> None:
     assert gate_digests(aws_plan()) == ()
 
 
+@pytest.mark.slow
 @given(st.lists(st.from_regex(r"[A-Za-z0-9][A-Za-z0-9_.+\-/]{0,80}", fullmatch=True), unique=True, max_size=8))
 def test_slugs_are_different_names_that_kubernetes_and_google_take(names: list[str]) -> None:
     found = slugs(names)

@@ -28,6 +28,7 @@ def test_each_reason_is_told() -> None:
         assert reason in str(raised.value)
 
 
+@pytest.mark.slow
 def test_a_silent_machine_and_a_silent_program(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "LISTEN_S", 0.2)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as program:

@@ -115,6 +115,7 @@ def played() -> Iterator[dict[str, Any]]:
         provider.shutdown()
 
 
+@pytest.mark.slow
 def test_the_played_language_models_are_compared_and_priced(played: dict[str, Any], tmp_path: Path) -> None:
     told = yaml.safe_load((EXAMPLES / "language-models" / "coe.yaml").read_text())
     for model in told["models"].values():

@@ -539,6 +539,7 @@ def test_costs_by_client_and_team_survive_a_restart(tmp_path: Path) -> None:
     assert all("x-coe-team" not in seen.headers for seen in provider.seen)
 
 
+@pytest.mark.slow
 def test_hanging_cheap_model_is_retried_after_a_cooldown() -> None:
     """Three requests in a row have waited for it; the next ones do not."""
     provider = Provider(answers=dict(ANSWERS))
@@ -561,6 +562,7 @@ def test_hanging_cheap_model_is_retried_after_a_cooldown() -> None:
             wait_until(lambda: case.ask().model != "gpt-4o-2026")
 
 
+@pytest.mark.slow
 def test_expensive_model_is_called_when_cheap_models_time_out(case: Case) -> None:
     """After a second here. Whoever can answer first does, and a call that is given up may have been billed."""
     case.save()

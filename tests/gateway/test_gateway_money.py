@@ -70,6 +70,7 @@ def test_the_operators_own_key_teaches_the_routes_from_its_first_request(tmp_pat
         assert [proof.seen for proof in route.state.proofs.values()] == [1]
 
 
+@pytest.mark.slow
 def test_strangers_cannot_fill_the_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coe.gateway.access.own_keys.MAX_HELD_BYTES", 3000)
     with tenants(tmp_path, max_body_bytes=2000) as case, ThreadPoolExecutor(2) as threads:

@@ -205,6 +205,7 @@ def test_truncated_reply_is_retried_once(case: Case, fault: str) -> None:
     assert [(call["status"], call["unpriced"]) for call in case.calls()] == [("failed", 1), ("ok", 0)]
 
 
+@pytest.mark.slow
 def test_silent_provider_times_out_and_may_have_billed(case: Case) -> None:
     case.provider.faults = ["hang"]
     with pytest.raises(openai.InternalServerError, match="dear did not respond: no data received for 2 s"):

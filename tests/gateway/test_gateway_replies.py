@@ -81,6 +81,7 @@ def test_undecided_judge_clears_no_reply(said: str, worse: int) -> None:
         assert (proof.seen, proof.tallies[0].worse, proof.tallies[0].judged_worse) == (1, worse, worse)
 
 
+@pytest.mark.slow
 def test_agreement_after_the_expensive_reply_saves_nothing(case: Case) -> None:
     """They have 1 second alone here; then the expensive model starts beside them, and is faster."""
     case.save()

@@ -52,6 +52,7 @@ def test_a_team_spends_no_more_than_its_dollars_a_day(tmp_path: Path) -> None:
                 assert ben.chat.completions.create(**SUM).model == "gpt-4o-2026"
 
 
+@pytest.mark.slow
 def test_a_client_that_leaves_before_the_end_pays_all_the_same(tmp_path: Path) -> None:
     """The cost of a stream that was broken off is unknown, and must not be a way around the limit."""
     with tenants(tmp_path, usd_per_day=0.01) as case:
@@ -66,6 +67,7 @@ def test_a_clients_own_key_is_its_own_money(tmp_path: Path) -> None:
         assert [case.ask(STRANGERS).status_code for _ in range(3)] == [200] * 3
 
 
+@pytest.mark.slow
 def test_a_client_has_only_so_many_requests_at_once(tmp_path: Path) -> None:
     with tenants(tmp_path, requests_at_once=2) as case:
         case.hosted.pauses_s["gpt-4o"] = 1.0
@@ -84,6 +86,7 @@ def test_a_client_has_only_so_many_requests_at_once(tmp_path: Path) -> None:
         assert anna.with_options(max_retries=3).chat.completions.create(**SUM).model == "gpt-4o-2026"
 
 
+@pytest.mark.slow
 def test_the_classifying_service_has_the_same_limits() -> None:
     with web_case.served(Access(usd_per_day=1e-9)) as service:
         assert httpx.post(f"{service.url}/predict", json=BODY).status_code == 200

@@ -138,6 +138,7 @@ def test_nothing_is_written_before_the_flush(tmp_path: Path) -> None:
     ledger.close()
 
 
+@pytest.mark.slow
 def test_killed_writer_loses_only_unflushed_records(tmp_path: Path) -> None:
     path = tmp_path / "a.jsonl"
     script = (

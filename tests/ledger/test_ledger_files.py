@@ -191,6 +191,7 @@ ledger.close()
 """
 
 
+@pytest.mark.slow
 def test_full_disk_buffers_records_and_counts_the_overflow(tmp_path: Path) -> None:
     """A file size limit makes a write end in the middle and then fail, as a full disk does."""
     subprocess.run([sys.executable, "-c", FULL, str(tmp_path / "run.jsonl")], check=True)

@@ -191,6 +191,7 @@ def test_gates_are_calibrated_and_certified_as_any_rule(tmp_path: Path) -> None:
     verify_certificate(certified, table)
 
 
+@pytest.mark.slow
 def test_the_rule_needs_neither_torch_nor_pickle(tmp_path: Path) -> None:
     name = save(tmp_path / "g.safetensors", gate(("max_prob",)))
     script = (

@@ -116,6 +116,7 @@ def test_what_if_rejects_invalid_changes(setting: str, message: str) -> None:
         apply_changes(parse_changes([setting]), factories.prices(), factories.workload())
 
 
+@pytest.mark.slow
 def test_diff_reports_only_what_changed() -> None:
     before, after = make_plan(rate_per_s=50), make_plan(rate_per_s=400)
     changes = diff(before, after)

@@ -125,6 +125,7 @@ def test_plan_meets_its_constraints_with_consistent_cost_lines() -> None:
         assert len({p.batch_size for p in plan.placements if p.member in tier.members}) == 1
 
 
+@pytest.mark.slow
 def test_batch_size_missing_from_one_profile_is_interpolated() -> None:
     """The members of a tier share one batch size. These times are linear, so interpolation is exact."""
 

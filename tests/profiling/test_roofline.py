@@ -55,6 +55,7 @@ def test_efficiencies_are_recovered(compute: float, memory: float) -> None:
     assert found.error_factor < 1.02
 
 
+@pytest.mark.slow
 def test_an_overhead_shows_where_batch_sizes_differ() -> None:
     found = fit(world(0.5, 0.3, overhead_s=0.002, batches=(1, 8, 64), models=6))
     assert found.overhead_s == pytest.approx(0.002, rel=0.1)
@@ -149,6 +150,7 @@ def test_one_device_is_too_few() -> None:
         fit(world(0.5, 0.3)).seconds(WorkPerItem(1, 1, 1), PEAKS[0], 0)
 
 
+@pytest.mark.slow
 @needs_data("throughput_timm/timm_infer.csv.gz")
 @needs_data("throughput_mlperf/mlperf_inference_closed.csv.gz")
 def test_published_devices_are_predicted_from_each_other() -> None:

@@ -157,6 +157,7 @@ def test_latency_counts_from_the_scheduled_time_and_client_lag_is_reported() -> 
     assert (late.has_kept_up, run.model_copy(update={"late_p99_s": 0.001}).has_kept_up) == (False, True)
 
 
+@pytest.mark.slow
 def test_load_test_waits_until_the_service_is_ready() -> None:
     with stub(starts=2) as service:
         assert {a.http_status for a in drive(service.url, DATA, rate_per_s=500.0).answers} == {200}

@@ -78,6 +78,7 @@ def test_class_with_too_few_rows_gets_a_hint_to_add_more(tmp_path: Path) -> None
     )
 
 
+@pytest.mark.slow
 def test_json_output_has_the_same_class_results(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["check", str(folder), "--json"]) == 0
     found = json.loads(capsys.readouterr().out)

@@ -13,6 +13,7 @@ from coe.types import Tier
 from tests import factories
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_label_free", [False, True])
 @pytest.mark.parametrize("rows", [600, 3000])
 def test_the_proposed_limit_passes_and_is_not_below_the_printed_bound(rows, is_label_free):

@@ -98,6 +98,7 @@ def test_a_model_runs_on_the_chosen_gpu_type_and_pays_for_the_machine(chosen, ot
     assert f"Unused GPU: 1 x {other} of this machine: with your `placement`" in str(check)
 
 
+@pytest.mark.slow
 def test_an_unlisted_local_gpu_is_named_until_it_is_measured(tmp_path, monkeypatch):
     install_gpus(tmp_path, monkeypatch, [RTX_4070])
     project = open_project(tmp_path, "machines: {here: 0.2}")

@@ -148,6 +148,7 @@ def test_a_function_gets_a_gpu_only_if_it_is_faster_there(
     assert origins(measure(project(tmp_path), monkeypatch, {GPU: row_s})) == {CPU: "estimated", **on_gpu}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("runs")
 def test_given_times_on_a_gpu_count_for_a_function_and_not_for_a_cpu_only_model(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

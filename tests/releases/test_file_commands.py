@@ -394,6 +394,7 @@ def test_the_simulation_gate_fails_under_overload(command):
     assert "MISSES" in command(f"{overload} --gate", exit_code=4)
 
 
+@pytest.mark.slow
 def test_simulate_audits_every_early_answer(command):
     Path("audits.yaml").write_text(AUDITS)
 
@@ -499,6 +500,7 @@ def test_report_refuses_the_ledger_of_another_plan(command):
     assert "is the ledger of a different plan" in command(REPORT, exit_code=2)
 
 
+@pytest.mark.slow
 def test_the_report_gate_fails_if_the_latency_slo_was_missed(command):
     command(f"{SIMULATE} --rate 5000 --duration 0.5 --ledger overload.jsonl")
 

@@ -98,6 +98,7 @@ def schema_of(document: dict[str, Any], path: str, verb: str, status: int) -> di
     return {**schema, "components": document["components"]}
 
 
+@pytest.mark.slow
 def test_infer_with_the_name_that_is_served_is_as_described(service: Served, document: dict[str, Any]) -> None:
     operation = schemathesis.openapi.from_dict(document)["/v2/models/{name}/infer"]["post"]
     seen: Counter[int] = Counter()

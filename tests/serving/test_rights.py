@@ -114,6 +114,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Access:
 KEYS = {"anonymous": None, "unknown": "coe_revoked", "team": "token-of-anna", "operator": "token-of-olga"}
 
 
+@pytest.mark.slow
 def test_every_route_of_the_classifying_service_as_every_kind_of_client(guarded: Access) -> None:
     with live_case.served(live_case.watch(up_s=1), guarded) as (url, _):
         for route in sorted(routes_of_the_classifying_service()):

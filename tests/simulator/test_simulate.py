@@ -110,6 +110,7 @@ def test_only_the_cascade_that_is_too_slow_gets_more_room(monkeypatch: pytest.Mo
     assert "lowered" not in str(found.simulated)
 
 
+@pytest.mark.slow
 def test_a_plan_that_misses_its_latency_promise_is_refused_with_the_promise_that_holds() -> None:
     fixed = planned(rate_per_s=800.0)
 

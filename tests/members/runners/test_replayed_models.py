@@ -102,6 +102,7 @@ def test_failed_requests_are_not_timed_and_local_members_are_not_asked(url: str)
         profile_hosted(asking, Path(), Prices(apis=(api("other"),)), DATA.x, runs=3, today=factories.DAY)
 
 
+@pytest.mark.slow
 def test_they_are_timed_through_the_real_runner(url: str) -> None:
     asking = pool(url)
     only = asking.model_copy(update={"members": asking.members[2:]})

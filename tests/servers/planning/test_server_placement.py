@@ -55,6 +55,7 @@ def test_the_plan_is_the_cheapest_of_all_and_keeps_its_promise(all_own: ServedRo
         assert run_servers(routes, phase, placed, arrival_s, arrival_s[-1]).latency_s <= 20
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # PuLP announces its next release
 def test_one_model_is_never_dearer_than_with_melange(all_own: ServedRoutes) -> None:
     melange = pytest.importorskip("benchmarks.planning.melange", reason="needs PuLP")
@@ -80,6 +81,7 @@ def test_servers_pay_for_the_empty_parts_of_their_machine(all_own: ServedRoutes)
     assert sum(p.usd_per_hour for p in plan.placements) == pytest.approx(used.usd_per_hour + 0.25)
 
 
+@pytest.mark.slow
 def test_nothing_is_saved_beside_a_large_model_on_one_machine(all_own: ServedRoutes) -> None:
     found = forecast(all_own.at_load(2))
     text = " ".join(verdict_text(found).split())

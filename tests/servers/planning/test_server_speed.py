@@ -95,6 +95,7 @@ def test_a_fit_finds_the_slots_and_predicts_other_lengths(slots: int) -> None:
     assert misfit(found, [timed(true, 3, 800, 150), timed(true, 12, 300, 20)]) < 0.05
 
 
+@pytest.mark.slow
 @needs_data("llm_speed/latency_by_gpu/measured_latency.csv")
 @needs_data("llm_speed/llm_inference_bench/All_results.csv")
 def test_the_range_holds_most_published_runs_and_a_fit_is_much_closer() -> None:
