@@ -124,7 +124,8 @@ test-timm: .venv/timm
 	@touch $@
 
 # The Ray tests, with the newest versions that pyproject.toml allows; `make newest` updates the pins. This environment has no torch.
-RAY_TESTS = $(filter-out %/test_digits_example.py,$(shell grep -rlE '^ *(from|import) ray\b|mark\.serving|fleet_cluster|ray_session' tests --include='test_*.py'))
+LEFT_OUT = %/test_digits_example.py $(if $(LONG),,%/test_autoscaler.py)
+RAY_TESTS = $(filter-out $(LEFT_OUT),$(shell grep -rlE '^ *(from|import) ray\b|mark\.serving|fleet_cluster|ray_session' tests --include='test_*.py'))
 
 # UNCAPPED=1 ignores the caps on Ray and uvicorn, to try a new release before allowing it.
 OVERRIDES = $(if $(UNCAPPED),--overrides .venv/uncapped.txt)

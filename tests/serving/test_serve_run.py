@@ -21,7 +21,7 @@ from coe.cascade.evaluate import route
 from coe.deploy.local_cluster import free_port
 from tests.stock_cluster import StockCluster, stock_cluster
 
-pytestmark = pytest.mark.serving
+pytestmark = [pytest.mark.serving, pytest.mark.long]
 
 EXAMPLE = Path(__file__).parents[2] / "deployments" / "digits"
 PORT = free_port()
@@ -132,7 +132,6 @@ def test_a_missing_folder_or_node_is_one_line_in_serve_status(
     cluster.shut_down_serve()
 
 
-@pytest.mark.long
 def test_the_written_file_runs_as_its_header_says(cluster: StockCluster, folder: Path, tmp_path: Path) -> None:
     cluster.output("coe", "plan", "--write", tmp_path / "written", cwd=folder)
     moved = (tmp_path / "written").rename(tmp_path / "on-the-head")
@@ -144,7 +143,6 @@ def test_the_written_file_runs_as_its_header_says(cluster: StockCluster, folder:
     cluster.shut_down_serve()
 
 
-@pytest.mark.long
 def test_coe_up_and_measuring_work_without_node_labels(cluster: StockCluster, folder: Path, tmp_path: Path) -> None:
     """The plan is for the nodes that are there, at the prices that `coe.yaml` gives them."""
     project = shutil.copytree(folder, tmp_path / "digits")
@@ -169,7 +167,6 @@ def test_coe_up_and_measuring_work_without_node_labels(cluster: StockCluster, fo
     cluster.shut_down_serve()
 
 
-@pytest.mark.long
 def test_without_a_cluster_the_builder_starts_ray_and_leaves_the_home_alone(starter: Path, tmp_path: Path) -> None:
     project, home = shutil.copytree(starter, tmp_path / "points"), tmp_path / "home"
     home.mkdir()
@@ -184,7 +181,6 @@ def test_without_a_cluster_the_builder_starts_ray_and_leaves_the_home_alone(star
     assert not (home / ".ray").exists()
 
 
-@pytest.mark.long
 def test_the_builder_on_the_command_line(cluster: StockCluster, starter: Path, tmp_path: Path) -> None:
     """The starter's models run on CPUs, and no node is there for them."""
     project = shutil.copytree(starter, tmp_path / "points")
