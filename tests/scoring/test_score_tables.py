@@ -5,7 +5,8 @@ import datetime
 import decimal
 import json
 import shutil
-import tracemalloc
+import subprocess
+import sys
 import uuid
 from pathlib import Path
 
@@ -20,7 +21,6 @@ from coe.cli.main import run
 from coe.data import arrow_columns, parts
 from coe.project.classifiers.scoring import table_sample
 from coe.scoring import result_file
-from coe.scoring.source import TableSource
 from tests.scoring import case
 from tests.scoring.case import FLAGS, OPTIONS, write_parts
 
@@ -264,19 +264,34 @@ def test_two_jobs_do_not_replace_each_others_output():
     assert parquet.read_table("scored.parquet").num_rows == 89
 
 
+SAMPLE_WITH_SMALL_BLOCKS = """
+import sys, tracemalloc
+import numpy as np
+from coe.data import data_file, parts
+from coe.scoring.source import TableSource
+
+parts.MAX_BLOCK_CHARS, data_file.CHUNK_CHARS = 2**14, 2**12
+path, rows = sys.argv[1], np.arange(0, int(sys.argv[2]), 1000)
+TableSource(path).sample(rows)  # the first call imports modules
+
+tracemalloc.start()
+TableSource(path).sample(rows)
+print(tracemalloc.get_traced_memory()[1])
+"""
+
+
 @pytest.mark.parametrize("ending", ["csv", "jsonl"])
-def test_the_memory_for_reading_text_does_not_grow_with_the_file(ending, monkeypatch):
-    monkeypatch.setattr(parts, "MAX_BLOCK_CHARS", 2**14)
-    monkeypatch.setattr("coe.data.data_file.CHUNK_CHARS", 2**12)
+def test_the_memory_for_reading_text_does_not_grow_with_the_file(ending):
     line = "1.5,some text\n" if ending == "csv" else '{"a": 1.5, "b": "some text"}\n'
 
     peaks = []
     for n_rows in (5_000, 25_000):
         Path(f"t.{ending}").write_text(("a,b\n" if ending == "csv" else "") + line * n_rows)
-        tracemalloc.start()
-        try:
-            TableSource(f"t.{ending}").sample(np.arange(0, n_rows, 1000))
-            peaks.append(tracemalloc.get_traced_memory()[1])
-        finally:
-            tracemalloc.stop()
+        peaks.append(peak_bytes_of_sampling(f"t.{ending}", n_rows))
     assert peaks[1] < 1.5 * peaks[0]
+
+
+def peak_bytes_of_sampling(path, n_rows):
+    """Measure in a new process, because tracemalloc also counts the threads that other tests have left running."""
+    program = [sys.executable, "-c", SAMPLE_WITH_SMALL_BLOCKS, path, str(n_rows)]
+    return int(subprocess.run(program, capture_output=True, text=True, check=True).stdout)
