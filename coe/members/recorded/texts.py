@@ -139,7 +139,7 @@ def _tokens(
 
 def _count(text: str, path: Path, item: str) -> int:
     if not text.isdigit():
-        raise InvalidInput(Problem(f"{path}: item '{item}'", "token counts must be whole numbers", text))
+        raise InvalidInput(Problem(f"{path}: item '{item}'", "token counts must be integers", text))
     return int(text)
 
 
