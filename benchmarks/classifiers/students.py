@@ -48,6 +48,7 @@ from coe.members.base import Runner, make_runner
 from coe.members.code import make_importable
 from coe.members.shorthand import member_from
 from coe.methods.gate_learner import LogisticGateLearner
+from coe.students.logistic import logistic_regression
 from coe.students.recipe import TrainingSet
 from coe.students.training import RECIPES, load_or_train_students
 from coe.types import Front, Member, Pool
@@ -129,11 +130,10 @@ def boosted(data: Path, folder: Path) -> Case:
 
 def _encoder_with_head(form: dict[str, str], data: Path, folder: Path) -> Case:
     from sentence_transformers import SentenceTransformer
-    from sklearn.linear_model import LogisticRegression
 
     frame = pd.read_csv(data / "text_banking77/train.csv.gz").sample(frac=1, random_state=0)
     encoder = SentenceTransformer(form["embeddings"], revision=form["revision"], device="cpu")
-    head = LogisticRegression(C=30, max_iter=300).fit(encoder.encode(frame.text[:1500].tolist()), frame.category[:1500])
+    head = logistic_regression(30, max_iter=300).fit(encoder.encode(frame.text[:1500].tolist()), frame.category[:1500])
     skops.io.dump(head, folder / "head.skops")
     return Case(form | {"head": "head.skops"} | IN_ONNX_RUNTIME, _rows(frame[1500:4500], "category", folder), (0.02,))
 

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.students.logistic import logistic_regression
 from coe.students.recipe import Recipe, TrainingSet
 from coe.types import FloatArray, Member, Pool, Probabilities
 
@@ -31,7 +32,7 @@ def centered_logits(probs: Probabilities) -> FloatArray:
 def write_linear_head(features: NDArray[Any], data: TrainingSet, folder: Path, *, is_normalized: bool) -> None:
     """Fit ridge regression to the reference's logits if it has any, or else logistic regression to its answers."""
     from sklearn.exceptions import ConvergenceWarning
-    from sklearn.linear_model import LogisticRegression, RidgeCV
+    from sklearn.linear_model import RidgeCV
 
     from coe.members.runners.encoder_runner import HEAD, unit_length
 
@@ -44,7 +45,7 @@ def write_linear_head(features: NDArray[Any], data: TrainingSet, folder: Path, *
         bias = model.intercept_
     else:
         with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
-            model = LogisticRegression(C=inverse_penalty(classes), max_iter=300).fit(features, data.answers)
+            model = logistic_regression(inverse_penalty(classes), max_iter=300).fit(features, data.answers)
 
         weight = np.zeros((classes, features.shape[1]))
         bias = np.full(classes, UNSEEN_CLASS_LOGIT)

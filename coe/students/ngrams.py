@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from coe.students.linear_head import inverse_penalty
+from coe.students.logistic import logistic_regression
 from coe.students.recipe import Recipe, TrainingSet
 from coe.types import Member, Pool
 
@@ -20,7 +21,6 @@ def fit_ngrams(texts: Sequence[str], answers: Sequence[Any]) -> Any:
     """Fit a pipeline from texts to the answers."""
     from sklearn.exceptions import ConvergenceWarning
     from sklearn.feature_extraction.text import HashingVectorizer, TfidfTransformer
-    from sklearn.linear_model import LogisticRegression
     from sklearn.pipeline import make_pipeline, make_union
 
     counts = {"alternate_sign": False, "norm": None}
@@ -30,7 +30,7 @@ def fit_ngrams(texts: Sequence[str], answers: Sequence[Any]) -> Any:
             HashingVectorizer(analyzer="char_wb", ngram_range=(2, 5), n_features=CHARACTER_FEATURES, **counts),
         ),
         TfidfTransformer(sublinear_tf=True),
-        LogisticRegression(C=inverse_penalty(len(set(answers)))),
+        logistic_regression(inverse_penalty(len(set(answers)))),
     )
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
         return pipeline.fit(texts, answers)

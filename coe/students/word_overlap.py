@@ -12,6 +12,7 @@ from coe.members.base import own_columns
 from coe.members.runners.overlap_runner import MODEL, OverlapModel, overlap_features, text_pairs, words_of
 from coe.storage import files
 from coe.students.int8_pairs import is_cross_encoder
+from coe.students.logistic import logistic_regression
 from coe.students.recipe import Recipe, TrainingSet
 from coe.types import Member, Pool
 
@@ -29,8 +30,6 @@ class WordOverlap(Recipe):
 
     def train(self, data: TrainingSet, folder: Path) -> None:
         """Fit the word weights and the coefficients, and write them."""
-        from sklearn.linear_model import LogisticRegression
-
         columns = own_columns(data.reference, data.pool)
         pairs = text_pairs(only_columns(data.x, columns) if columns else data.x)
 
@@ -42,7 +41,7 @@ class WordOverlap(Recipe):
         }
 
         features = overlap_features(pairs, word_weights, unseen_weight)
-        regression = LogisticRegression(C=INVERSE_PENALTY, max_iter=1000).fit(features, data.answers)
+        regression = logistic_regression(INVERSE_PENALTY, max_iter=1000).fit(features, data.answers)
         model = OverlapModel(
             word_weights=word_weights,
             unseen_weight=unseen_weight,

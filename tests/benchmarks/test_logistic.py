@@ -7,7 +7,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from sklearn.linear_model import LogisticRegression
 
 from coe.cascade.calibrate import calibrate
 from coe.cascade.certificates import verify_certificate
@@ -21,6 +20,7 @@ from coe.methods.gate_features import matrix
 from coe.methods.gate_search import learned_front
 from coe.methods.gates import Gate, read, save, sigmoid
 from coe.methods.logistic_gates import FEATURES, RIDGE, logistic_gate
+from coe.students.logistic import logistic_regression
 from tests import factories
 
 COST = {"small": 0.1, "middle": 0.16, "other": 0.12, "large": 2.0}
@@ -32,7 +32,7 @@ def test_newton_finds_what_scikit_learn_finds() -> None:
     right = table.answers[:, 0] == table.labels
     gate = logistic_gate(outputs, right)
     x = (matrix(outputs, (*FEATURES, "answers")) - gate.mean) / gate.scale
-    theirs = LogisticRegression(C=1 / RIDGE, tol=1e-8, max_iter=5000).fit(x, right)
+    theirs = logistic_regression(1 / RIDGE, tol=1e-8, max_iter=5000).fit(x, right)
     np.testing.assert_allclose(sigmoid(gate.log_odds(outputs)), theirs.predict_proba(x)[:, 1], atol=2e-3)
 
 

@@ -124,7 +124,7 @@ def test_an_estimator_learns_from_times_and_is_saved_with_them_whole(tmp_path: P
     times = 1_700_000_000.0 + np.arange(4000)
     x, y = np.stack([RNG.normal(size=4000), times], axis=1), np.arange(4000) % 2
     x[:, 0] += 5 * y
-    pairs = [("one", LogisticRegression()), ("two", LogisticRegression(C=0.1))]
+    pairs = [("one", LogisticRegression()), ("two", LogisticRegression(fit_intercept=False))]
     model = coe.CascadeClassifier(pairs, max_loss=0.05, costs={"one": 1, "two": 2}, random_state=0)
     with pytest.warns(UserWarning, match="cheapest estimator"):
         model.fit(x, y)

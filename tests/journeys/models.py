@@ -16,12 +16,12 @@ import skops.io
 from sklearn.compose import make_column_transformer
 from sklearn.feature_extraction.text import TfidfVectorizer
 from sklearn.impute import SimpleImputer
-from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import OneHotEncoder, StandardScaler
 
 import coe
 from coe.storage.files import write_predictions
+from coe.students.logistic import logistic_regression
 from tests.journeys.rows import CITIES, NUMBERS, TRAINING, WORDS, Rows
 
 TRAINING_ROWS = {"small": slice(0, 45), "other": slice(45, 90), "large": TRAINING}
@@ -76,7 +76,7 @@ def _fit_pipeline(training: Rows) -> Pipeline:
         "text": [TfidfVectorizer()],
         "images": [],
     }
-    pipeline = make_pipeline(*steps[training.inputs], LogisticRegression(C=3, max_iter=1000))
+    pipeline = make_pipeline(*steps[training.inputs], logistic_regression(3, max_iter=1000))
     return pipeline.fit(_pipeline_inputs(training), training.labels)
 
 

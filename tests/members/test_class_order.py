@@ -9,13 +9,13 @@ import numpy as np
 import pytest
 import skops.io
 import yaml
-from sklearn.linear_model import LogisticRegression
 
 import coe
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
 from coe.members.class_order import refuse_other_order
 from coe.members.shorthand import member_from
+from coe.students.logistic import logistic_regression
 from coe.types import Member, Pool
 
 RNG = np.random.default_rng(0)
@@ -50,7 +50,7 @@ def accuracy(member: Member, folder: Path, data: DataSet) -> float:
 def test_the_remedy_for_numbers_in_another_order_works_when_pasted(tmp_path: Path, names: tuple[str, ...]) -> None:
     data = rows(names)
     numbers = np.digitize(X[:, 0], np.linspace(-0.5, 0.5, len(names) - 1))
-    skops.io.dump(LogisticRegression(C=100).fit(X, numbers), tmp_path / "risk.skops")
+    skops.io.dump(logistic_regression(100).fit(X, numbers), tmp_path / "risk.skops")
     member = member_from("risk", "risk.skops", tmp_path)
     with pytest.raises(InvalidInput, match="correct answers") as refused:
         accuracy(member, tmp_path, data)

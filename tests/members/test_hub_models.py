@@ -23,6 +23,7 @@ from coe.members.code import fingerprint
 from coe.members.hub import engines
 from coe.members.hub.lengths import groups
 from coe.members.shorthand import member_from
+from coe.students.logistic import logistic_regression
 from tests.members.tiny_models import NAMES, TEXTS, alone, answers, loaded, photos, saved, vit
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*torch.jit"), pytest.mark.xdist_group("hub")]
@@ -109,7 +110,6 @@ def test_embeddings_with_a_head_answer_as_in_their_training(tmp_path: Path, pool
     library = pytest.importorskip("sentence_transformers", reason="needs pip install '.[embeddings]'")
     import skops.io
     from sentence_transformers.sentence_transformer import modules
-    from sklearn.linear_model import LogisticRegression
 
     saved(tmp_path / "bert")
     parts = [
@@ -120,7 +120,7 @@ def test_embeddings_with_a_head_answer_as_in_their_training(tmp_path: Path, pool
     encoder = library.SentenceTransformer(modules=parts, prompts={"q": "the "}, default_prompt_name="q", device="cpu")
     encoder.save(str(tmp_path / "m"), create_model_card=False)
     vectors = encoder.encode(TEXTS, batch_size=1, normalize_embeddings=True)
-    head = LogisticRegression(C=100).fit(vectors, np.resize(NAMES, len(TEXTS)))
+    head = logistic_regression(100).fit(vectors, np.resize(NAMES, len(TEXTS)))
     skops.io.dump(head, tmp_path / "head.skops")
     form = {"embeddings": "m", "head": "head.skops", "normalize": True, "engine": engine}
     assert answers(tmp_path, form) == close(head.predict_proba(vectors))

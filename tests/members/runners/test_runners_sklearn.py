@@ -78,7 +78,7 @@ def own_answers(folder: Path, batch: np.ndarray) -> list[str]:
         LinearSVC(),
         SVC(),
         make_pipeline(StandardScaler(), FunctionTransformer(np.tanh), SVC(decision_function_shape="ovo")),
-        GridSearchCV(LogisticRegression(max_iter=500), {"C": [0.1, 1]}),
+        GridSearchCV(LogisticRegression(max_iter=500), {"fit_intercept": [True, False]}),
     ],
     ids=lambda model: type(model).__name__,
 )
