@@ -37,11 +37,16 @@ TIMEOUT_S = 60.0
 BATCH = np.arange(6, dtype=np.float32).reshape(3, 2)
 
 
-@pytest.fixture(scope="module", params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"], autouse=True)
+@pytest.fixture(scope="module", params=[None, uvloop.new_event_loop], ids=["asyncio", "uvloop"], autouse=True)
 def _loop(request: pytest.FixtureRequest) -> Iterator[None]:
     """Replicas run on uvloop where it is installed."""
+
+    def run(coroutine):
+        with asyncio.Runner(loop_factory=request.param) as runner:
+            return runner.run(coroutine)
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(asyncio, "run", request.param)
+        patch.setattr(asyncio, "run", run)
         yield
 
 
