@@ -103,7 +103,8 @@ class Command:
 
 
 def commands(page: str) -> list[Command]:
-    """The `python -m` lines of a page's `sh` blocks, in order, each once."""
+    """The `python -m` lines of a page's `sh` blocks, in order, each once. A backslash continues a line."""
+    page = re.sub(r" \\\n *", " ", page)
     blocks = re.findall(r"^```sh\n(.*?)^```", page, flags=re.MULTILINE | re.DOTALL)
     lines = (line.strip() for block in blocks for line in block.splitlines())
     return [Command(line) for line in dict.fromkeys(lines) if line.split()[:2] == PREFIX]

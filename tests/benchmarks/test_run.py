@@ -102,6 +102,12 @@ def test_a_comment_gives_a_command_another_name(page: Path, capsys: pytest.Captu
     assert re.findall("got .*", capsys.readouterr().out) == ["got ['first']", "got ['second']"]
 
 
+def test_a_backslash_continues_a_command() -> None:
+    assert commands("```sh\npython -m echo one \\\n  two  # ONLY=long\n```") == [
+        Command("python -m echo one two  # ONLY=long")
+    ]
+
+
 def test_each_row_of_the_readme_runs_one_command() -> None:
     names = re.findall(r"`make [\w -]*bench ONLY=(\w+)`", (ROOT / "README.md").read_text(encoding="utf-8"))
     assert names
