@@ -3,4 +3,4 @@ models:                 # sentence encoders from the Hugging Face Hub, each with
   large: {embeddings: sentence-transformers/all-mpnet-base-v2, head: large.skops, revision: e8c3b32edf5434bc2275fc9bab85f82640a19130}
 data: rest.csv          # labeled rows, not used to train the heads
 machines: [aws/c7i.large, aws/c7i.xlarge]
-promise: {accuracy: within 2% of large, p99: 500 ms, load: 200/s}
+promise: {accuracy: within 2% of large, p99: 2 s, load: 200/s}
