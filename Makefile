@@ -12,7 +12,7 @@
 #   make lint    ruff and strict mypy
 #   make bench   run the commands of docs/benchmarks.md; ONLY=name selects some
 #   make bench-data  download and convert the benchmarks' data sets; also takes ONLY=name, and DATA=folder
-#   make bench-digits  measure one saving, in minutes and without data
+#   make bench-digits  measure one saving, in ten minutes and without data
 #   make docs    regenerate the reference and the examples, and build the documentation in build/site
 #   make prices  update the bundled price list
 #   make release build the distributions; fails if the prices are too old
@@ -45,7 +45,7 @@ setup: .venv/dev
 	$(PIP) install -q --no-compile --no-deps $$extra $$(grep -o '^torch==[^ ;]*\|^uv==[^ ;]*' constraints.txt) 2> .venv/install.log && \
 	$(BIN)/uv pip install -q --python $(BIN)/python --system-certs --default-index $(INDEX) -c constraints.txt -b constraints.txt -e '.[$(or $(EXTRAS),$(@F))]' || { \
 	grep -v WARNING .venv/install.log; echo "if the package index is unreachable, set another one: make PIP_INDEX_URL=https://... $(MAKECMDGOALS)"; exit 1; }
-	@$(BIN)/python -m compileall -q -j 0 -x '/(pip|tests?|rllib|data|train|tune|_inductor|_dynamo)/' .venv/lib > /dev/null || true
+	@PYTHONWARNINGS=ignore $(BIN)/python -m compileall -q -j 0 -x '/(pip|tests?|rllib|data|train|tune|_inductor|_dynamo)/' .venv/lib > /dev/null || true
 	@touch $@
 
 demo: .venv/demo
