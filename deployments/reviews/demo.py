@@ -35,7 +35,7 @@ from coe.project.classifiers.load_test import drive
 
 HERE = Path(__file__).parent
 NEW_SENTENCES = 300
-RATE_PER_S = 8.0
+RATE_PER_S = 4.0
 """The load on this machine. One slow core can serve the model alone at this rate."""
 WARM_UP_QUERIES = 16
 IDLE_S = 4.0
