@@ -6,7 +6,7 @@ import numpy as np
 
 from coe.router.scaling import nodes_for_replicas, replicas_for_load
 from coe.simulator.inputs import SimulationInputs
-from coe.types import Plan
+from coe.types import IntArray, Plan
 
 
 def initial_fleet(setting: SimulationInputs) -> Plan:
@@ -26,8 +26,24 @@ def initial_fleet(setting: SimulationInputs) -> Plan:
         rate_per_s = np.count_nonzero(setting.arrival_s <= period_s) / period_s
 
     replicas = {p.deployment: replicas_for_load(plan, p, rate_per_s, scaling) for p in plan.placements}
+    replicas = _within_quotas(plan, replicas)
     counts = nodes_for_replicas(plan, replicas)
 
     placements = tuple(p.model_copy(update={"replicas": int(replicas[p.deployment])}) for p in plan.placements)
     nodes = tuple(n.model_copy(update={"count": int(counts[n.node_type])}) for n in plan.nodes)
     return plan.model_copy(update={"placements": placements, "nodes": nodes})
+
+
+def _within_quotas(plan: Plan, replicas: dict[str, IntArray]) -> dict[str, IntArray]:
+    """Limit the replicas on instance types that would exceed their quota to the planned counts, which fit it."""
+    limited = dict(replicas)
+    for node_type, nodes in nodes_for_replicas(plan, replicas).items():
+        quota = plan.offer(node_type).quota
+        if quota is None or nodes <= quota:
+            continue
+
+        for placement in plan.placements:
+            if placement.node_type == node_type:
+                limited[placement.deployment] = np.minimum(replicas[placement.deployment], placement.replicas)
+
+    return limited

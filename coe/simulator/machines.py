@@ -52,17 +52,22 @@ class Node:
         return f"{self.offer.node_type} #{self.number}"
 
 
-def _router_devices(plan: Plan, offer: Offer) -> tuple[float, ...]:
-    return tuple(1 - free for free in free_devices(plan, offer, is_router=True))
+def _router_devices(plan: Plan, node: Node) -> tuple[float, ...]:
+    """Return the share of each device that a router would take. It takes the emptiest devices first."""
+    shares = [1 - free for free in free_devices(plan, node.offer, is_router=True)]
+    emptiest_first = sorted(range(len(shares)), key=lambda device: -node.devices[device])
+
+    share_by_device = dict(zip(emptiest_first, shares, strict=True))
+    return tuple(share_by_device[device] for device in range(len(shares)))
 
 
 def _has_room_for_router(plan: Plan, node: Node) -> bool:
-    needed = _router_devices(plan, node.offer)
+    needed = _router_devices(plan, node)
     return all(free >= taken - _ROUNDING for free, taken in zip(node.devices, needed, strict=True))
 
 
 def _reserve_router(plan: Plan, node: Node) -> None:
-    node.router_devices = _router_devices(plan, node.offer)
+    node.router_devices = _router_devices(plan, node)
     node.devices = [free - taken for free, taken in zip(node.devices, node.router_devices, strict=True)]
 
 

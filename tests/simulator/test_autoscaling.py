@@ -11,6 +11,8 @@ from coe.simulator.router_run import run_routers
 from coe.types import Audits, Cascade, Failures, NodeLoss, Prices, Scaling, Scenario, Tier
 from coe.types.records import Answer, Audit
 from tests import factories, plan_case
+from tests.planner.test_shared_nodes import cpu, make_profiles
+from tests.planner.test_shared_nodes import make_plan as make_shared_plan
 
 pytestmark = pytest.mark.slow
 
@@ -76,6 +78,38 @@ def test_nodes_rise_to_the_plan_and_fall_back(plan):
 
     planned_nodes = next(nodes.count for nodes in plan.nodes if nodes.node_type == large.node_type)
     assert run.figures.node_hours[large.node_type] < 0.75 * planned_nodes * 140 / 3600
+
+
+def test_replicas_beyond_the_quota_stay_pending_and_are_reported_once(plan):
+    node_type = plan.placements[-1].node_type
+    quota = next(nodes.count for nodes in plan.nodes if nodes.node_type == node_type)
+    offers = tuple(offer.model_copy(update={"quota": quota}) for offer in plan.offers)
+
+    run = simulate(
+        plan.model_copy(update={"offers": offers}), load((3 * PEAK_PER_S, 40)), settings={"max_replicas": 100}
+    )
+
+    assert changes(run)[-1][1] > quota
+    assert [event for _, event in run.events].count(f"{node_type}: quota exhausted") == 1
+    assert run.figures.node_hours[node_type] == pytest.approx(quota * run.figures.duration_s / 3600)
+
+
+@pytest.mark.parametrize(("replicas", "has_room"), [(4, True), (5, False)])
+def test_an_added_router_shares_a_node_only_if_a_vcpu_is_free(replicas, has_room):
+    """Of two nodes with three vCPUs, the first holds a router and two replicas, and the second holds the rest."""
+    plan = make_shared_plan(cpu(vcpus=3.0), rate_per_s=55 * replicas)
+    assert (plan.router.shares_node, plan.placements[0].replicas) == (True, replicas)
+
+    # The routers are much slower than planned, so a second one is needed.
+    workload = plan.workload.model_copy(update={"router_s_per_query": 0.008})
+    scenario = Scenario(scaling=Scaling(**FAST, min_replicas=replicas, max_routers=2), node_start_s=1.0)
+    run = run_routers(
+        plan.model_copy(update={"workload": workload}), make_profiles("CPU"), SAMPLE, load((100, 20)), scenario
+    )
+
+    events = [event for _, event in run.events]
+    assert "routers: 1 -> 2" in events
+    assert any(event.endswith("requested for a router") for event in events) != has_room
 
 
 def test_one_decision_removes_several_replicas(plan):
