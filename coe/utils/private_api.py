@@ -290,7 +290,9 @@ def with_configured_transport(handle: Any, **options: Any) -> Any:
 
 def route_in_separate_loop(handle: Any) -> None:
     """Make a `DeploymentHandle` usable from synchronous code, whatever Ray Serve's settings are."""
-    handle._init(_run_router_in_separate_loop=True)
+    # Ray Serve caches handles for as long as the process is connected, and each can be initialized only once.
+    if not handle.is_initialized:
+        handle._init(_run_router_in_separate_loop=True)
 
 
 def set_default_http_protocol(protocol: type) -> None:

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -99,6 +100,19 @@ def test_a_broken_member_is_named(ray_session: str, test_fleet: Fleet, folder: P
     with pytest.raises(InvalidInput, match="model 'nan': must not return NaN") as caught:
         profile_members(broken, folder, one, ray_session, batch_sizes=(1,), max_s=0.1, today=DAY)
     assert caught.value.problems[0].where == "model 'nan'"
+
+
+def test_the_hop_is_timed_through_ray_if_a_firewall_blocks_the_replicas_port(
+    ray_session, test_fleet, folder, monkeypatch
+):
+    blocked = AsyncMock(side_effect=ConnectionRefusedError)
+    monkeypatch.setattr("coe.deploy.profile.ReplicaConnection.open", blocked)
+    prices = Prices(offers=(test_fleet.prices.offer("a100"),))
+
+    profiles = profile_members(pool(spinning(1)), folder, prices, ray_session, batch_sizes=(1,), max_s=0.1, today=DAY)
+
+    blocked.assert_awaited_once()
+    assert profiles.find("spin-1", "A100").hop_p99_s > 0
 
 
 def test_a_cluster_without_the_node_types_is_refused(ray_session: str, test_fleet: Fleet, folder: Path) -> None:

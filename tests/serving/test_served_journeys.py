@@ -25,11 +25,18 @@ import coe
 from coe.deploy.applications import applications
 from coe.deploy.local_cluster import free_port
 from coe.errors import InvalidInput
+from coe.project.opening import kind_of
 from coe.project.running import running
+from coe.project.servers.plan import served_routes
+from coe.router.balancing import ROUTER
+from coe.servers.planning import timing
+from coe.serving.replica_discovery import running_replicas
+from tests import server_plan_case
 from tests.journeys import steps
 from tests.journeys.commands import run
 from tests.journeys.matrix import Journey
 from tests.journeys.projects import generated_project, model_store
+from tests.project.test_server_plans import ONE_AT_A_TIME
 from tests.servers.server_case import PYTHON, SCRIPT, is_gone
 from tests.serving.test_several_routers import config_with_two_routers
 from tests.serving.test_shared_serve import edit
@@ -105,6 +112,88 @@ def test_serve_run_serves_a_written_plan_and_reloads_it(ports, tmp_path):
 
 
 @pytest.mark.long
+def test_coe_up_adds_a_model_to_a_running_service(ports, tmp_path):
+    with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
+        settings = project.read_settings()
+        expected = steps.offline_answers(project).groupby("tier").head(QUERIES_PER_TIER)
+
+        # The large model leaves room for the others, so nothing has to restart.
+        settings["placement"] = {"large": {"machine": "router", "replicas": 1, "share": 0.25}}
+        project.write_settings(settings | {"cascade": ["large"]})
+
+        try:
+            run(project.folder, "up", "--yes", "--address", ports.address)
+            service = running(coe.open(project.folder))
+            routers = running_replicas(service.application)[ROUTER]
+
+            project.write_settings(settings)
+            run(project.folder, "up", "--yes", "--address", ports.address)
+
+            assert running_replicas(service.application)[ROUTER] == routers
+            assert_answers(service.url, project, expected)
+        finally:
+            run(project.folder, "down")
+
+
+@pytest.mark.long
+def test_coe_up_names_a_model_that_fails_only_on_the_cluster(ports, tmp_path):
+    with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
+        # Replicas warm up with zeros, so this model starts.
+        failure = "if 'PLACE' in __import__('os').environ and batch.any():\n        raise KeyError('age')\n    "
+        edit(project.folder / "small.py", "return MODEL", f"{failure}return MODEL")
+
+        try:
+            with pytest.raises(coe.Unavailable, match="small raised .*KeyError: 'age'"):
+                coe.open(project.folder).up(address=ports.address)
+        finally:
+            run(project.folder, "down")
+
+
+@pytest.mark.long
+def test_the_bill_is_shared_among_teams_by_their_queries(ports, tmp_path):
+    queries = {"search": 3, "shop": 9}
+
+    with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
+        new_token = ("token", "new", "--add", "tokens.yaml", "--name")
+        tokens = {team: run(project.folder, *new_token, team).stdout.strip() for team in queries}
+        settings = project.read_settings()
+        settings["service"]["access"] = {"tokens": "tokens.yaml"}
+        project.write_settings(settings)
+
+        try:
+            run(project.folder, "up", "--yes", "--address", ports.address)
+            url = running(coe.open(project.folder)).url
+            for team, count in queries.items():
+                body = {"items": [{"input": request_input(project.rows, position)} for position in range(count)]}
+                headers = {"authorization": f"Bearer {tokens[team]}"}
+                httpx.post(f"{url}/predict", json=body, headers=headers, **HTTP_OPTIONS).raise_for_status()
+        finally:
+            run(project.folder, "down")
+
+        usd = Counter()
+        for charge in csv.DictReader(io.StringIO(run(project.folder, "report", "--focus").stdout)):
+            usd[charge["x_Team"]] += float(charge["EffectiveCost"])
+
+    assert usd["search"] > 0
+    assert usd["shop"] == pytest.approx(3 * usd["search"], rel=0.01)
+
+
+@pytest.mark.long
+def test_the_builder_needs_tokens_if_the_proxy_calls_routers_on_other_machines(ports, tmp_path, monkeypatch):
+    monkeypatch.setattr("coe.deploy.service.routers_may_be_apart", lambda matching: True)
+
+    with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
+
+        def build(*, has_direct_ingress):
+            monkeypatch.setattr("coe.deploy.service.RAY_SERVE_ENABLE_DIRECT_INGRESS", has_direct_ingress)
+            return kind_of(coe.open(project.folder)).application(is_local=False, needs_nodes=True, notify=print)
+
+        assert build(has_direct_ingress=False).config["http_options"]["host"] == "127.0.0.1"
+        with pytest.raises(InvalidInput, match="must listen on all interfaces.*token"):
+            build(has_direct_ingress=True)
+
+
+@pytest.mark.long
 def test_a_scrape_counts_the_queries_of_all_routers(ports, deployed):
     url = f"http://127.0.0.1:{ports.http}"
     statuses = []
@@ -167,6 +256,61 @@ def test_self_hosted_servers_run_locally_and_doctor_reports_their_restart(tmp_pa
 
     servers = coe.open(tmp_path).report().servers
     assert sum(server.usd for server in servers) > 0
+
+
+@pytest.mark.long
+def test_an_update_whose_server_does_not_start_is_rolled_back(tmp_path):
+    command = f"{PYTHON} {SCRIPT.name} --port {{port}} --model"
+    port = free_port()
+    settings = {
+        "models": {name: {"serve": f"{command} {name}", "gpus": 0} for name in ("small", "large")},
+        "machines": {"here": 0.1},
+        "routes": {"chat": {"ask": ["small"], "else": "large"}},
+        "service": {"port": port},
+    }
+    (tmp_path / "coe.yaml").write_text(yaml.safe_dump(settings))
+    shutil.copy(SCRIPT, tmp_path)
+    shell = StockCluster({name: value for name, value in os.environ.items() if not name.startswith("RAY_")})
+
+    try:
+        shell.output("coe", "up", "--yes", cwd=tmp_path)
+        edit(tmp_path / "coe.yaml", "--model large", "--model larger --status not-a-number")
+        refused = shell.run("coe", "up", "--yes", cwd=tmp_path)
+
+        request = {"model": "chat", "messages": [{"role": "user", "content": "Hello"}]}
+        response = httpx.post(f"http://127.0.0.1:{port}/v1/chat/completions", json=request, **HTTP_OPTIONS)
+    finally:
+        shell.output("coe", "down", cwd=tmp_path)
+
+    message = " ".join(refused.stderr.split())
+    assert refused.returncode != 0
+    assert "invalid int value: 'not-a-number'" in message
+    assert "Rolled back to the previous version" in message
+    assert response.raise_for_status().json()["choices"][0]["message"]["content"] == "large"
+
+
+@pytest.mark.long
+def test_a_self_hosted_server_is_measured_on_a_node_of_the_cluster(ports, tmp_path, monkeypatch):
+    monkeypatch.setattr(timing, "RUN_S", 0.1)
+    monkeypatch.setattr(timing, "CONCURRENCIES", (1, 2))
+    (tmp_path / "server.py").write_text(f"import os\nopen('pid', 'w').write(str(os.getpid()))\n{ONE_AT_A_TIME}")
+    project = server_plan_case.project(
+        tmp_path,
+        models={
+            "a": {"serve": f"{PYTHON} server.py {{port}}", "gpus": 1, "parameters": "135M"},
+            "b": {"openai": "b", "at": "http://b.invalid/v1", "usd_per_hour": 1},
+        },
+        machines=[{"t4": {"vcpus": 2, "memory_gib": 16, "accelerator": "T4", "usd_per_hour": 0.5}}],
+        traffic={"completion_tokens": 10},
+        promise={"load": 0.1, "p99": "60 s"},
+    )
+
+    run(tmp_path, "plan", "--measure", ports.address)
+
+    (option,) = served_routes(project).options
+    assert option.timed.origin == "measured"
+    assert 0 < option.carries_per_s(0.99, 30) < 1 / (10 * 0.004), "each token takes the server 4 ms"
+    poll_until(lambda: not psutil.pid_exists(int((tmp_path / "pid").read_text())))
 
 
 @contextmanager

@@ -18,6 +18,7 @@ import pytest
 import yaml
 
 from coe.deploy.local_cluster import free_port
+from tests.project.test_project_kinds import GATEWAY
 from tests.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster, stock_cluster
 
 pytestmark = pytest.mark.serving
@@ -185,6 +186,16 @@ def test_a_taken_name_is_refused_with_a_command_that_works(cluster, folder):
 
 
 @pytest.mark.long
+def test_serve_run_of_a_gateway_proposes_coe_up(cluster, tmp_path):
+    (tmp_path / "coe.yaml").write_text(GATEWAY)
+    refused = cluster.run("serve", "run", "--non-blocking", "coe.serve:app", cwd=tmp_path)
+
+    assert refused.returncode == 1
+    assert "describes an LLM gateway; serve it with: coe up" in refused.stderr
+    assert cluster.applications().keys() == {"default"}
+
+
+@pytest.mark.long
 def test_an_unchanged_config_file_deploys_the_changed_project_without_an_outage(cluster, folder, tmp_path):
     # Ray Serve runs the builder on the nodes that all deployments of the file select: here, the worker.
     keeper = {
@@ -237,8 +248,11 @@ def test_an_unchanged_config_file_deploys_the_changed_project_without_an_outage(
 
 
 @pytest.mark.long
-def test_a_model_scales_from_zero_and_back(cluster, folder, tmp_path):
-    scaling = {"min_replicas": {"large": 0}, "interval_s": 0.5, "look_back_s": 2, "peak_window_s": 5}
+@pytest.mark.parametrize(
+    "policy", [{"peak_window_s": 5}, {"policy": "ongoing", "downscale_delay_s": 5}], ids=["reach", "ongoing"]
+)
+def test_a_model_scales_from_zero_and_back(cluster, folder, tmp_path, policy):
+    scaling = {"min_replicas": {"large": 0}, "interval_s": 0.5, "look_back_s": 2, **policy}
     edit(folder / "coe.yaml", "data:", yaml.safe_dump({"service": {"scaling": scaling}}) + "data:")
     entry = {"name": "shop", "route_prefix": "/shop", "import_path": "coe.serve:app"}
     config = tmp_path / "serve.yaml"
