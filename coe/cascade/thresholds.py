@@ -2,8 +2,8 @@
 
 Students of one teacher make the same errors, so their agreement is weak evidence; their margins are better. The search
 chooses only the models and their order. Their thresholds form a path from strict to loose, which the certificate
-follows as far as it can. Each step can only add disagreements, so testing in this order needs no correction for
-multiple tests.
+follows until a test fails. The order is fixed on other rows, so this is fixed-sequence testing, which needs no
+correction for multiple tests.
 
 Given a `GateLearner`, the search also tries a learned gate in place of the first tier's margin. Gates are fitted on the
 search's rows and compared by cross-validation, so the certificate's rows remain unseen.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 
 import numpy as np
@@ -97,6 +98,20 @@ def test_stratified_type_i_error_is_at_most_the_level(expected: tuple[int, int])
     common = (epsilon - shares[1] * rare) / shares[0]
     chance = binom.cdf(most[0], rows[0], common) * binom.cdf(most[1], rows[1], rare)
     assert chance.max() <= level
+
+
+def test_limits_that_were_not_fixed_in_advance_ignore_the_observed_losses():
+    """Limits that adapted to the losses would pass more often than the level allows."""
+    shares = (0.9, 0.1)
+    rows = (300, 200)
+    limits = _counts(shares, rows, (0, 0)).best_strata_limits(0.03)
+
+    outcomes = set()
+    for losses in itertools.product(range(8), range(0, 24, 3)):
+        counts = _counts(shares, rows, losses)
+        outcomes.add(counts.passes(0.03, 0.05))
+        assert counts.passes(0.03, 0.05) == counts.with_limits(limits).passes(0.03, 0.05), losses
+    assert outcomes == {True, False}
 
 
 def _counts(shares: tuple[float, ...], rows: tuple[int, ...], lost: tuple[int, ...]) -> PairedCounts:

@@ -107,6 +107,15 @@ def test_skypilot_google_machines_without_their_accelerators_are_no_cheap_cpu_no
         import_prices("skypilot", [tmp_path / "hosts.csv"], PriceOptions(day="2026-11-01", providers=("gcp",)))
 
 
+def test_skypilot_reports_accelerators_without_a_machine_only_in_the_chosen_regions():
+    options = {"providers": ("gcp",), "skip_unusable": True}
+    *_, with_tpu = read("skypilot", "skypilot_gcp_vms.csv", regions=("us-central2", "us-east5"), **options)
+    *_, without_tpu = read("skypilot", "skypilot_gcp_vms.csv", regions=("us-central2",), **options)
+
+    assert "tpu-v6e-16" in with_tpu
+    assert "tpu-v6e-16" not in without_tpu
+
+
 def test_gpuhunt() -> None:
     offers, _, _ = read("gpuhunt", "gpuhunt_lambdalabs.csv", providers=("lambda",))
     assert [(n, o.accelerators_per_node, o.usd_per_hour) for n, o in offers.items()] == [

@@ -106,6 +106,19 @@ def test_conflict_of_min_replicas_and_quota_names_both() -> None:
     assert "the quotas: cpu-node 1, t4-node 1" in error.conflict[0]
 
 
+@pytest.mark.slow
+def test_conflict_of_redundancy_and_quota_proposes_dropping_the_redundancy():
+    quotas = {"cpu-node": 2, "t4-node": 1, "a100-node": 0}
+    workload = {"rate_per_s": 5.0, "latency_s": 2.0, "router_replicas": 2}
+    error = explain_infeasibility(make_problem(quotas, survive_node_loss=True, **workload))
+
+    assert any(line.startswith("high availability") for line in error.conflict)
+
+    without_redundancy = make_problem(quotas, **workload)
+    usd = HOURS_PER_MONTH * price(without_redundancy, branch_and_bound.solve(without_redundancy))
+    assert f"not having to survive the loss of a node, at ${usd:,.0f} a month" in error.nearest
+
+
 def test_proposed_quota_includes_the_router_nodes() -> None:
     quotas = {"cpu-node": 1, "t4-node": 0, "a100-node": 0}
     workload = {"rate_per_s": 1.0, "latency_s": 10.0, "router_replicas": 2}

@@ -11,6 +11,7 @@ from coe.cascade.calibrate import calibrate
 from coe.cost.model import total_usd
 from coe.errors import Infeasible, InvalidInput
 from coe.planner.candidates import dispatch_variants
+from coe.planner.problem import clusters
 from coe.types import (
     Cascade,
     Link,
@@ -65,6 +66,16 @@ def test_plan_uses_one_cloud_region_plus_owned_nodes() -> None:
     sites = Sites(ingress="here", links=(), bytes_per_item=1)
     linked = make_plan(prices=Prices(offers=(*east, *west)), **workload, sites=sites)
     assert {n.node_type for n in linked.nodes} == {"cpu-east", "gpu-west"}
+
+
+def test_region_with_only_spot_nodes_borrows_a_router_node_but_runs_no_model_on_it():
+    on_demand = factories.offer("on-demand", "T4", 0.6, provider="cloud", region="east")
+    spot = factories.offer("spot", "T4", 0.2, market="spot", provider="cloud", region="west")
+
+    east, west = clusters([on_demand, spot], factories.workload())
+
+    assert east == (on_demand,)
+    assert [(offer.node_type, offer.for_routers) for offer in west] == [("spot", False), ("on-demand", True)]
 
 
 # --- Spot nodes and redundancy ---

@@ -187,3 +187,23 @@ def test_removing_dominated_offers_keeps_the_optimal_cost(make_problem) -> None:
                 price(problem, full_solution), abs=2 * branch_and_bound.USD_TOLERANCE
             ), f"seed {seed}"
     assert reduced_problems >= 1
+
+
+@pytest.mark.slow
+def test_one_share_per_node_type_matches_brute_force():
+    """Brute force tries only one share for each member and node type, so it is exact for this constraint."""
+    solved = 0
+    for seed in range(30):
+        problem = replace(random_problem(seed), has_one_share=True)
+        solution = branch_and_bound.solve(problem)
+        expected = exhaustive_placement.solve(problem)
+        assert (solution is None) == (expected is None), seed
+        if solution is None:
+            continue
+
+        used = [problem.columns[column] for column, replicas in solution.replicas.items() if replicas]
+        assert len({(column.member, column.offer.node_type) for column in used}) == len(used), seed
+        assert price(problem, solution) == pytest.approx(price(problem, expected)), seed
+        solved += 1
+
+    assert solved >= 10

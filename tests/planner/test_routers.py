@@ -13,7 +13,7 @@ from coe.errors import Infeasible
 from coe.planner.diff import reasons_to_redeploy
 from coe.planner.packing import pack_nodes
 from coe.simulator.compiled_run import run_compiled
-from coe.types import Cascade, Plan, Prices, Tier
+from coe.types import Cascade, Plan, Prices, Profiles, Tier
 from coe.types.load_limits import load_limits
 from tests import factories, plan_case
 
@@ -124,6 +124,23 @@ def test_quota_too_small_for_the_routers_is_infeasible() -> None:
     more = int(re.match(r"a quota of (\d+) cpu-node instead of 2, at \$", nearest)[1])  # type: ignore[index]
     enough = Prices(offers=tuple(o.model_copy(update={"quota": more}) if o.quota else o for o in few.offers))
     assert make_plan(prices=enough, rate_per_s=10_000.0).cost == needed.cost
+
+
+@pytest.mark.slow
+def test_quota_conflict_counts_the_routers_that_small_batches_add():
+    """The routers fit the quota if batches are full, but the SLO allows only small ones."""
+    profiles = factories.profiles(dict.fromkeys(factories.SERVICE_S, 0.0001))
+    without_hops = tuple(profile.model_copy(update={"hop_p99_s": 0.0}) for profile in profiles.profiles)
+    arguments = {"profiles": Profiles(profiles=without_hops), "rate_per_s": 8000.0, "batch_wait_s": 0.002}
+    quota = make_plan(**arguments, latency_s=0.5).router.replicas
+    needed = make_plan(**arguments, latency_s=0.0043).router.replicas
+    offers = tuple(o.model_copy(update={"quota": quota}) if o.node_type == "cpu-node" else o for o in UNLIMITED.offers)
+
+    with pytest.raises(Infeasible) as caught:
+        make_plan(**arguments, latency_s=0.0043, prices=Prices(offers=offers))
+
+    assert needed > quota
+    assert caught.value.conflict == (f"the quotas: cpu-node {quota} ({needed} routers need a node each)",)
 
 
 def test_changed_router_count_needs_a_redeploy() -> None:

@@ -15,7 +15,9 @@ from typing import Any
 
 import numpy as np
 import pytest
+import yaml
 
+from coe.cli.main import run as run_command
 from coe.data.dataset import DataSet
 from coe.errors import Unavailable
 from coe.project.classifiers.load_test import drive
@@ -116,6 +118,28 @@ def test_labels_follow_the_class_order_of_the_service() -> None:
     with stub() as service:
         run = drive(service.url, replace(DATA, classes=("b", "a"), y=np.arange(ROWS) % 2), rate_per_s=500.0)
     assert [a.answer == a.label for a in run.answers] == [row % 2 == 1 for row in range(ROWS)], "it answers a"
+
+
+@pytest.mark.slow
+def test_bench_sends_the_classes_in_their_declared_prevalence(tmp_path):
+    rows = [f"{row if row % 2 else -row},{'b' if row % 2 else 'a'}" for row in range(1, 1201)]
+    (tmp_path / "rows.csv").write_text("\n".join(["x,label", *rows]))
+    (tmp_path / "sign.py").write_text("import numpy as np\nlarge = lambda x: np.eye(2)[(x[:, 0] > 0).astype(int)]\n")
+    settings = {
+        "models": {"large": "sign:large"},
+        "data": "rows.csv",
+        "prevalence": {"b": "10%"},
+        "cascade": ["large"],
+        "machines": ["aws/c7i.large"],
+        "timings": {"large": {"core": {1: "1 ms"}}},
+        "promise": {"accuracy": "within 5% of large", "p99": "1 s", "load": "10/s"},
+    }
+    (tmp_path / "coe.yaml").write_text(yaml.safe_dump(settings))
+
+    with stub() as service:
+        assert run_command(["bench", str(tmp_path), "--url", service.url, "--load", "500/s"]) == 0
+
+    assert np.mean([item["input"][0] > 0 for item in service.asked]) == pytest.approx(0.1, abs=0.01)
 
 
 def test_timed_run_cycles_through_the_rows() -> None:

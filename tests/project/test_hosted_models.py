@@ -72,3 +72,20 @@ def test_new_price_or_model_does_not_pay_for_cached_predictions_again(folder: Pa
         coe.open(folder, go_on=lambda text: not told.append(text)).profiles()
     assert set(provider.models()) == {"other"}
     assert "gpt-4o" not in "".join(told)
+
+
+@pytest.mark.slow
+def test_switching_to_differs_does_not_pay_for_the_reference_models_answers_again(folder):
+    provider = Provider(answers={"gpt-4o-mini": "billing", "gpt-4o": "billing"})
+    with running(provider) as url:
+        text = FILE.replace("URL", f"{url}/v1") + "students: false\n"
+        (folder / "coe.yaml").write_text(text)
+        labeled = coe.open(folder, go_on=lambda _: True).predictions()
+
+        provider.seen.clear()
+        (folder / "coe.yaml").write_text(text.replace("accuracy: within 5% of dear", "differs: 5% from dear"))
+        unlabeled = coe.open(folder, go_on=lambda _: True).predictions()
+
+    assert "gpt-4o" not in provider.models()
+    assert len(unlabeled) == len(labeled)
+    assert {unlabeled.classes[label] for label in unlabeled.labels} == {"billing"}

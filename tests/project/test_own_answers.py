@@ -31,6 +31,7 @@ import xgboost
 from PIL import Image
 from scipy.sparse import csr_matrix
 from skl2onnx import to_onnx
+from sklearn.compose import make_column_transformer
 from sklearn.dummy import DummyClassifier
 from sklearn.ensemble import RandomForestClassifier
 from sklearn.linear_model import LinearRegression, LogisticRegression, RidgeClassifier
@@ -39,7 +40,7 @@ from sklearn.multiclass import OneVsRestClassifier
 from sklearn.multioutput import ClassifierChain, MultiOutputClassifier
 from sklearn.neural_network import MLPClassifier
 from sklearn.pipeline import make_pipeline
-from sklearn.preprocessing import FunctionTransformer
+from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardScaler
 from sklearn.tree import DecisionTreeClassifier
 
 pytestmark = pytest.mark.slow
@@ -327,6 +328,22 @@ def test_an_answer_that_float32_changes_is_reported() -> None:
     model = lightgbm.LGBMClassifier(n_estimators=5, n_jobs=1, verbose=-1).fit(train, train.a > 1)
     rows = pd.DataFrame({"a": [1.1, *[1.0] * 100, *[1.2] * 100], "b": np.arange(201.0)})
     assert "own predict on 1 of 201 rows" in notes(project(saved(model, "m.txt"), rows, (rows.a > 1.1).astype(int)))
+
+
+@pytest.mark.parametrize("has_categories", [False, True])
+def test_an_onnx_graph_with_an_input_per_column_is_compared_too(has_categories):
+    rows = ROWS.astype(np.float32)
+    steps = [(StandardScaler(), list(rows))]
+    if has_categories:
+        rows = rows.assign(visits=np.arange(len(rows)) % 5, plan=np.where(LABELS, "paid", "free"))
+        steps.append((OneHotEncoder(), ["visits", "plan"]))
+    model = make_pipeline(make_column_transformer(*steps), LogisticRegression()).fit(rows[:500], Y)
+    onnx.save(to_onnx(model, rows[:1]), "m.onnx")
+
+    opened = project("m.onnx", rows[500:])
+
+    assert answers(opened) == names(model.predict(rows[500:]))
+    assert notes(opened) == ""
 
 
 def test_a_file_with_semicolons_and_decimal_commas_is_compared_too() -> None:

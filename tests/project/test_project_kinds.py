@@ -85,3 +85,12 @@ def test_load_and_what_if_apply_to_self_hosted_models(self_hosted):
     assert self_hosted.plan(load="10/s").load_per_s == 10
     assert self_hosted.check(load=10).as_dict()["forecast"]["load_per_s"] == 10
     assert self_hosted.plan(what_if={"aws/g6e.xlarge": 9.0}).now.usd > self_hosted.plan().now.usd
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "subject"), [("gateway", "the gateway"), ("self_hosted", "x g6e.xlarge")])
+def test_up_without_a_cluster_proposes_this_machine(kind, subject, request, monkeypatch):
+    monkeypatch.delenv("RAY_ADDRESS", raising=False)
+
+    with pytest.raises(coe.Unavailable, match=f"no Ray cluster is specified.*{subject}.*coe up --local"):
+        request.getfixturevalue(kind).up()

@@ -158,6 +158,22 @@ def test_known_answers_do_not_vouch_for_new_rows_on_which_the_kept_tier_fails(pr
     assert provider.answered.total() <= len(provider.answered) + REPEATS
 
 
+def test_a_kept_tier_that_fails_on_the_certification_sample_is_not_used_again(provider):
+    add_small_model()
+    rows = scored_reviews(2000, 0)
+    night(provider, rows)
+
+    # The scores look as before, so only the reference model's answers can show the change.
+    rows += scored_reviews(1000, 1, is_flipped=True)
+    stale, _, _ = night(provider, rows, max_usd=10)
+    assert stale.job.reuses == "tier"
+    assert differing_share(provider, rows) <= 0.05
+
+    bill, _, _ = night(provider, rows, max_usd=10)
+    assert bill.job.reuses == "nothing"
+    assert differing_share(provider, rows) <= 0.05
+
+
 def test_each_night_draws_another_sample_and_a_resumed_job_the_same(provider):
     add_small_model()
     rows = scored_reviews(2000, 0)

@@ -427,6 +427,31 @@ def test_changed_route_restarts_the_proof(form: dict[str, Any], is_new: bool) ->
     assert proof.why == (f"the comparison restarted because `{next(iter(form))}` changed in coe.yaml" if is_new else "")
 
 
+def test_deleting_a_task_discards_only_its_own_pending_judgments():
+    state = RouteState(route(judge="person"))
+    watched(state, 0, 0, 1, request_id="first")
+    (deleted_task,) = state.proofs
+
+    request = {**NUMBER, "tools": [{"type": "function", "function": {"name": "count"}}]}
+    state.observe(state.routing_for(request, 0.0, 0.5), Observation("second", (0, 0, 1), (0.1, 0.1, 1.0)), 0.0)
+    assert state.unjudged.keys() == {"first", "second"}
+
+    state.drop(deleted_task)
+    assert state.unjudged.keys() == {"second"}
+
+
+def test_judgment_from_before_a_restart_does_not_count_for_the_new_proof():
+    before = RouteState(route(judge="person"))
+    watched(before, 0, 0, 1, request_id="old")
+
+    state = RouteState.load(before.dump(), route(judge="person", ask=["mini", "flash"]), 0.0)
+    watched(state, 0, 0, 1, request_id="new")
+    state.judge("old", "mini", "same", 0.0)
+
+    assert state.unjudged.keys() == {"new"}
+    assert only(state).tallies[0].worse == 1
+
+
 @pytest.mark.slow
 def test_evidence_is_kept_when_the_guarantee_changes() -> None:
     """It saves on under a weaker promise, and under a stronger one as soon as that is proved."""
