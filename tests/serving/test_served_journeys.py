@@ -180,7 +180,7 @@ def test_the_bill_is_shared_among_teams_by_their_queries(ports, tmp_path):
 
 @pytest.mark.long
 def test_the_builder_needs_tokens_if_the_proxy_calls_routers_on_other_machines(ports, tmp_path, monkeypatch):
-    monkeypatch.setattr("coe.deploy.service.routers_may_be_apart", lambda matching: True)
+    monkeypatch.setattr("coe.deploy.service.routers_may_be_apart", lambda _: True)
 
     with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
 
