@@ -8,7 +8,7 @@ extra_css: [extra.css]
 theme:
   name: material
   font: false                       # no third-party requests
-  features: [navigation.top, content.code.copy]
+  features: [navigation.top, navigation.sections, navigation.footer, content.code.copy]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default, primary: indigo}
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: indigo}
@@ -16,6 +16,7 @@ plugins:
   - search
   - redirects:
       redirect_maps:                # page names of earlier releases
+        agents.md: llm-routing.md
         beside-others.md: litellm-vllm-ollama.md
         bill.md: cost-reports.md
         clients.md: http-grpc-apis.md
@@ -25,12 +26,14 @@ plugins:
         how-it-decides.md: accuracy-guarantee.md
         hub.md: hugging-face.md
         one-address.md: llm-routing.md
+        one-machine.md: on-premises.md
         own-hardware.md: on-premises.md
         own-servers.md: self-hosted-llms.md
         plan.md: cost-model.md
         running.md: deploy.md
         scale.md: autoscaling.md
-        server-plans.md: self-hosted-planning.md
+        self-hosted-planning.md: self-hosted-llms.md
+        server-plans.md: self-hosted-llms.md
         students.md: distillation.md
   - mkdocstrings:
       handlers:
@@ -57,46 +60,54 @@ markdown_extensions:
 validation: {links: {anchors: warn}}
 nav:
   - coe: README.md
-  - Quickstart: quickstart.md
-  - Guides:
-      - Serve a cascade: first-cascade.md
-      - Estimate savings: estimate-savings.md
-      - Describe your load: load.md
-      - Write your own cascade and placement: placement.md
-      - Distillation from one model: distillation.md
-      - Score a table: score.md
-      - Hugging Face models: hugging-face.md
-      - GPUs: gpus.md
-      - Your own hardware: on-premises.md
-      - One machine: one-machine.md
-      - Deploy and monitor: deploy.md
-      - AWS, Google Cloud and Kubernetes: cluster-files.md
-      - Extend coe: extending.md
-  - LLM gateway:
-      - LLM gateway: gateway.md
-      - LLM routing and its guarantee: llm-routing.md
-      - Agents and prompt caching: agents.md
-      - LiteLLM, vLLM and Ollama: litellm-vllm-ollama.md
-      - Plan self-hosted LLMs: self-hosted-planning.md
-      - Run self-hosted LLMs: self-hosted-llms.md
-  - Concepts:
-      - Cascades and the accuracy guarantee: accuracy-guarantee.md
-      - Placement and cost model: cost-model.md
-      - Methods from the literature: papers.md
-  - Operations:
-      - Autoscaling and throughput: autoscaling.md
-      - High availability: high-availability.md
-      - Security: security.md
-      - Cost reports: cost-reports.md
-      - Ledger: ledger.md
-      - Cost allocation and FOCUS: cost-allocation.md
-      - Troubleshooting: troubleshooting.md
+  - Manual:
+      - quickstart.md
+      - estimate-savings.md
+      - first-cascade.md
+      - distillation.md
+      - accuracy-guarantee.md
+      - placement.md
+      - load.md
+      - deploy.md
+      - monitoring.md
+      - cost-reports.md
+      - score.md
+      - gateway.md
   - Reference:
-      - Command and configuration reference: reference.md
-      - Python API: python-api.md
-      - HTTP and gRPC APIs: http-grpc-apis.md
-      - Gateway APIs and providers: gateway-apis.md
-      - Model and data formats: formats.md
-      - Projects and caching: projects.md
-      - Compatibility and upgrading: compatibility.md
-  - Benchmarks: benchmarks.md
+      - Interfaces:
+          - reference.md
+          - python-api.md
+          - http-grpc-apis.md
+          - extending.md
+      - Models and data:
+          - formats.md
+          - images.md
+          - hugging-face.md
+          - student-recipes.md
+          - projects.md
+          - scoring-jobs.md
+      - Methods:
+          - certification.md
+          - cost-model.md
+          - load-files.md
+          - papers.md
+          - benchmarks.md
+      - Hardware and clusters:
+          - gpus.md
+          - on-premises.md
+          - clusters.md
+          - cluster-files.md
+          - autoscaling.md
+          - high-availability.md
+      - Operations:
+          - security.md
+          - ledger.md
+          - cost-allocation.md
+          - troubleshooting.md
+          - compatibility.md
+      - LLMs:
+          - llm-routing.md
+          - gateway-apis.md
+          - gateway-operations.md
+          - litellm-vllm-ollama.md
+          - self-hosted-llms.md

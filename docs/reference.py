@@ -1,4 +1,4 @@
-"""Generate reference.md from the code: every command, every key of coe.yaml and every public name.
+"""Generate reference.md from the code: every command, key of coe.yaml, metric and environment variable.
 
 python -m docs.reference
 """
@@ -20,7 +20,6 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
-import coe
 from coe.cli.main import VERBS, app
 from coe.gateway import metrics as gateway_metrics
 from coe.gateway.config import LanguageModel
@@ -42,7 +41,7 @@ NOT_WRITTEN = {"kind", "version", "name", "models", "server"}
 """Fields that are implied when the model is nested in coe.yaml."""
 SHARED_OPTIONS = ("--json", "--yes")
 """Options that are described once, above the commands."""
-LINKS = {"deferral rule": "accuracy-guarantee.md#deferral-rules", "recipes": "distillation.md#student-recipes"}
+LINKS = {"deferral rule": "certification.md#deferral-rules", "recipes": "student-recipes.md"}
 """Term in a key's description -> the section that explains it."""
 KEYS_OF_ALL_KINDS = tuple(key for key in Member.model_fields if key not in ("name", "runner", "model", "sha256"))
 LATENCY_HISTOGRAM = ("`coe_request_latency_seconds`", "histogram", "–", "Time from a query's arrival to its answer.")
@@ -74,8 +73,7 @@ def reference() -> str:
         *_keys(LoadSettings, "promise.load"),
         "### models\n\n```yaml\n" + _indented(shorthand.__doc__ or "") + "```\n",
         "See [Model and data formats](formats.md). `endpoint` is a URL, `callable` a function, and `table` recorded "
-        "predictions. [Keys of a classifier](#keys-of-a-classifier) explains these keys and those of all kinds.\n",
-        _table(("Kind", "Additional keys"), ((kind, ", ".join(f"`{key}`" for key in keys)) for kind, keys in _kinds())),
+        "predictions. [Keys of a classifier](#keys-of-a-classifier) lists the options.\n",
         '<a id="models-of-a-project-with-routes"></a>\n### Gateway models\n',
         _fields(LanguageModel),
         '<a id="servers-of-your-own"></a>\n### Self-hosted LLMs\n',
@@ -86,8 +84,7 @@ def reference() -> str:
         _model_keys(),
         "## Keys of a machine\n\nFor example, `{aws/g6.xlarge: {usd_per_hour: 0.55, quota: 4}}`.\n",
         _machine_keys(),
-        "## Python\n\nThe [Python API](python-api.md) page has arguments and examples.\n",
-        _list((f"`coe.{name}`", _first(getattr(coe, name).__doc__)) for name in coe.__all__),
+        "## Python\n\nThe [Python API](python-api.md) page lists every public name.\n",
         "## Metrics\n\n### Classifier service\n\nEvery sample also has the label `router`.\n",
         _metrics(service_metrics.METRICS, LATENCY_HISTOGRAM),
         "### LLM gateway\n",
