@@ -74,7 +74,8 @@ MACHINE_KEYS = {
     "usd_per_hour": "The price of the whole machine.",
     "quota": "The maximum number of such machines; unlimited by default.",
     "region": "The cloud region. Any other than the price list's needs `usd_per_hour`.",
-    "market": "`on_demand` (default), `spot`, `reserved`, `owned`, `serverless` or `simulated`.",
+    "market": "`on_demand`, `spot`, `reserved`, `owned`, `serverless` or `simulated`. "
+    "A server that you describe defaults to `owned`, and is never released.",
     "vcpus": "The number of vCPUs.",
     "memory_gib": "The main memory.",
     "accelerator": "The GPU type, such as `L4`.",

@@ -12,8 +12,9 @@ import pandas as pd
 import skops.io
 import yaml
 from sentence_transformers import SentenceTransformer
-from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import train_test_split
+
+from coe.students.logistic import logistic_regression
 
 HERE = Path(__file__).parent
 
@@ -25,7 +26,8 @@ def main(file: str) -> None:
     rest.to_csv(HERE / "rest.csv", index=False)
     for model in yaml.safe_load((HERE / "coe.yaml").read_text())["models"].values():
         encoder = SentenceTransformer(model["embeddings"], revision=model["revision"])
-        head = LogisticRegression(C=30, max_iter=300).fit(encoder.encode(list(train["text"])), list(train["label"]))
+        head = logistic_regression(inverse_penalty=30, max_iter=300)
+        head.fit(encoder.encode(list(train["text"])), list(train["label"]))
         skops.io.dump(head, HERE / model["head"])
 
 

@@ -21,8 +21,9 @@ from typing import Any
 import numpy as np
 import skops.io
 from sklearn.feature_extraction.text import TfidfVectorizer
-from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import make_pipeline
+
+from coe.students.logistic import logistic_regression
 
 HERE = Path(__file__).parent
 DEFAULT_DATA = HERE.resolve().parents[1] / ".cache/data"
@@ -87,9 +88,9 @@ def main() -> int:
     seen, held_back = ([rows[i] for i in part] for part in np.split(order, [TRAINED_ON]))
     texts, kinds = zip(*seen, strict=True)
     for name, view in VIEWS.items():
-        model = make_pipeline(view, LogisticRegression(C=20, max_iter=60))
+        model = make_pipeline(view, logistic_regression(inverse_penalty=20, max_iter=60))
         skops.io.dump(model.fit(texts, kinds), HERE / f"{name}.skops")
-    head = LogisticRegression(C=10, max_iter=300).fit(encoded(texts), kinds)
+    head = logistic_regression(inverse_penalty=10, max_iter=300).fit(encoded(texts), kinds)
     np.savez(HERE / "encoder.npz", weights=head.coef_, bias=head.intercept_)
     with open(HERE / "questions.csv", "w", encoding="utf-8", newline="") as file:
         csv.writer(file).writerows([("text", "label"), *held_back])
