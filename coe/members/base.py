@@ -23,6 +23,7 @@ from coe.data.records import are_records, as_numbers, blank_record, columns_call
 from coe.data.rounding import WHOLE_BELOW
 from coe.errors import InvalidInput, Problem, Remedy
 from coe.members.code import check_unchanged, make_importable
+from coe.members.preprocessing import Step
 from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import Threshold, threshold_of
 from coe.storage.proposed_keys import ModelKeys
@@ -115,6 +116,25 @@ class Runner(ABC):
             A `BatchReply`. By default it contains only the result of `predict`.
         """
         return BatchReply(self.predict(batch))
+
+    def preprocessing(self) -> tuple[Step, ...]:
+        """Return the loaded model's preprocessing as keyed steps, or an empty tuple if it is part of `predict`.
+
+        Models of one tier can share the steps that they have in common, and a replica on a GPU preprocesses the next
+        batch while this one runs. A runner with steps must implement `classify_preprocessed`.
+        """
+        return ()
+
+    def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
+        """Predict items that have passed through `preprocessing`.
+
+        Args:
+            inputs: The last step's result for each item. Other models may read them too, so do not modify them.
+
+        Returns:
+            The same reply as `classify` gives for the original batch.
+        """
+        raise NotImplementedError
 
     @classmethod
     def trained_columns(cls, member: Member, base_dir: Path) -> tuple[str, ...]:
@@ -441,8 +461,16 @@ class Checked:
             reply = self.inner.classify(batch)
         except BadPicture:
             reply = self._ask_intact(batch)
+        return self._checked(reply, len(batch))
+
+    def ask_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
+        """As `ask`, for items that have passed through the runner's preprocessing."""
+        return self._checked(self.inner.classify_preprocessed(inputs), len(inputs))
+
+    def _checked(self, reply: BatchReply, items: int) -> BatchReply:
+        """Validate a reply, and apply the member's threshold."""
         outputs = np.asarray(reply.probs)
-        problem = _output_problem(outputs, (len(batch), len(self._pool.classes)), self.inner.only_answers)
+        problem = _output_problem(outputs, (items, len(self._pool.classes)), self.inner.only_answers)
         if problem is not None:
             rule, found, remedy = problem
             raise InvalidInput(Problem(f"model '{self._member}'", rule, found, remedy))
