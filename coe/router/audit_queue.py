@@ -22,7 +22,7 @@ from contextvars import ContextVar
 from coe.cost.capacity import AUDIT_WAIT_S
 from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
-from coe.router.queries import Query
+from coe.router.queries import Query, item_bytes
 from coe.router.tier import TierQueue
 from coe.types import MISSING_VOTE
 from coe.types.records import Answer, Audit
@@ -122,7 +122,7 @@ class AuditQueue:
         audits: list[Query] = []
         total_bytes = 0
         while self._waiting and len(audits) < self._batch_size:
-            total_bytes += self._waiting[0].item.nbytes
+            total_bytes += item_bytes(self._waiting[0].item)
             if audits and total_bytes > self._context.batch_bytes:
                 break
             audits.append(self._waiting.popleft())

@@ -22,6 +22,16 @@ Batch = np.ndarray
 """Items stacked along the first axis."""
 
 
+def holds_files(items: Item | Batch) -> bool:
+    """Return whether an array holds files. They are `bytes` objects, so that stacking neither copies nor pads them."""
+    return items.dtype.hasobject and isinstance(items.flat[0], bytes)
+
+
+def item_bytes(item: Item) -> int:
+    """Return the size of an item's content."""
+    return len(item[0]) if holds_files(item) else item.nbytes
+
+
 # --- Errors -----------------------------------------------------------------------------------------------------------
 
 

@@ -20,7 +20,7 @@ from coe.router.calls import TierCaller
 from coe.router.capacity import ArrivalGaps, ThroughputEstimate, TierCapacity
 from coe.router.context import RouterContext
 from coe.router.pending_batch import PendingBatch
-from coe.router.queries import Query, VoteRow
+from coe.router.queries import Query, VoteRow, holds_files, item_bytes
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, IntArray, Placement, Probabilities, Tier
 from coe.types.records import BatchRun
 from coe.types.tables import Decision, ItemDecision, Outputs
@@ -258,9 +258,9 @@ class TierQueue:
                 continue
 
             # In an array, every text is padded to the longest. A text that adds too much padding starts a new batch.
-            payload_bytes += query.item.nbytes
+            payload_bytes += item_bytes(query.item)
             longest_bytes = max(longest_bytes, query.item.nbytes)
-            array_bytes = (len(queries) + 1) * longest_bytes
+            array_bytes = payload_bytes if holds_files(query.item) else (len(queries) + 1) * longest_bytes
             padding_bytes = array_bytes - payload_bytes
             if queries and (array_bytes > self._context.batch_bytes or padding_bytes > MAX_PADDING_BYTES):
                 break

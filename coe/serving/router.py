@@ -214,6 +214,7 @@ class Router(V2Methods):
         timeout_s: float | None = None,
         details: bool = False,
         probabilities: bool = False,
+        top_k: int | None = None,
     ) -> dict[str, Any]:
         """Classify items for another deployment: ``serve.get_app_handle(name).predict.remote(items)``.
 
@@ -223,6 +224,7 @@ class Router(V2Methods):
             timeout_s: The seconds after which each item gets the best answer so far.
             details: Whether to add each item's cost.
             probabilities: Whether to add each item's class probabilities.
+            top_k: The number of most probable classes to add for each item.
 
         Returns:
             The body that `/predict` responds with: ``{"answers": [...]}``.
@@ -232,7 +234,7 @@ class Router(V2Methods):
             NotAnswered: The service is overloaded, the caller is over a limit, or no model answered an item.
         """
         return await self._handle_api.predict(
-            items, token=token, timeout_s=timeout_s, details=details, probabilities=probabilities
+            items, token=token, timeout_s=timeout_s, details=details, probabilities=probabilities, top_k=top_k
         )
 
     async def _answer(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:

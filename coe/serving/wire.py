@@ -1,8 +1,8 @@
 """The bytes between a router and a replica: handshake and messages.
 
-A message has two sizes, a head of JSON, and an array as it lies in memory. No incoming data is ever executed: there are no
-pickles, and an array of objects is refused. A connection begins with a proof that both sides know the replica's key, which is
-never sent:
+A message has two sizes, a head of JSON, and an array as it lies in memory. A batch of files has their lengths and then
+their contents instead. No incoming data is ever executed: there are no pickles, and any other array of objects is refused. A
+connection begins with a proof that both sides know the replica's key, which is never sent:
 
 1. The router sends a random nonce.
 2. The replica sends a nonce of its own, and the HMAC of both nonces.
@@ -22,12 +22,14 @@ import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import accumulate, pairwise
 from typing import Any, Literal
 
 import numpy as np
 import orjson
 
 from coe.cluster.labels import MAX_MESSAGE_BYTES
+from coe.router.queries import holds_files
 
 SILENT_S = 5
 """Seconds after which a silent connection is probed; it is closed after three times as many again."""
@@ -54,6 +56,7 @@ SMALL_BYTES = 2**16
 MAX_HEAD_BYTES = 64 * 2**10
 PLAIN = frozenset("biufUS")
 """Kinds of numpy's types that are numbers, texts or records."""
+FILE_LENGTH = np.dtype("<u4")
 
 
 REPLY_KEYS = frozenset({"busy_s", "node", "ahead"})
@@ -72,16 +75,36 @@ def is_plain(value: object) -> bool:
 
 
 def message(head: dict[str, Any], array: np.ndarray | None = None) -> list[bytes | memoryview]:
-    """The pieces of a message; `array` must be plain."""
+    """The pieces of a message; `array` must be plain, or a batch of files."""
     if array is None:
         text = orjson.dumps(head)
         return [SIZES.pack(len(text), 0) + text]
+    if holds_files(array):
+        return _files_message(head, array[:, 0].tolist())
+
     text = orjson.dumps({**head, "dtype": array.dtype.str, "shape": array.shape})
     body = np.ascontiguousarray(array).reshape(-1).view(np.uint8)
     sizes = SIZES.pack(len(text), len(body))
     if len(body) <= SMALL_BYTES:
         return [b"".join((sizes, text, body.data))]
     return [sizes + text, body.data]
+
+
+def _files_message(head: dict[str, Any], files: list[bytes]) -> list[bytes | memoryview]:
+    text = orjson.dumps({**head, "files": len(files)})
+    lengths = np.array([len(file) for file in files], FILE_LENGTH)
+    sizes = SIZES.pack(len(text), lengths.nbytes + int(lengths.sum()))
+    return [sizes + text + lengths.tobytes(), *files]
+
+
+def _split_files(body: memoryview, count: int) -> np.ndarray:
+    """Return the batch of shape (count, 1) in the body of a message of files."""
+    lengths = np.frombuffer(body, FILE_LENGTH, count)
+    offsets = list(accumulate(lengths.tolist(), initial=lengths.nbytes))
+    if count < 1 or offsets[-1] != len(body):
+        raise ValueError(f"the lengths of {count} files do not add up to {len(body)} bytes")
+
+    return np.array([[bytes(body[start:end])] for start, end in pairwise(offsets)], dtype=object)
 
 
 def lacking(data: bytearray) -> int:
@@ -134,13 +157,15 @@ class LongMessage:
 def _decoded(text: bytearray, body: bytearray | memoryview) -> Message:
     try:
         head = orjson.loads(text)
+        if "files" in head:
+            return head, _split_files(memoryview(body), head["files"])
         if "dtype" not in head:
             return head, None
         dtype = np.dtype(head["dtype"])
         if dtype.kind not in PLAIN:
             raise ValueError(f"arrays of {dtype} are not supported")
         return head, np.frombuffer(body, dtype).reshape(head["shape"])
-    except (KeyError, TypeError, ValueError) as error:
+    except (KeyError, OverflowError, TypeError, ValueError) as error:
         raise Malformed(f"invalid message: {error}") from None
 
 

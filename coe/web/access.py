@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -106,6 +107,7 @@ class AccessMiddleware:
         policy: The policy to apply.
         log: Receives one line per request; None disables the access log.
         clock: Returns the time in seconds.
+        accepts_uploads: Whether the application takes files in multipart forms.
     """
 
     def __init__(
@@ -115,8 +117,10 @@ class AccessMiddleware:
         policy: AccessPolicy,
         log: logging.Logger | None,
         clock: Callable[[], float],
+        accepts_uploads: bool = False,
     ) -> None:
         self._app = app
+        self._web_page_rejection = partial(web_page_rejection, accepts_uploads=accepts_uploads)
         self._policy = policy
         self._log = log
         self._clock = clock
@@ -132,7 +136,7 @@ class AccessMiddleware:
         path = path_of(scope)
         context, rejection = self.begin(path, headers, scope.get("client"))
         if rejection is None and self._policy.is_local and path not in OPEN_PATHS:
-            rejection = web_page_rejection(scope["method"], headers)
+            rejection = self._web_page_rejection(scope["method"], headers)
 
         handler = self._app
         if rejection is not None:
@@ -180,7 +184,7 @@ class AccessMiddleware:
 
     def rejects_as_web_page(self, headers: Mapping[str, str]) -> bool:
         """Return whether a POST with these headers is rejected because a web page may have sent it."""
-        return self._policy.is_local and web_page_rejection("POST", headers) is not None
+        return self._policy.is_local and self._web_page_rejection("POST", headers) is not None
 
     def end(self, method: str, path: str, context: RequestContext, status: int) -> None:
         """Release a finished request, and log it."""

@@ -13,12 +13,16 @@ from coe.web.error_responses import Rejection
 LOCAL_HOST = re.compile(r"(localhost|[\w.-]+\.localhost|127(\.\d+){3}|\[::1\])(:\d+)?", re.IGNORECASE)
 """Matches the `Host` header of a request to the client's own machine."""
 
-FORM_CONTENT_TYPES = ("text/plain", "multipart/form-data")
+MULTIPART = "multipart/form-data"
+FORM_CONTENT_TYPES = ("text/plain", MULTIPART)
 """The content types with which an HTML form can send JSON to any URL."""
 
 
-def web_page_rejection(method: str, headers: Mapping[str, str]) -> Rejection | None:
-    """Return a rejection with status 403 or 415 if a web page may have sent the request, and otherwise None."""
+def web_page_rejection(method: str, headers: Mapping[str, str], *, accepts_uploads: bool = False) -> Rejection | None:
+    """Return a rejection with status 403 or 415 if a web page may have sent the request, and otherwise None.
+
+    With `accepts_uploads`, programs may send multipart forms.
+    """
     # A page whose domain resolves to this machine (DNS rebinding) has the right origin, but the wrong host.
     host = headers.get("host", "localhost")
     if not LOCAL_HOST.fullmatch(host):
@@ -32,8 +36,11 @@ def web_page_rejection(method: str, headers: Mapping[str, str]) -> Rejection | N
     if is_cross_origin or is_cross_site:
         return Rejection(403, "cross-origin requests are not allowed", {})
 
-    # A form cannot send an `Authorization` header.
     content_type = headers.get("content-type", "").partition(";")[0].strip().lower()
+    if accepts_uploads and content_type == MULTIPART and not is_from_browser(headers):
+        return None
+
+    # A form cannot send an `Authorization` header.
     if content_type in FORM_CONTENT_TYPES and method not in ("GET", "HEAD") and "authorization" not in headers:
         return Rejection(415, "send JSON as Content-Type: application/json", {})
 

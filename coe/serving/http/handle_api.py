@@ -22,6 +22,7 @@ from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http import predict_api
 from coe.serving.http.image_items import PictureReader
 from coe.serving.http.protocol import Service, check_count, parsed_json, refused, status_of
+from coe.serving.http.top_classes import validate_top_k
 from coe.types import Pool
 from coe.web.access import AccessPolicy
 from coe.web.access_log import log_line
@@ -60,6 +61,7 @@ class HandleApi:
         timeout_s: float | None = None,
         details: bool = False,
         probabilities: bool = False,
+        top_k: int | None = None,
     ) -> dict[str, Any]:
         """Classify items and return the body that `/predict` would. See `Router.predict` for the arguments."""
         context = RequestContext(next(self._fresh_ids), ANONYMOUS_CLIENT, started_s=self._clock())
@@ -69,10 +71,13 @@ class HandleApi:
         try:
             self._admit(token, context)
             limit_s = _validate_timeout(timeout_s)
+            top_k = validate_top_k("top_k", top_k)
             queries = await self._parse(items)
 
             answers = context.answers = await self._service.ask(queries, limit_s)
-            body = predict_api.response_body(queries, answers, pool, details=details, probabilities=probabilities)
+            body = predict_api.response_body(
+                queries, answers, pool, details=details, probabilities=probabilities, top_k=top_k
+            )
             _raise_if_unanswered(answers, body)
             status = 200
             return body

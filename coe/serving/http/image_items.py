@@ -1,4 +1,4 @@
-"""Pictures in requests: a file as the whole body, in base64 within JSON, or as an element of a binary tensor."""
+"""Pictures in requests: a file as the whole body, in a form, in base64 within JSON, or as an element of a binary tensor."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from typing import Any
 import numpy as np
 
 from coe.data.images import FORMATS, BadPicture, as_item, as_pixels, is_picture
+from coe.serving.http import uploads
 from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
 from coe.types import Pool
+from coe.web.cross_origin import MULTIPART
 
 RULE = "must be a JPEG, PNG or WebP file"
 BASE64: JsonSchema = {"type": "string", "contentEncoding": "base64", "description": "A JPEG, PNG or WebP file."}
@@ -32,8 +34,16 @@ class PictureReader:
         return cls() if pool.is_picture else cls(pool.input_shape) if pool.is_pixels else None
 
     def is_file(self, body: bytes) -> bool:
-        """True for a body that is no JSON object, and so stands for one picture."""
+        """True for a body that is no JSON object, and so is one image or a form of images."""
         return is_picture(body[:64]) or not _OBJECT.match(body)
+
+    def file_items(self, body: bytes, boundary: bytes | None, max_items: int) -> list[np.ndarray]:
+        """Return the items of a body that is one file, or a form with this boundary. Raises `InvalidInput`."""
+        if boundary is None or is_picture(body[:64]):
+            return [self.item("body", body)]
+
+        files = uploads.form_files(body, boundary, max_items)
+        return [self._file_item(f"form[{number}]", content) for number, content in enumerate(files)]
 
     def takes(self, value: Any) -> bool:
         """False for pixels as numbers, where the models take those."""
@@ -46,8 +56,11 @@ class PictureReader:
         if isinstance(value, bytes) and value.isascii():
             value = value.decode()
         content = value if isinstance(value, bytes) else _from_base64(where, value)
+        return self._file_item(where, content)
+
+    def _file_item(self, where: str, content: bytes) -> np.ndarray:
         try:
-            return np.array([as_item(content)]) if self.shape is None else as_pixels(content, self.shape)
+            return np.array([as_item(content)], dtype=object) if self.shape is None else as_pixels(content, self.shape)
         except BadPicture as error:
             raise refused(where, RULE, str(error)) from None
 
@@ -68,6 +81,7 @@ def with_pictures(body: dict[str, Any], pool: Pool) -> dict[str, Any]:
     if PictureReader.of(pool) is not None:
         item = body["content"]["application/json"]["schema"]["properties"]["items"]["items"]["properties"]
         item["input"] = BASE64 if pool.is_picture else {"anyOf": [BASE64, numbers_schema(pool.input_shape)]}
+        body["content"][MULTIPART] = {"schema": uploads.SCHEMA}
         for kind in FORMATS:
             body["content"][f"image/{kind.lower()}"] = {"schema": {"type": "string", "format": "binary"}}
     return body

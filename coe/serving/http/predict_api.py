@@ -4,7 +4,7 @@
                                                                   rows of a table:  "input": {"age": 41, "city": null}
     {"answers": [{"id", "answer", "class", "tier", "score", "degraded"}, ...]}
 
-A picture is a file in base64 as "input", or the whole body (`picture_items`).
+A picture is a file in base64 as "input", the whole body, or a part of a form (`image_items`).
 
 `class` is the index of the answer in the pool's classes, `tier` the number of the tier that answered, from 1. Where all
 members that replied abstained, `answer` is null and `class` is -2, as in tables and ledgers.
@@ -53,6 +53,8 @@ from coe.serving.http.protocol import (
     wants_details,
 )
 from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered
+from coe.serving.http.top_classes import TOP_K, TopClass, requested_top_k, with_top_classes
+from coe.serving.http.uploads import form_boundary
 from coe.types import Pool
 from coe.types.pool import Column
 from coe.types.records import Answer
@@ -68,9 +70,13 @@ class PredictForm:
 
     def __init__(self, service: Service, fresh_ids: Iterator[str], request: Request) -> None:
         self._is_detailed, self._has_probabilities = wants_details(request), wants_details(request, "probabilities")
-        self._timeout_s = asked_timeout_s(context_of(request).headers.get("x-request-timeout-ms"))
+        self._top_k = requested_top_k(request)
+        headers = context_of(request).headers
+        self._timeout_s = asked_timeout_s(headers.get("x-request-timeout-ms"))
+
         pool = service.plan.pool
         self._pool = pool
+        self._pictures = PictureReader.of(pool)
         self.read = partial(
             parsed_items,
             input_shape=pool.input_shape,
@@ -78,8 +84,13 @@ class PredictForm:
             max_items=service.access.max_items,
             is_text=pool.is_text,
             records=service.records,
-            pictures=PictureReader.of(pool),
+            pictures=self._pictures,
+            boundary=form_boundary(headers.get("content-type", "")),
         )
+
+    def is_upload(self, body: bytes) -> bool:
+        """Return whether a body is an image file or a form of them."""
+        return self._pictures is not None and self._pictures.is_file(body)
 
     def asked(self, question: dict[str, np.ndarray]) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
@@ -88,7 +99,12 @@ class PredictForm:
     def reply(self, question: dict[str, np.ndarray], answers: Sequence[Answer | Unanswered]) -> Reply:
         """The answers in the order of the items; 503 where one of them has none."""
         content = response_body(
-            question, answers, self._pool, details=self._is_detailed, probabilities=self._has_probabilities
+            question,
+            answers,
+            self._pool,
+            details=self._is_detailed,
+            probabilities=self._has_probabilities,
+            top_k=self._top_k,
         )
         return 503 if Unanswered in map(type, answers) else 200, JSON + answer_lines(answers), orjson.dumps(content)
 
@@ -143,14 +159,15 @@ def parsed_items(
     is_text: bool = False,
     records: RecordReader | None = None,
     pictures: PictureReader | None = None,
+    boundary: bytes | None = None,
 ) -> dict[str, np.ndarray]:
     """Id -> float32 array of shape `input_shape`, or array (1,) of a text or record; items without an id get the next of
-    `fresh_ids`.
+    `fresh_ids`. `boundary` is that of a multipart form.
 
     Raises `InvalidInput` naming the field of the first mistake, `TooLarge` for more than `max_items`.
     """
     if pictures is not None and pictures.is_file(body):
-        return {next(fresh_ids): pictures.item("body", body)}
+        return {next(fresh_ids): item for item in pictures.file_items(body, boundary, max_items)}
     are_numbers = not is_text and records is None and (pictures is None or pictures.shape is not None)
     items = BODY.check("body", parsed_json(body, with_arrays=are_numbers))["items"]
     return validate_items(items, input_shape, fresh_ids, max_items, is_text=is_text, records=records, pictures=pictures)
@@ -235,6 +252,7 @@ def response_body(
     *,
     details: bool,
     probabilities: bool,
+    top_k: int | None = None,
 ) -> dict[str, Any]:
     """Return the body of a response, with each item's cost and class probabilities if they were requested."""
     classes = pool.classes
@@ -245,6 +263,8 @@ def response_body(
         content = with_details(content, answers)
     if probabilities:
         content = with_probabilities(content, answers, classes)
+    if top_k is not None:
+        content = with_top_classes(content, answers, classes, top_k)
     return content
 
 
@@ -308,6 +328,9 @@ class Prediction(protocol.Cost, ScoreFields):
     degraded: bool = Field(description="A vote was missing.")
     probabilities: dict[str, float] | None = Field(
         None, description="Probability of each class, if requested; null if no tier answered as planned."
+    )
+    top: list[TopClass] | None = Field(
+        None, description="The `top_k` most probable classes, in descending order; null if no tier answered as planned."
     )
 
 
@@ -375,6 +398,8 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
                 protocol.in_query("details", protocol.DETAILS),
                 protocol.header("X-Coe-Probabilities", protocol.PROBABILITIES),
                 protocol.in_query("probabilities", protocol.PROBABILITIES),
+                protocol.header("X-Coe-Top-K", TOP_K),
+                protocol.in_query("top_k", TOP_K),
             ],
         },
     )

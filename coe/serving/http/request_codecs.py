@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
@@ -11,6 +12,7 @@ from starlette.responses import JSONResponse, Response
 
 from coe.errors import InvalidInput
 from coe.router.queries import Answers, Overloaded, Unanswered
+from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, answer_headers, body_of, context_of, retry_after
 from coe.types.records import Answer
 
@@ -28,6 +30,9 @@ class Form(Protocol[Q]):
     @property
     def read(self) -> Callable[[bytes], Q]:
         """A function from a body to its question, which can be pickled. It raises `InvalidInput`."""
+
+    def is_upload(self, body: bytes) -> bool:
+        """Return whether a body consists of files, without any JSON to parse."""
 
     def asked(self, question: Q) -> tuple[Mapping[str, np.ndarray], float]:
         """The items by their ids, and the seconds that the client waits."""
@@ -53,7 +58,7 @@ async def answered(
     """The response to a request that comes through the web application."""
     try:
         form = form_of(request)
-        question = await service.parser.parsed(form.read, await body_of(request, service))
+        question = await _parse_body(form, await body_of(request, service), service)
     except InvalidInput as error:
         return refusal(error)
     try:
@@ -62,6 +67,13 @@ async def answered(
         return overloaded(error)
     status, lines, body = form.reply(question, answers)
     return Response(body, status, dict(line.split(": ", 1) for line in lines.splitlines()))
+
+
+async def _parse_body(form: Form[Q], body: bytes, service: Service) -> Q:
+    # Checking files does not hold the GIL for long, and costs far less than copying them to the parser's process.
+    if len(body) > LARGE_BYTES and form.is_upload(body):
+        return await asyncio.to_thread(form.read, body)
+    return await service.parser.parsed(form.read, body)
 
 
 def overloaded(error: Overloaded) -> Response:

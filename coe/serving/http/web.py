@@ -16,6 +16,7 @@ import coe
 from coe.router.queries import Submit
 from coe.serving.http import live_page, openai_api, predict_api
 from coe.serving.http.direct_routes import DirectRoutes
+from coe.serving.http.image_items import PictureReader
 from coe.serving.http.protocol import FastRoutes, Service
 from coe.serving.http.request_codecs import FAULT, Form
 from coe.serving.http.v2 import api as v2_api
@@ -58,7 +59,11 @@ def application(
     sink = (log or access_logger()) if access.access_log else None
     api.fast_routes = lambda path: predict.fast_route(path) or infer.fast_route(path)
     api.entry = guard = AccessMiddleware(
-        api.answer, policy=policy or AccessPolicy(access, clock), log=sink, clock=clock
+        api.answer,
+        policy=policy or AccessPolicy(access, clock),
+        log=sink,
+        clock=clock,
+        accepts_uploads=PictureReader.of(service.plan.pool) is not None,
     )
 
     def form(path: str, request: Request) -> Form[Any] | None:

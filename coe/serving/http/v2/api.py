@@ -41,6 +41,11 @@ class V2Form:
             tensors.parsed, header=headers.get(FRAMING), model=model, fresh_ids=fresh_ids, max_items=max_items
         )
 
+    def is_upload(self, body: bytes) -> bool:
+        """Return False, because even a binary tensor begins with JSON."""
+        del body
+        return False
+
     def asked(self, question: tensors.Inference) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
         return question.items, min(question.timeout_s, self._timeout_s)
