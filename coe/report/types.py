@@ -340,7 +340,7 @@ class NodeStartup(FrozenModel):
 
     nodes: Count
     seconds: NotNegative
-    """The assumed time for each node: `service.scaling.node_start_s`."""
+    """The mean assumed time for a node, from `node_start_s` and `gpu_node_start_s` in `service.scaling`."""
     usd: NotNegative
 
 

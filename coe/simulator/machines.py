@@ -100,7 +100,7 @@ class Machines:
                 _reserve_router(plan, node)
             for placement, device in content.replicas:
                 self._put(node, by_deployment[placement.deployment], device)
-            self.begin(self._life(node, 0.0 if is_running else self._scenario.node_start_s, is_running))
+            self.begin(self._life(node, 0.0 if is_running else self._scenario.start_s_of(node.offer), is_running))
 
     def add_replica(self, plan: Plan, station: Station) -> asyncio.Task[None] | None:
         """Add a replica, on a node that has room or on a new one; the task ends when it runs. None if no node of its type
@@ -121,7 +121,7 @@ class Machines:
         node = self._ordered(offer)
         self._put(node, station, offer.accelerators_per_node if placement.on_vcpus else 0)
         self._tell(f"{node.name} requested for {placement.deployment}")
-        return self.begin(self._life(node, self._scenario.node_start_s, False))
+        return self.begin(self._life(node, self._scenario.start_s_of(node.offer), False))
 
     def _max_nodes(self, plan: Plan, offer: Offer) -> int:
         """Return the most nodes of a type: those that the cluster files allow, within the offer's quota."""
@@ -151,7 +151,7 @@ class Machines:
         node = self._ordered(offer)
         _reserve_router(plan, node)
         self._tell(f"{node.name} requested for a router")
-        self.begin(self._life(node, self._scenario.node_start_s, False))
+        self.begin(self._life(node, self._scenario.start_s_of(node.offer), False))
         return node
 
     def remove_router(self, node: Node) -> None:
@@ -316,7 +316,7 @@ class Machines:
         for replica in node.replicas:
             if not replica.is_leaving:
                 self._put(other, replica.station, replica.device)
-        self.begin(self._life(other, self._scenario.node_start_s, False))
+        self.begin(self._life(other, self._scenario.start_s_of(node.offer), False))
 
     async def _retire(self, node: Node, replica: SimulatedReplica) -> None:
         while replica.working:

@@ -99,6 +99,7 @@ class Replay:
             node_hours={name: HOURS_PER_MONTH * float(billed.mean()) for name, billed in self.billed.items()},
             target_utilization=utilization,
             above_capacity=float(excess_per_s.sum() / self.rate_per_s.sum()),
+            gpu_start_s=_gpu_start_s(self.plan, self.scaling),
             overload_minutes=60 * HOURS_PER_MONTH * float((excess_per_s > 0).mean()),
         )
 
@@ -175,14 +176,15 @@ def replay_load(plan: Plan, load: LoadCurve, scaling: Scaling | None, profiles: 
             needed[name] = np.maximum(needed[name], node.count)
 
         is_shared = sum(placement.node_type == name and not placement.on_vcpus for placement in placements) > 1
-        billed[name], running[name] = stepped.node_counts(needed[name], scaling, is_shared=is_shared)
+        start_s = scaling.start_s_of(plan.offer(name))
+        billed[name], running[name] = stepped.node_counts(needed[name], scaling, start_s, is_shared=is_shared)
 
     ready = {}
-    start_steps = stepped.steps(scaling.node_start_s)
     for placement in placements:
         # A replica is placed at once if its node runs. Otherwise only the replicas that have waited for a node count.
         replicas = requested[placement.deployment]
         has_nodes = running[placement.node_type] >= needed[placement.node_type]
+        start_steps = stepped.steps(scaling.start_s_of(plan.offer(placement.node_type)))
         placed = np.where(has_nodes, replicas, _placed_before(replicas, has_nodes, start_steps))
         ready[placement.deployment] = recent_min(placed, stepped.steps(_replica_start_s(plan, placement, profiles)))
 
@@ -268,3 +270,12 @@ def _placed_before(replicas: IntArray, has_nodes: BoolArray, start_steps: int) -
     last_complete = np.maximum.accumulate(np.where(has_nodes, np.arange(len(replicas)), 0))
     placed_earlier = np.minimum(replicas, replicas[last_complete])
     return np.maximum(placed_earlier, recent_min(replicas, start_steps))
+
+
+def _gpu_start_s(plan: Plan, scaling: Scaling | None) -> float | None:
+    """Return the start-up time of a plan's GPU nodes, or None if all its nodes take `node_start_s`."""
+    if scaling is None or scaling.effective_gpu_node_start_s == scaling.node_start_s:
+        return None
+
+    has_gpus = any(plan.offer(nodes.node_type).accelerators_per_node for nodes in plan.nodes)
+    return scaling.effective_gpu_node_start_s if has_gpus else None

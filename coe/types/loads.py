@@ -103,9 +103,10 @@ class LoadCurve:
         return f"{rates} (assumed shape: one smooth peak a day, and {rate_text(night_per_s)} at night)"
 
 
-class MonthCost(FrozenModel):
+class MonthCost(ExtendedModel):
     """A month of one plan under a load, on a fixed or an autoscaled fleet."""
 
+    added: ClassVar[tuple[str, ...]] = ("gpu_start_s",)
     usd: NotNegative
     """Rent and fees, without the cost of misclassifications."""
     fees_usd: NotNegative
@@ -129,6 +130,8 @@ class MonthCost(FrozenModel):
     """The share of the requests that exceed the throughput of the running replicas."""
     overload_minutes: NotNegative
     """The time in which that happens."""
+    gpu_start_s: NotNegative | None = None
+    """The assumed start-up time of its GPU nodes; None if all its nodes take `node_start_s`."""
 
 
 class Headroom(ExtendedModel):

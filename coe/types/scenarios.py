@@ -8,6 +8,7 @@ from typing import Annotated, ClassVar, Literal, Self
 from pydantic import BeforeValidator, Field, TypeAdapter, ValidationError, model_validator
 
 from coe.types.base import Count, ExtendedModel, FrozenModel, Name, NotNegative, OpenFraction, Positive, PositiveCount
+from coe.types.hardware import Offer
 
 
 class NodeLoss(FrozenModel):
@@ -39,6 +40,9 @@ class Failures(FrozenModel):
 MAX_COUNT = 2**53
 DEFAULT_DOWNSCALE_DELAY_S = 600.0
 DEFAULT_PEAK_WINDOW_S = 1800.0
+DEFAULT_NODE_START_S = 240.0
+DEFAULT_GPU_NODE_START_S = 600.0
+"""A GPU node boots, pulls an image of about 10 GB and installs packages."""
 MAX_REPLICAS_OF_0_4 = 100
 SCALING_KEYS_SINCE_0_5 = ("target_utilization", "peak_window_s", "node_start_s", "rent_beyond_plan")
 
@@ -77,7 +81,7 @@ def _limit_of(limits: int | Mapping[str, int] | None, member: str) -> int | None
 class Scaling(ExtendedModel):
     """Autoscaling: replicas follow the load, and Ray's autoscaler rents their nodes. Short form: `scaling: true`."""
 
-    added: ClassVar[tuple[str, ...]] = ("max_routers", *SCALING_KEYS_SINCE_0_5)
+    added: ClassVar[tuple[str, ...]] = ("max_routers", "gpu_node_start_s", *SCALING_KEYS_SINCE_0_5)
     kind: Literal["scaling"] = "scaling"
     version: Literal[1] = 1
     policy: Literal["ongoing", "reach"] = "reach"
@@ -118,8 +122,10 @@ class Scaling(ExtendedModel):
     """For ``reach``: replicas are sized for the highest load in this window. Defaults to 30 minutes, or to
     `downscale_delay_s` if you set that.
     """
-    node_start_s: NotNegative = 240.0
+    node_start_s: NotNegative = DEFAULT_NODE_START_S
     """Expected time from requesting a node until it joins the cluster; used for estimates and alerts."""
+    gpu_node_start_s: NotNegative | None = None
+    """The same for a GPU node. Defaults to 600, or to `node_start_s` if you set that."""
     node_idle_s: NotNegative = 300.0
     """Idle time after which a node is released."""
 
@@ -131,6 +137,23 @@ class Scaling(ExtendedModel):
         if self.downscale_delay_s == DEFAULT_DOWNSCALE_DELAY_S:
             return DEFAULT_PEAK_WINDOW_S
         return self.downscale_delay_s
+
+    @property
+    def effective_gpu_node_start_s(self) -> float:
+        """The start-up time of a GPU node, with its default resolved."""
+        if self.gpu_node_start_s is not None:
+            return self.gpu_node_start_s
+        if self.node_start_s == DEFAULT_NODE_START_S:
+            return DEFAULT_GPU_NODE_START_S
+        return self.node_start_s
+
+    def start_s_of(self, offer: Offer) -> float:
+        """Return the expected time from requesting a node until it joins the cluster.
+
+        Args:
+            offer: The node's instance type.
+        """
+        return self.effective_gpu_node_start_s if offer.accelerators_per_node else self.node_start_s
 
     @property
     def named_models(self) -> dict[str, str]:
@@ -164,6 +187,14 @@ class Scaling(ExtendedModel):
 
         if is_explicit and self.downscale_delay_s == DEFAULT_DOWNSCALE_DELAY_S and self.peak_window_s is None:
             object.__setattr__(self, "peak_window_s", self.downscale_delay_s)  # the model is frozen
+        return self
+
+    @model_validator(mode="after")
+    def _keep_explicit_start(self) -> Self:
+        """Store a start-up time that equals its default for GPU nodes too, or it would be mistaken for that default."""
+        is_for_all_nodes = "node_start_s" in self.model_fields_set and "gpu_node_start_s" not in self.model_fields_set
+        if is_for_all_nodes and self.node_start_s == DEFAULT_NODE_START_S:
+            object.__setattr__(self, "gpu_node_start_s", self.node_start_s)  # the model is frozen
         return self
 
     @model_validator(mode="after")
@@ -211,13 +242,21 @@ def with_ceiling(scaling: ScalingSettings, *, is_load_varying: bool) -> ScalingS
     return scaling.model_copy(update={"max_replicas": ceiling, "rent_beyond_plan": False})
 
 
-class Scenario(FrozenModel):
+def start_key(offer: Offer) -> str:
+    """Return the key of `coe.yaml` that sets the start-up time of an instance type."""
+    return "service.scaling.gpu_node_start_s" if offer.accelerators_per_node else "service.scaling.node_start_s"
+
+
+class Scenario(ExtendedModel):
     """The conditions that a plan meets in a simulation."""
 
+    added: ClassVar[tuple[str, ...]] = ("gpu_node_start_s",)
     kind: Literal["scenario"] = "scenario"
     version: Literal[1] = 1
     node_start_s: NotNegative = 60.0
     """From the order of a node until its first replica begins to load."""
+    gpu_node_start_s: NotNegative | None = None
+    """The same for a GPU node, if it differs."""
     is_cold: bool = False
     """True: nothing runs when the first query comes. False: the whole plan runs already."""
     billed_in_s: Positive = 1.0
@@ -231,6 +270,16 @@ class Scenario(FrozenModel):
     failures: Failures = Failures()
     scaling: Scaling | None = None
 
+    def start_s_of(self, offer: Offer) -> float:
+        """Return the time from the order of a node until its first replica begins to load.
+
+        Args:
+            offer: The node's instance type.
+        """
+        if offer.accelerators_per_node and self.gpu_node_start_s is not None:
+            return self.gpu_node_start_s
+        return self.node_start_s
+
     def with_scaling(self, default: Scaling | None) -> Scenario:
         """Return the scenario with a project's autoscaling, and its node start time, unless it states its own.
 
@@ -241,7 +290,10 @@ class Scenario(FrozenModel):
         if scaling is None:
             return self
 
-        has_start_time = scaling is default or "node_start_s" in scaling.model_fields_set
+        changes: dict[str, object] = {"scaling": scaling}
+        has_start_time = scaling is default or scaling.model_fields_set & {"node_start_s", "gpu_node_start_s"}
         if has_start_time and "node_start_s" not in self.model_fields_set:
-            return self.model_copy(update={"scaling": scaling, "node_start_s": scaling.node_start_s})
-        return self.model_copy(update={"scaling": scaling})
+            changes["node_start_s"] = scaling.node_start_s
+            if self.gpu_node_start_s is None and scaling.effective_gpu_node_start_s != scaling.node_start_s:
+                changes["gpu_node_start_s"] = scaling.effective_gpu_node_start_s
+        return self.model_copy(update=changes)

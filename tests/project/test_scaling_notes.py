@@ -23,7 +23,7 @@ def test_only_a_maximum_below_the_plan_is_reported():
 
 def test_the_cold_start_includes_the_node_and_the_loading_time():
     cold_start, slo, audits = cold_start_notes(aws_plan(), ZERO, PROFILES, has_audits=True)
-    assert "large from zero replicas: about 5 min (estimated), of which 4 min to start a g5.xlarge" in cold_start
+    assert "large from zero replicas: about 11 min (estimated), of which 10 min to start a g5.xlarge" in cold_start
     assert "SLO does not cover" in slo
     assert "Audits are skipped" in audits
 

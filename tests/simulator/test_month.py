@@ -15,7 +15,7 @@ from coe.simulator.compiled_run import run_compiled
 from coe.simulator.headroom import choose_headroom
 from coe.simulator.month import price_month, replay_load
 from coe.simulator.month_planning import plan_month
-from coe.types import CostLine, Prices, Scaling
+from coe.types import CostLine, Prices, Scaling, Scenario
 from coe.types.loads import LoadCurve
 from tests import factories, hosted_case
 from tests.fleet_case import aws_plan
@@ -41,13 +41,30 @@ def four_gpus(**node_changes):
 def test_a_burst_costs_what_a_calculation_by_hand_gives():
     cost = price_month(four_gpus(), BURST, Scaling())
 
-    # Three more nodes are requested after 1 min, start for 4 min, and serve half a minute later. They stay for the
+    # Three more nodes are requested after 1 min, start for 10 min, and serve half a minute later. They stay for the
     # burst's hour, the peak window (30 min less one step), and 5 min of idle time.
     assert cost.usd == pytest.approx(730 * (1.1 + 3 * (60 + 29.5 + 5) / 240))
-    assert cost.startup_usd == pytest.approx(730 * 3 * 4 / 240)
+    assert cost.startup_usd == pytest.approx(730 * 3 * 10 / 240)
     assert cost.idle_usd == pytest.approx(730 * 3 * 5 / 240)
-    assert cost.above_capacity == pytest.approx(5.5 * (4000 - 2000) / (60 * 7000))
+    assert cost.above_capacity == pytest.approx(11.5 * (4000 - 2000) / (60 * 7000))
     assert cost.nodes["g5.xlarge"] == (1, 4)
+
+
+@pytest.mark.parametrize(
+    ("settings", "cpu_s", "gpu_s"),
+    [
+        ({}, 240, 600),
+        ({"node_start_s": 90}, 90, 90),
+        ({"node_start_s": 240}, 240, 240),
+        ({"gpu_node_start_s": 0}, 240, 0),
+    ],
+)
+def test_gpu_nodes_start_later_unless_the_user_gave_one_time_for_all(settings, cpu_s, gpu_s):
+    plan = four_gpus()
+    stored = Scaling.model_validate(Scaling(**settings).model_dump())
+
+    for source in (stored, Scaling(**dict(stored)), Scenario().with_scaling(stored)):
+        assert [source.start_s_of(plan.offer(nodes.node_type)) for nodes in plan.nodes] == [cpu_s, gpu_s]
 
 
 def test_a_fixed_fleet_and_owned_nodes_cost_the_same_at_any_load():
@@ -73,7 +90,7 @@ def test_with_zero_replicas_only_the_router_is_paid_for_and_the_first_requests_w
     cost = price_month(four_gpus(), load, Scaling(min_replicas=0))
 
     assert cost.usd == pytest.approx(730 * (0.1 + 59 / 240))
-    assert cost.above_capacity == pytest.approx(5.5 / 60)
+    assert cost.above_capacity == pytest.approx(11.5 / 60)
 
 
 def test_no_other_number_of_committed_nodes_saves_more():

@@ -13,6 +13,7 @@ from coe.simulator.month import REPLICA_START_S
 from coe.types import Placement, Plan, Profiles, Scaling
 from coe.types.base import significant
 from coe.types.loads import LoadCurve
+from coe.types.scenarios import start_key
 
 
 def ceiling_line(plan: Plan, scaling: Scaling) -> str:
@@ -72,9 +73,11 @@ def _cold_start(plan: Plan, placement: Placement, scaling: Scaling, profiles: Pr
     if not _needs_new_node(plan, placement, scaling):
         return f"about {duration(replica_s)} (estimated), on a {placement.node_type} that stays rented"
 
+    offer = plan.offer(placement.node_type)
+    start_s = scaling.start_s_of(offer)
     return (
-        f"about {duration(scaling.node_start_s + replica_s)} (estimated), of which {duration(scaling.node_start_s)} "
-        f"to start a {placement.node_type} (service.scaling.node_start_s)"
+        f"about {duration(start_s + replica_s)} (estimated), of which {duration(start_s)} "
+        f"to start a {placement.node_type} ({start_key(offer)})"
     )
 
 

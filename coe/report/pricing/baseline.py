@@ -175,7 +175,7 @@ def _replayed_usd_per_hour(month: Month, forecast: MonthCost, fleets: RentSteps,
     # A sliver of a bin would turn a few queries into a burst.
     min_bin_s = min(slots.length_s, served_s.sum()) / 4
     rate_per_s = usage.routers * requests / np.maximum(served_s, min_bin_s)
-    rent_usd_per_hour = replay_rent(fleets, LoadCurve(rate_per_s, slots.length_s), month.scaling)
+    rent_usd_per_hour = replay_rent(fleets, LoadCurve(rate_per_s, slots.length_s), month.scaling, forecast.gpu_start_s)
 
     first_bin = max(0, int((window.start_s - first_s) // slots.length_s))
     mean_rent = np.average(rent_usd_per_hour[first_bin:], weights=served_s[first_bin:])

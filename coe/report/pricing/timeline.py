@@ -7,6 +7,7 @@ from coe.report.pricing.bill import per_1k
 from coe.report.sums.activity import Activity, Slot, Slots
 from coe.report.types import Interval, NodeStartup, Timeline
 from coe.types import Plan
+from coe.types.loads import Month
 from coe.types.sums import HOUR_S
 
 MAX_MINUTES = 180
@@ -36,15 +37,26 @@ def build_timeline(plan: Plan, activity: Activity, *, is_live: bool = False) -> 
     if activity.minutes is not None and (is_live or len(activity.minutes.by_start) <= MAX_MINUTES):
         minutes = _intervals(activity.minutes, LIVE_MINUTES if is_live else None)
 
-    start_s = plan.month.scaling.node_start_s
-    prices = {nodes.node_type: nodes.usd_per_hour for nodes in plan.nodes}
-    startup_usd = sum(count * prices[name] * start_s / HOUR_S for name, count in activity.node_starts.items())
-
     return Timeline(
         hours=_intervals(activity.hours, LIVE_HOURS if is_live else None),
         minutes=minutes,
-        startup=NodeStartup(nodes=sum(activity.node_starts.values()), seconds=start_s, usd=startup_usd),
+        startup=_startup(plan, plan.month, activity),
     )
+
+
+def _startup(plan: Plan, month: Month, activity: Activity) -> NodeStartup:
+    """Estimate the rent of nodes before they joined, from the start-up times that the plan assumed."""
+    gpu_start_s = month.autoscaled.gpu_start_s
+    total_s = 0.0
+    usd = 0.0
+    for node_type, count in activity.node_starts.items():
+        offer = plan.offer(node_type)
+        start_s = gpu_start_s if offer.accelerators_per_node and gpu_start_s is not None else month.scaling.node_start_s
+        total_s += count * start_s
+        usd += count * offer.usd_per_hour * start_s / HOUR_S
+
+    nodes = sum(activity.node_starts.values())
+    return NodeStartup(nodes=nodes, seconds=total_s / nodes if nodes else month.scaling.node_start_s, usd=usd)
 
 
 def _intervals(slots: Slots, latest: int | None) -> tuple[Interval, ...]:
