@@ -106,11 +106,14 @@ class CoreTimes(ExtendedModel):
     """Whether an int8 model was timed with fast int8 instructions; None for other models."""
     thread_speedups: dict[int, float] | None = None
     """See `Profile.thread_speedups`."""
+    step_shares: dict[str, float] | None = None
+    """Each preprocessing step's share of the seconds, by its key. They are part of `host_share`."""
 
     added: ClassVar[tuple[str, ...]] = (
         *("host_share", "network_share", "wait_s", "slowest"),
         *("precision", "engine", "work", "host_item_s", "decodes_in_threads", "left_on_cpu", "used_vnni"),
         "thread_speedups",
+        "step_shares",
     )
 
     @property
@@ -156,7 +159,7 @@ def estimated(times: CoreTimes, offer: Offer, speed: Speed, date: str) -> Profil
     """The profile of a member on one device of an offer, marked as an estimate. Its p99 is the upper end of the error band."""
     cores, gpu = speed.cores, gpu_of(offer)
     if gpu is not None and times.machine != GIVEN_MACHINE and (profile := _from_work(times, offer, gpu, date)):
-        return profile
+        return with_steps(profile, times, is_gpu=True)
     if gpu is not None:
         cores /= times.network_share / _gain(times, gpu) + times.host_share * speed.cores / VCPU_CORES
     elif times.used_vnni and has_vnni(offer) is False:
@@ -188,6 +191,7 @@ def estimated(times: CoreTimes, offer: Offer, speed: Speed, date: str) -> Profil
         date=date,
         code=times.code,
     )
+    profile = with_steps(profile, times, is_gpu=gpu is not None)
     return profile if gpu is None else with_activations(profile, times)
 
 
@@ -268,6 +272,27 @@ def with_activations(profile: Profile, times: CoreTimes) -> Profile:
         return timing.model_copy(update={"memory_gib": timing.memory_gib or counted_gib})
 
     return profile.model_copy(update={"timings": tuple(map(filled, profile.timings))})
+
+
+def with_steps(profile: Profile, times: CoreTimes, *, is_gpu: bool) -> Profile:
+    """Return a profile with the time that each preprocessing step takes of it."""
+    if not times.step_shares or not times.host_share:
+        return profile
+
+    # The time of the whole model on one of the node's vCPUs, of which the steps have their shares.
+    largest = profile.timings[-1]
+    if largest.host_s:
+        item_s = largest.host_s / largest.batch_size / times.host_share
+    elif not is_gpu:
+        wait_s = max((times.wait_s or {}).values(), default=0.0)
+        item_s = max(0.0, largest.latency_p50_s - wait_s) / largest.batch_size
+    elif profile.origin == "estimated":
+        item_s = times.seconds[largest.batch_size] / largest.batch_size / VCPU_CORES
+    else:
+        return profile
+
+    step_s = {key: share * item_s for key, share in times.step_shares.items()}
+    return profile.model_copy(update={"step_s": step_s})
 
 
 def as_measured(times: CoreTimes, offer: Offer, date: str) -> Profile:

@@ -291,11 +291,12 @@ def extras(plan: AnyPlan) -> list[str]:
     """The extras of `coe` for the plan's members, and torch where a gate is read from safetensors."""
     if isinstance(plan, ServerPlan):
         return []
-    runners = {plan.pool.member(p.member).runner for p in plan.placements}
+    members = [plan.pool.member(name) for placement in plan.placements for name in placement.members]
+    runners = {member.runner for member in members}
     needed = runners & {"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "torch", "transformers"}
     needed |= {"students"} if "encoder" in runners else set()
-    needed |= {extra for p in plan.placements for extra in extras_of(plan.pool.member(p.member), plan.pool)}
-    needed |= {"onnx" for p in plan.placements if plan.pool.member(p.member).engine in ("onnxruntime", "tensorrt")}
+    needed |= {extra for member in members for extra in extras_of(member, plan.pool)}
+    needed |= {"onnx" for member in members if member.engine in ("onnxruntime", "tensorrt")}
     return sorted(needed | ({"torch"} if gate_files(plan) else set()))
 
 

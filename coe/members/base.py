@@ -23,7 +23,7 @@ from coe.data.records import are_records, as_numbers, blank_record, columns_call
 from coe.data.rounding import WHOLE_BELOW
 from coe.errors import InvalidInput, Problem, Remedy
 from coe.members.code import check_unchanged, make_importable
-from coe.members.preprocessing import Step
+from coe.members.preprocessing import Step, with_path_keys
 from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import Threshold, threshold_of
 from coe.storage.proposed_keys import ModelKeys
@@ -120,8 +120,8 @@ class Runner(ABC):
     def preprocessing(self) -> tuple[Step, ...]:
         """Return the loaded model's preprocessing as keyed steps, or an empty tuple if it is part of `predict`.
 
-        Models of one tier can share the steps that they have in common, and a replica on a GPU preprocesses the next
-        batch while this one runs. A runner with steps must implement `classify_preprocessed`.
+        Models of one tier can share the steps that they have in common. A runner with steps must implement
+        `classify_preprocessed`.
         """
         return ()
 
@@ -462,6 +462,19 @@ class Checked:
         except BadPicture:
             reply = self._ask_intact(batch)
         return self._checked(reply, len(batch))
+
+    def preprocessing(self) -> tuple[Step, ...]:
+        """Return the runner's steps for rows of the pool's batches. Other models share the steps with equal keys."""
+        steps = self.inner.preprocessing()
+        if not steps:
+            return ()
+
+        def apply_first(row: Batch) -> Any:
+            return steps[0].apply(self.inputs(row[np.newaxis])[0])
+
+        # Models that read different columns have nothing in common.
+        first = Step(f"{self.columns} {self._pool.input_dtype} {steps[0].key}", apply_first)
+        return with_path_keys([first, *steps[1:]])
 
     def ask_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
         """As `ask`, for items that have passed through the runner's preprocessing."""

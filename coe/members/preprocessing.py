@@ -10,6 +10,7 @@ a file once, and resize it once per distinct geometry::
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -35,3 +36,47 @@ def apply_steps(steps: Sequence[Step], row: Any) -> Any:
     for step in steps:
         row = step.apply(row)
     return row
+
+
+def with_path_keys(steps: Sequence[Step]) -> tuple[Step, ...]:
+    """Return the steps with short keys that also identify all steps before them."""
+    path = hashlib.sha256()
+
+    keyed = []
+    for step in steps:
+        path.update(step.key.encode() + b"\0")
+        keyed.append(Step(path.hexdigest()[:16], step.apply))
+    return tuple(keyed)
+
+
+def apply_chains(chains: Sequence[Sequence[Step]], row: Any) -> list[Any]:
+    """Preprocess one row for several models, running each distinct step once.
+
+    Args:
+        chains: Each model's steps, from `with_path_keys`.
+        row: A row of a batch.
+
+    Returns:
+        For each model, the result of its last step, or the exception that one of its steps raised.
+    """
+    results: dict[str, Any] = {}
+
+    outputs = []
+    for steps in chains:
+        value = row
+        for step in steps:
+            if step.key not in results:
+                results[step.key] = _result_or_error(step, value)
+            value = results[step.key]
+        outputs.append(value)
+    return outputs
+
+
+def _result_or_error(step: Step, value: Any) -> Any:
+    if isinstance(value, Exception):
+        return value
+
+    try:
+        return step.apply(value)
+    except Exception as error:
+        return error.with_traceback(None)  # its frames would keep a decoded image in memory

@@ -14,6 +14,7 @@ The problem:
     batch_sizes       interpolates profiles and columns to other batch sizes
     hosted            members that an API serves
     routers           the instance types and vCPUs for the routers
+    sharing           the members of a tier that may share replicas
     pins              the parts of a placement that a user has fixed
 
 The solver:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from coe.cascade.evaluate import mistakes_usd, route, routing_stats, validate_cascade
@@ -23,6 +24,7 @@ from coe.planner.pins import Pins, pinned_elsewhere
 from coe.planner.problem import PlacementProblem, Solution, build_problem, can_run, clusters
 from coe.planner.regions import LATENCY_TOLERANCE_S
 from coe.planner.routers import router_cores
+from coe.planner.sharing import Groups, sharing_choices, with_group_profiles, with_leads_only
 from coe.planner.wider_search import interval_relaxation, solve_widely
 from coe.types import BoolArray, Cascade, CascadeStats, Offer, Pool, PredictedCost, Prices, Profiles, Tier, Workload
 from coe.types.tables import PredictionTable
@@ -71,7 +73,7 @@ class Candidate:
         stats: Its accuracy and reach on the sample.
         problem: The problem of placing it in one cluster.
         workload: The workload as the user gave it, without a lower target utilization or added routers.
-        other_clusters: The same problem in the other cloud regions.
+        other_clusters: The same problem in the other cloud regions, and in each of them with shared replicas.
     """
 
     cascade: Cascade
@@ -161,16 +163,32 @@ def build_candidate(cascade: Cascade, inputs: PlanningInputs) -> Candidate:
         remedy = "are classes and labels in the same order?"
         raise InvalidInput(Problem(f"cascade '{cascade.in_words}'", rule, remedy=remedy))
 
-    inputs = replace(inputs, profiles=with_shared_batch_sizes(cascade, inputs.profiles, inputs.prices, inputs.pins))
     is_called = dict(zip(cascade.members, routing.asked.T, strict=True))
     hosted = hosted_members(cascade.members, is_called, inputs)
+
+    least_shared, *other_choices = sharing_choices(cascade, inputs.profiles, inputs.pins)
+    problems = _problems_with(least_shared, cascade, stats, inputs, hosted)
+    for groups in other_choices:
+        with suppress(InvalidInput):  # the models of a group may have no device in common
+            problems += _problems_with(groups, cascade, stats, inputs, hosted)
+    return Candidate(cascade, stats, problems[0], workload=inputs.workload, other_clusters=tuple(problems[1:]))
+
+
+def _problems_with(
+    groups: Groups, cascade: Cascade, stats: CascadeStats, inputs: PlanningInputs, hosted: Mapping[str, Hosted]
+) -> list[PlacementProblem]:
+    """Return a cascade's problem in each cluster, if these groups of models share replicas."""
+    leads = with_leads_only(cascade, groups)
+    stats = stats.model_copy(update={"calls": {member: stats.calls[member] for member in leads.members}})
+
+    profiles = with_group_profiles(inputs.profiles, groups)
+    inputs = replace(inputs, profiles=with_shared_batch_sizes(leads, profiles, inputs.prices, inputs.pins))
     workload = inputs.workload_of(cascade).model_copy(update={"router_replicas": _min_routers(stats, inputs)})
 
-    problems = [
-        _cluster_problem(cascade, stats, inputs, workload, offers, hosted)
-        for offers in _usable_clusters(cascade, inputs, workload, hosted)
+    return [
+        replace(_cluster_problem(leads, stats, inputs, workload, offers, hosted), shared=groups)
+        for offers in _usable_clusters(leads, inputs, workload, hosted)
     ]
-    return Candidate(cascade, stats, problems[0], workload=inputs.workload, other_clusters=tuple(problems[1:]))
 
 
 def hosted_members(
@@ -302,7 +320,8 @@ def place_candidate(
     if not placements:
         return rejections[0] if len(set(rejections)) == 1 else _describe_cutoff(budget_usd_per_hour)
 
-    best = min(placements, key=lambda placed: placed.rounded_total_usd_per_hour)
+    # At equal cost, shared replicas win, because they leave more of the nodes free.
+    best = min(placements, key=lambda placed: (placed.rounded_total_usd_per_hour, -len(placed.problem.shared)))
     lowest_bound = min(open_bounds, default=math.inf)
     if lowest_bound < best.usd_per_hour - USD_TOLERANCE:
         return best.with_lower_bound(lowest_bound)

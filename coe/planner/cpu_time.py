@@ -13,6 +13,7 @@ import numpy as np
 
 from coe.cost.capacity import AUDIT_WAIT_S, PROXY_QUERY_S, RouterTime, expected_batch
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
+from coe.cost.shared_replicas import placement_profile
 from coe.types import Audits, BatchTiming, Placement, Plan, Profile, Profiles
 from coe.types.base import significant
 
@@ -86,7 +87,7 @@ def _cpu_profile(plan: Plan, placement: Placement, profiles: Profiles) -> Profil
     offer = plan.offer(placement.node_type)
     if placement.api is not None or placement.calls_at_once is not None or offer.accelerators_per_node:
         return None
-    return profiles.find(placement.member, offer.accelerator)
+    return placement_profile(placement, offer.accelerator, profiles)
 
 
 def _mean_batch_s(profile: Profile, batch: float) -> float:

@@ -172,9 +172,9 @@ def _place_all(
         except Unavailable:
             if not results.placed:
                 raise
-            bound = (
-                lower_bound_usd_per_hour(interval_relaxation(candidate.problem)) or 0.0
-            ) + candidate.mistakes_usd_per_hour
+            problems = (candidate.problem, *candidate.other_clusters)
+            bounds = [lower_bound_usd_per_hour(interval_relaxation(problem)) for problem in problems]
+            bound = min((usd for usd in bounds if usd is not None), default=0.0) + candidate.mistakes_usd_per_hour
             results.open_bounds.append(bound)
             result = f"not searched within the time limit; costs at least ${bound:.3f} per hour"
 

@@ -22,6 +22,7 @@ class Pin:
         share: The share of one device that each replica owns. It is always set together with `replicas`.
         batch_size: The maximum batch size; None leaves it to the planner.
         on_vcpus: Whether the member uses the vCPUs of GPU nodes, and not their GPUs.
+        shared: Whether it shares replicas with the members of its tier that are pinned alike; see `allows_sharing`.
     """
 
     member: str
@@ -30,6 +31,12 @@ class Pin:
     share: float | None = None
     batch_size: int | None = None
     on_vcpus: bool = False
+    shared: bool | None = None
+
+    @property
+    def allows_sharing(self) -> bool:
+        """Whether the replicas may hold other members too. By default, a fixed share is the member's own."""
+        return self.share is None if self.shared is None else self.shared
 
     def allows(self, column: Column) -> bool:
         """Return whether the column runs this pin's member in a way that the pin permits."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from coe.cascade.class_probabilities import fitted_scales
 from coe.cost.capacity import MAX_MODEL_THREADS, PROXY_QUERY_S, RouterTime, service_s, thread_speedup
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
+from coe.cost.shared_replicas import shared_models
 from coe.planner.candidates import PlacedCandidate, PlanningInputs
 from coe.planner.check import busy_device_s_per_s, busy_s_per_item, expected_batches, tier_latencies_s, utilisation
 from coe.planner.columns import Column
@@ -25,6 +26,7 @@ from coe.types import (
     Plan,
     PlannedNodes,
     Prices,
+    Profiles,
     RouterPlacement,
     Sensitivity,
     SolverReport,
@@ -55,7 +57,7 @@ def build_plan(
     router_offer = inputs.prices.offer(best.solution.router)
     router = _router_placement(best, router_offer)
     nodes = _planned_nodes(best, inputs.prices)
-    placements = _placements(best)
+    placements = _placements(best, inputs.profiles)
     hosted_models = sorted({placement.api for placement in placements if placement.api is not None})
     latencies_s = _tier_latencies_s(best)
     fee_lines = _fee_lines(best)
@@ -77,7 +79,7 @@ def build_plan(
         tier_latency_s=latencies_s,
         backlog_s=() if best.acceptance is None else best.acceptance.backlog_s,
         cost=best.cost,
-        usage_lines=(*_usage_lines(best), *fee_lines),
+        usage_lines=(*_usage_lines(best, placements), *fee_lines),
         allocation_lines=(*node_lines(nodes, router, router_offer), *fee_lines),
         baseline=baseline,
         unproven=unproven,
@@ -86,7 +88,7 @@ def build_plan(
         rejected=rejected,
         sensitivities=sensitivities,
         loads=loads,
-        profile_origins=_profile_origins(best),
+        profile_origins=_profile_origins(best, placements),
         inputs=dict(input_hashes),
     )
 
@@ -179,7 +181,7 @@ def _planned_nodes(placed: PlacedCandidate, prices: Prices) -> tuple[PlannedNode
     )
 
 
-def _placements(placed: PlacedCandidate) -> tuple[Placement, ...]:
+def _placements(placed: PlacedCandidate, profiles: Profiles) -> tuple[Placement, ...]:
     """Return one placement for each column in use, in the order of tiers and members."""
     problem = placed.problem
     solution = placed.solution
@@ -190,6 +192,7 @@ def _placements(placed: PlacedCandidate) -> tuple[Placement, ...]:
         column = problem.columns[c]
         flows_per_s = solution.flows_per_s[c]
         share = column.share or 1.0
+        group = problem.shared.get(column.member)
 
         placement = Placement(
             member=column.member,
@@ -205,6 +208,7 @@ def _placements(placed: PlacedCandidate) -> tuple[Placement, ...]:
             full_batch_s=_full_batch_s(column, share),
             utilisation=min(1.0, utilisation(problem, solution, c)),
             on_vcpus=column.on_vcpus,
+            shared=shared_models(group, profiles, column.device, share, mean_batch[c]) if group else (),
         )
         placements.append(placement)
     return tuple(placements)
@@ -229,13 +233,16 @@ def _concurrent_calls(column: Column) -> int | None:
     return max(1, math.ceil(in_flight))
 
 
-def _usage_lines(placed: PlacedCandidate) -> tuple[CostLine, ...]:
+def _usage_lines(placed: PlacedCandidate, placements: Sequence[Placement]) -> tuple[CostLine, ...]:
     """Return the hourly cost of each column's busy time. With the fee lines, they sum to the usage cost."""
+    busy_devices = busy_device_s_per_s(placed.problem, placed.solution)
+
     lines = []
-    for c, busy_devices in sorted(busy_device_s_per_s(placed.problem, placed.solution).items()):
+    for c, placement in zip(sorted(busy_devices), placements, strict=True):
         column = placed.problem.columns[c]
         if column.api is None:
-            lines.append(usage_line(column.tier, column.member, column.device, busy_devices))
+            for name, share in placement.cost_shares().items():
+                lines.append(usage_line(column.tier, name, column.device, share * busy_devices[c]))
     return tuple(lines)
 
 
@@ -260,12 +267,12 @@ def _fee_lines(placed: PlacedCandidate) -> tuple[CostLine, ...]:
     return tuple(lines)
 
 
-def _profile_origins(placed: PlacedCandidate) -> dict[str, str]:
+def _profile_origins(placed: PlacedCandidate, placements: Sequence[Placement]) -> dict[str, str]:
     """Return the source of each deployment's timings."""
     origins = {}
-    for c in sorted(placed.solution.replicas):
+    for c, placement in zip(sorted(placed.solution.replicas), placements, strict=True):
         column = placed.problem.columns[c]
-        deployment = f"{column.member}@{column.api or column.offer.node_type}"
+        deployment = f"{placement.label}@{column.api or column.offer.node_type}"
         origins[deployment] = column.profile.provenance_at(column.batch_size) + _describe_threads(column)
     return origins
 

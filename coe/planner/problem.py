@@ -45,6 +45,7 @@ class PlacementProblem:
         counted: The pins that fix a number of replicas. Other pins only remove columns.
         pinned_elsewhere: The members that are pinned to the instance types of another cluster.
         short_of_memory: The node types whose memory the program constrains. The solver adds them when they overflow.
+        shared: The models behind each member that stands for a shared replica; see `coe.planner.sharing`.
     """
 
     columns: tuple[Column, ...]
@@ -70,6 +71,7 @@ class PlacementProblem:
     counted: Pins = ()
     pinned_elsewhere: tuple[str, ...] = ()
     short_of_memory: frozenset[str] = frozenset()
+    shared: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     @property
     def tiers(self) -> int:

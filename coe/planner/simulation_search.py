@@ -89,7 +89,7 @@ def cheapest_by_simulation(
                 in_cluster = replace(candidate, problem=problem, other_clusters=())
                 promising.append((bound + candidate.mistakes_usd_per_hour, in_cluster))
 
-    promising.sort(key=lambda entry: entry[0])
+    promising.sort(key=lambda entry: (entry[0], -len(entry[1].problem.shared)))
 
     best = None
     with suppress(Unavailable):  # time has run out

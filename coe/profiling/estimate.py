@@ -42,6 +42,7 @@ from coe.members.remote import resolved
 from coe.planner.hosted import hosted_model
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
+from coe.profiling.steps import StepTimer
 from coe.profiling.stopwatch import CallTime, core_speed, time_call
 from coe.profiling.timing_sample import lengths, representative
 from coe.types import Member, Offer, Pool, Prices, Profile, Profiles
@@ -193,10 +194,11 @@ def core_times(
         runner.load()
     load_s = time.perf_counter() - started
     try:
+        timer = StepTimer(runner)
         with one_thread():
-            runs = time_batches(runner.predict, as_inputs(sample, pool), max_seconds)
+            runs = time_batches(timer.predict, as_inputs(sample, pool), max_seconds)
         memory_gib = runner.memory_gib()
-        host_share, network_share = runner.inner.time_shares()
+        host_share, network_share = timer.time_shares()
         host_s = host_share * fmean(run.cpu_s for run in runs[max(runs)]) / max(runs)
         on_gpus = _for_gpus(runner, as_inputs(sample, pool), host_s) if uses_gpu and for_gpus else {}
     finally:
@@ -216,6 +218,7 @@ def core_times(
         code=fingerprint(member, folder),
         host_share=host_share,
         network_share=network_share,
+        step_shares=timer.step_shares() or None,
         precision=runner.inner.variant.precision,
         engine=runner.inner.variant.engine if uses_gpu else "torch",
         used_vnni=uses_vnni(member, folder),

@@ -27,7 +27,7 @@ def record_files(project: ProjectFolder, plan: Plan) -> None:
     from coe.members.code import source_files
 
     folder = project.folder.resolve()
-    members = [plan.pool.member(placement.member) for placement in plan.placements]
+    members = [plan.pool.member(name) for name in plan.cascade.members]
     paths = {Path(os.path.abspath(path)) for member in members for path in source_files(member, folder)}
 
     states = {}

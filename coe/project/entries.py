@@ -112,6 +112,10 @@ class Place(FrozenModel):
     """`CPU` runs the model on the vCPUs of `machine` even if it has a GPU. CPU-only models need not say so."""
     batch_size: PositiveCount | None = None
     """Maximum batch size, shared by all models of a tier."""
+    shared: bool | None = None
+    """Whether the models of a tier with this same entry share replicas and preprocessing. By default the planner
+    chooses, unless the entry sets `replicas`, `nodes` or `share`.
+    """
 
     @model_validator(mode="before")
     @classmethod

@@ -17,7 +17,8 @@ from coe.router.capacity import TierCapacity
 from coe.router.circuit_breaker import PlacementPicker, earliest_retry_s
 from coe.router.context import RouterContext
 from coe.router.pending_batch import PendingBatch
-from coe.router.queries import Batch, DeviceLost, InvalidReply, LateReply, MemberReply, Query, Votes
+from coe.router.queries import Batch, DeviceLost, InvalidReply, LateReply, MemberReply, ModelFailed, Query, Votes
+from coe.router.shared_calls import split_call
 from coe.types import IntArray, Placement
 from coe.types.records import BatchRun
 
@@ -68,7 +69,8 @@ class TierCaller:
 
     Args:
         tier: The number of the tier.
-        placements: The placements of each member, in the tier's order of members.
+        members: Its members.
+        placements: The placements of each member. Those of shared replicas are listed once, under their lead.
         capacity: The tier's concurrency limits.
         context: The router's settings.
         on_audit_call: Receives the ledger record of each call that was made for audits.
@@ -77,6 +79,7 @@ class TierCaller:
     def __init__(
         self,
         tier: int,
+        members: Sequence[str],
         placements: Mapping[str, Sequence[Placement]],
         capacity: TierCapacity,
         context: RouterContext,
@@ -90,7 +93,11 @@ class TierCaller:
 
         self._slo_s = context.slo_s(tier)
         self._slots = capacity.calls
-        self._columns = {member: column for column, member in enumerate(placements)}
+        self._columns = {
+            lead: [members.index(member) for member in lead_placements[0].members]
+            for lead, lead_placements in placements.items()
+        }
+        """The columns of a batch that a call to each member fills."""
         self._pickers = {
             member: PlacementPicker([placement.traffic for placement in member_placements])
             for member, member_placements in placements.items()
@@ -120,7 +127,7 @@ class TierCaller:
         requested_s = self._context.clock()
         index = self._pickers[member].pick(requested_s) if len(rows) else None
         if index is None:
-            batch.mark_failed(rows, self._columns[member])
+            self._mark_failed(member, batch, rows)
             return
 
         if self._slow_deployments:
@@ -286,15 +293,26 @@ class TierCaller:
         attempt.release_slot()
 
         batch = attempt.batch
-        column = self._columns[attempt.member]
         if votes is not None:
-            batch.add_votes(attempt.rows, column, votes)
+            self._add_votes(attempt, votes)
             return
 
         rows = batch.undecided_among(attempt.rows)
         if attempt.may_retry and len(rows) and self._has_time_to_retry(attempt, rows):
             self._dispatch(attempt.member, batch, rows, may_retry=False)
         else:
+            self._mark_failed(attempt.member, batch, rows)
+
+    def _add_votes(self, attempt: _Attempt, votes: Votes) -> None:
+        """Give the batch the votes of each model in a reply."""
+        columns = self._columns[attempt.member]
+        size = len(attempt.rows)
+        for number, column in enumerate(columns):
+            model_votes = votes if len(columns) == 1 else votes.rows(slice(number * size, (number + 1) * size))
+            attempt.batch.add_votes(attempt.rows, column, model_votes)
+
+    def _mark_failed(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
+        for column in self._columns[member]:
             batch.mark_failed(rows, column)
 
     def _has_time_to_retry(self, attempt: _Attempt, rows: IntArray) -> bool:
@@ -334,7 +352,8 @@ class TierCaller:
             fee_usd = reply.fee_usd
             unpriced = None if reply.item_unpriced is None else reply.item_unpriced.tolist()
 
-            votes = _parse_votes(reply, batch_size, len(context.class_names))
+            votes = _parse_votes(reply, batch_size * len(placement.members), len(context.class_names))
+            self._report_model_errors(placement, reply)
             valid_reply = reply
             status = "ok"
 
@@ -377,10 +396,16 @@ class TierCaller:
             fee_usd,
             unpriced_total,
             is_audit=attempt.batch.is_audit,
+            reply=valid_reply,
         )
         if context.costs is not None:
             context.costs.on_call_end(placement, attempt.queries, busy_s, fee_usd, valid_reply, unpriced)
         return votes
+
+    def _report_model_errors(self, placement: Placement, reply: MemberReply) -> None:
+        """Report the models of a shared replica that failed. The replica itself is healthy."""
+        for member, message in (reply.model_errors or {}).items():
+            self._context.on_call_failure(placement.deployment, ModelFailed(member, message))
 
     def _track_slowness(self, placement: Placement, duration_s: float) -> None:
         """Mark a placement as slow or not, by the duration of its latest call."""
@@ -404,6 +429,7 @@ class TierCaller:
         unpriced: int = 0,
         *,
         is_audit: bool,
+        reply: MemberReply | None = None,
     ) -> None:
         """Write one call to the ledger."""
         run = BatchRun(
@@ -419,7 +445,8 @@ class TierCaller:
             is_audit,
             unpriced=unpriced,
         )
-        self._context.record(run)
+        for record in split_call(run, placement, reply):
+            self._context.record(record)
         if self._context.demand is not None:
             self._context.demand.on_call(run)
         if is_audit:

@@ -53,7 +53,8 @@ class ColdTiers:
         allowed = deployments_allowed_at_zero(plan, scaling)
         self._deployments: dict[str, list[str]] = {}
         for placement in plan.placements:
-            self._deployments.setdefault(placement.member, []).append(placement.deployment)
+            for member in placement.members:
+                self._deployments.setdefault(member, []).append(placement.deployment)
 
         self._members_by_tier = [
             [member for member in tier.members if allowed.issuperset(self._deployments[member])]

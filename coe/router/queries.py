@@ -64,6 +64,14 @@ class LateReply(Exception):
     """A member did not reply in time."""
 
 
+class ModelFailed(Exception):
+    """One model of a shared replica failed on a batch that the others answered."""
+
+    def __init__(self, member: str, message: str) -> None:
+        super().__init__(message)
+        self.member = member
+
+
 class DeviceLost(Exception):
     """A batch left its replica's GPU unusable. It is not retried, because it would break the next GPU too."""
 
@@ -72,7 +80,7 @@ class DeviceLost(Exception):
 
 
 class MemberReply(NamedTuple):
-    """The reply of a member's replica to one batch."""
+    """The reply of a member's replica to one batch. A shared replica returns its models' rows one after another."""
 
     probs: Probabilities
     """Shape (items, classes). A row that is not finite is a missing vote, and a row of zeros is an abstention."""
@@ -90,6 +98,10 @@ class MemberReply(NamedTuple):
     """For each item, the requests to a hosted model that may have been billed but are not in the fee."""
     answers: Sequence[int] | IntArray | None = None
     """The model's own predictions, for example from a decision threshold. If None, the most probable classes."""
+    model_shares: Sequence[float] | None = None
+    """Each model's share of `busy_s`, if the replica runs the preprocessing separately. That took the rest."""
+    model_errors: Mapping[str, str] | None = None
+    """The error of each model of a shared replica that failed."""
 
 
 Call = Callable[[Placement, Batch], Awaitable[MemberReply]]
@@ -128,7 +140,7 @@ class Votes(NamedTuple):
             return cls(answers, probs)
         return cls(answers, np.where(missing[:, None], 0, probs), missing)
 
-    def rows(self, mask: BoolArray) -> Votes:
+    def rows(self, mask: BoolArray | slice) -> Votes:
         """Return the votes on the items that `mask` selects."""
         missing = None if self.missing is None else self.missing[mask]
         return Votes(self.answers[mask], self.probs[mask], missing)

@@ -96,11 +96,15 @@ class TierQueue:
         self._decision_cache: dict[tuple[int, ...], ItemDecision] = {}
 
         # Capacity
-        tier_placements = {member: tuple(placements[member]) for member in self.tier.members}
+        tier_placements = {member: tuple(placements[member]) for member in self.tier.members if member in placements}
+        self._lead_members = frozenset(tier_placements)
+        """The members to call. The others share a replica with one of them, and vote in its reply."""
         self._capacity = TierCapacity(
             tier_placements, context.round_trip_s, staged=self.tier.dispatch == "staged", routers=context.routers
         )
-        self._caller = TierCaller(number, tier_placements, self._capacity, context, router.on_audit_call)
+        self._caller = TierCaller(
+            number, self.tier.members, tier_placements, self._capacity, context, router.on_audit_call
+        )
         self._throughput = ThroughputEstimate()
 
         # Batching
@@ -367,7 +371,8 @@ class TierQueue:
         rows = batch.undecided_rows
         batch.start_round(columns, rows, is_last=columns.stop == len(members))
         for column in columns:
-            self._caller.request_votes(members[column], batch, rows)
+            if members[column] in self._lead_members:
+                self._caller.request_votes(members[column], batch, rows)
 
     def settle(self, batch: PendingBatch, *, is_final: bool, mask: BoolArray | None) -> None:
         """Count the votes so far, and pass the queries whose outcome is certain to the router.

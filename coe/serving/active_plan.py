@@ -25,7 +25,7 @@ from coe.router.cold_start import ColdTiers
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.demand import DemandMeter
-from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, Unanswered
+from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, ModelFailed, Unanswered
 from coe.router.tightening import Gates, GateTightener
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
@@ -154,7 +154,7 @@ class ActivePlan:
             self._watch = ClusterWatch(plan, scaling, cluster, self._recorder, clock)
             self.totals.pending = self._watch.pending
 
-        member_deployments = [(p.member, p.deployment) for p in plan.placements]
+        member_deployments = [(member, p.deployment) for p in plan.placements for member in p.members]
         self.readiness = Readiness(plan.cascade, member_deployments, time.monotonic)
         self._core = RouterCore(plan.cascade, plan.placements, self._router_context(call, tracing), sampler)
 
@@ -331,10 +331,11 @@ class ActivePlan:
 
         is_model_error = not isinstance(error, LateReply | OSError | Unavailable)
         if is_model_error:
-            member = next(p.member for p in self.plan.placements if p.deployment == deployment)
+            placement = next(p for p in self.plan.placements if p.deployment == deployment)
+            members = [error.member] if isinstance(error, ModelFailed) else list(placement.cost_shares())
             message = str(error).strip() or type(error).__name__
             last_line = message.splitlines()[-1]
-            self._last_errors[member] = (self._clock(), last_line[:MAX_ERROR_CHARS])
+            self._last_errors |= dict.fromkeys(members, (self._clock(), last_line[:MAX_ERROR_CHARS]))
 
         self._failure_counts[deployment] += 1
         count = self._failure_counts[deployment]

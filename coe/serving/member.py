@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import re
 import sys
@@ -32,6 +33,7 @@ from coe.members.throttling import Paced
 from coe.router.queries import DeviceLost, MemberReply
 from coe.serving.gpu_turns import GpuTurns
 from coe.serving.logs import write_to_serves_log
+from coe.serving.pipeline import LoadedModel, ModelWorker, Pipeline
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.transport import Address
 from coe.types import ApiPrice, Member, Offer, Placement, Pool
@@ -44,6 +46,9 @@ COLD = frozenset({"table", "openai", "endpoint"})
 """Runners whose first call is no slower than the others; for some of them a trial call would also be billed."""
 WARM_SIZES = 64
 """The size up to which every batch size is warmed up on a GPU; above it, only the largest."""
+HUNG_S = 10.0
+HUNG_BATCHES = 10
+"""A shared replica goes on without a model whose call has lasted that many seconds, and that many full batches."""
 _OF_A_GPU = re.compile(r"cuda|cudnn|cublas|same device|hip error", re.IGNORECASE)
 
 Ask = Callable[[np.ndarray], BatchReply]
@@ -59,19 +64,28 @@ class MemberReplica:
         node = ray.get_runtime_context().get_node_id()
         is_planned_for_cpus = placement.on_vcpus or placement.share > 1
         device = Device(share=placement.share) if is_planned_for_cpus else device_of(offer, placement.share)
-        self._self_check_alert = ""
+        self._self_check_alerts: list[str] = []
 
-        def load_and_check() -> Checked | Paced:
-            runner = loaded(pool, placement, base_dir, device)
-            self._self_check_alert = check_outputs(runner, pool, placement, base_dir, device)
+        def load_and_check(member: str) -> Checked:
+            alone = placement.model_copy(update={"member": member, "shared": ()})
+            runner = _warmed_up(pool, alone, base_dir, device)
+            if alert := check_outputs(runner, pool, alone, base_dir, device):
+                self._self_check_alerts.append(alert)
             return runner
 
-        load = partial(answering, load_and_check, node, device, blank_batch(pool, 1))
+        def load() -> PredictBatch:
+            decodes_beside_gpu = pool.is_picture and device is not None and bool(device.gpu)
+            if placement.shared or decodes_beside_gpu:
+                return build_pipeline(load_and_check, pool, placement, node, device or CPU).submit
+
+            runner = _paced(load_and_check(placement.member), placement)
+            return answering(lambda: runner, node, device, blank_batch(pool, 1))
+
         self._server = ReplicaServer(replica, ray.util.get_node_ip_address(), load)
 
     async def self_check_alert(self) -> str:
         """Return the alert of this replica's self-check, or an empty string. Routers call this method by name."""
-        return self._self_check_alert
+        return " ".join(self._self_check_alerts)
 
     async def address(self, router_host: str) -> Address | None:
         """The address for routers on that node, without Serve; None where connections between processes are encrypted."""
@@ -92,33 +106,86 @@ class MemberReplica:
 
 def answering(
     load: Callable[[], Checked | Paced], node: str, device: Device | None = None, probe: np.ndarray | None = None
-) -> PredictBatch:
+) -> Callable[[np.ndarray], MemberReply]:
     """Load a runner; the function that answers batches with it, and times them.
 
-    On a shared GPU the busy time is that of the replica's share: beside idle neighbours it has more than that, and pays for it.
     probe: a batch that shows after a failure whether a GPU is still usable.
     """
     runner, device = load(), device or CPU
-    turns = GpuTurns(os.environ.get("CUDA_VISIBLE_DEVICES", "")) if device.gpu and device.share < 1 else None
-    ask = partial(_on_gpu, runner, probe) if device.gpu and probe is not None else runner.ask
+    clock = _BusyClock(device)
+    ask = partial(_on_gpu, runner.ask, runner, probe) if device.gpu and probe is not None else runner.ask
 
     def answer(batch: np.ndarray) -> MemberReply:
-        started = time.perf_counter()
-        if turns is not None:
-            turns.begin()
-        try:
+        with clock:
             reply = _answered(ask, batch)
-        finally:
-            shares = 1.0 if turns is None else turns.end() / device.share
-        return MemberReply(reply.probs, shares * (time.perf_counter() - started), node, answers=reply.answers)
+        return MemberReply(reply.probs, clock.busy_s, node, answers=reply.answers)
 
     return answer
 
 
-def _on_gpu(runner: Checked | Paced, probe: np.ndarray, batch: np.ndarray) -> BatchReply:
+def build_pipeline(
+    load: Callable[[str], Checked], pool: Pool, placement: Placement, node: str, device: Device
+) -> Pipeline:
+    """Load a placement's models into a pipeline, which runs their preprocessing separately.
+
+    Args:
+        load: Returns the loaded runner of a model.
+        pool: The plan's pool.
+        placement: The replica's placement.
+        node: The ID of its node.
+        device: Its device.
+    """
+    clock = _BusyClock(device)
+    is_simulated = simulated_device() is not None
+
+    def load_model(member: str) -> LoadedModel:
+        runner = load(member)
+        steps = runner.preprocessing()
+
+        def ask(inputs: np.ndarray) -> BatchReply:
+            return runner.ask_preprocessed(list(inputs)) if steps else runner.ask(inputs)
+
+        guarded = partial(_on_gpu, ask, runner, blank_batch(pool, 1)) if device.gpu else ask
+        return LoadedModel(steps, partial(_answered, guarded))
+
+    def timed(run: Callable[[], MemberReply], items: int) -> MemberReply:
+        with clock:
+            reply = run()
+            if is_simulated:
+                time.sleep(max(0.0, placement.batch_s(items) - reply.busy_s))
+        return reply._replace(busy_s=clock.busy_s, node=node)
+
+    hung_after_s = max(HUNG_S, HUNG_BATCHES * placement.full_s) if placement.shared else math.inf
+    workers = [ModelWorker(member, partial(load_model, member), hung_after_s) for member in placement.members]
+    return Pipeline(workers, len(pool.classes), timed, threads=device.threads if device.gpu else 0)
+
+
+class _BusyClock:
+    """A context manager that measures the busy time of one batch after another.
+
+    On a shared GPU, this is the time of the replica's share. Beside idle neighbors it gets more, and pays for that.
+    """
+
+    def __init__(self, device: Device) -> None:
+        self.busy_s = 0.0
+        self._start_s = 0.0
+        self._share = device.share
+        self._turns = GpuTurns(os.environ.get("CUDA_VISIBLE_DEVICES", "")) if device.gpu and device.share < 1 else None
+
+    def __enter__(self) -> None:
+        self._start_s = time.perf_counter()
+        if self._turns is not None:
+            self._turns.begin()
+
+    def __exit__(self, *_error: object) -> None:
+        shares = 1.0 if self._turns is None else self._turns.end() / self._share
+        self.busy_s = shares * (time.perf_counter() - self._start_s)
+
+
+def _on_gpu(ask: Ask, runner: Checked | Paced, probe: np.ndarray, batch: np.ndarray) -> BatchReply:
     """The runner's reply. Raises `DeviceLost` where the GPU fails on the probe, too, as it does after a device-side assert."""
     try:
-        return runner.ask(batch)
+        return ask(batch)
     except Exception as error:
         if not is_out_of_memory(error) and _is_lost(runner, probe):
             raise DeviceLost(" ".join(str(error).split())[:300]) from error
@@ -228,12 +295,20 @@ def loaded_on(device: Device | None, member: Member, pool: Pool, base_dir: Path)
 
 def loaded(pool: Pool, placement: Placement, base_dir: str, device: Device | None = None) -> Checked | Paced:
     """The member's runner, loaded, slowed down where the accelerator is simulated, and after its slow first calls."""
+    return _paced(_warmed_up(pool, placement, base_dir, device), placement)
+
+
+def _warmed_up(pool: Pool, placement: Placement, base_dir: str, device: Device | None) -> Checked:
     entry = pool.member(placement.member)
     model = loaded_on(device, entry, pool, Path(base_dir or "."))
     if result := model.compare():  # this machine may have another device, engine or library
         log.info("%s %s", placement.member, result)
     if entry.runner not in COLD:
         _warm_up(model, pool, placement, device or CPU)
+    return model
+
+
+def _paced(model: Checked, placement: Placement) -> Checked | Paced:
     return model if simulated_device() is None else Paced(model, placement.batch_s)
 
 

@@ -55,8 +55,8 @@ SEND_TIMEOUT_S = 2.0
 MAX_HANDSHAKES = 64
 """The limit on concurrent handshakes. A new one evicts the oldest, so that silent peers cannot lock routers out."""
 
-PredictBatch = Callable[[np.ndarray], MemberReply]
-"""Runs a loaded model on a batch."""
+PredictBatch = Callable[[np.ndarray], MemberReply | Future[MemberReply]]
+"""Runs a loaded model on a batch, or queues the batch in a `coe.serving.pipeline.Pipeline`."""
 
 Outcome = MemberReply | BaseException
 
@@ -200,6 +200,7 @@ class ModelThread:
         self.device_error: str | None = None
 
         self._batches: deque[tuple[np.ndarray, OutcomeCallback]] = deque()
+        self._batches_in_pipeline = 0
         self._is_predicting = False
         self._is_stopped = False
 
@@ -216,7 +217,8 @@ class ModelThread:
     @property
     def is_busy(self) -> bool:
         """Whether a batch is queued or running."""
-        return self._is_predicting or bool(self._batches) or not self._callbacks.empty()
+        has_batches = bool(self._batches) or self._batches_in_pipeline > 0
+        return self._is_predicting or has_batches or not self._callbacks.empty()
 
     @property
     def has_routers(self) -> bool:
@@ -278,27 +280,45 @@ class ModelThread:
             while self._batches:
                 batch, on_outcome = self._batches.popleft()
                 outcome = self._run_batch(predict, batch)
-                self._poll(0)  # the reply reports the current length of the queue
-                on_outcome(outcome, len(self._batches))
+                if isinstance(outcome, Future):
+                    self._finish_later(outcome, on_outcome)
+                else:
+                    self._check_device(outcome)
+                    self._poll(0)  # the reply reports the current length of the queue
+                    on_outcome(outcome, len(self._batches))
             self._is_predicting = False
 
         for key in tuple(self._selector.get_map().values()):
             key.fileobj.close()  # type: ignore[union-attr]  # all are sockets
         self._selector.close()
 
-    def _run_batch(self, predict: PredictBatch, batch: np.ndarray) -> Outcome:
+    def _run_batch(self, predict: PredictBatch, batch: np.ndarray) -> Outcome | Future[MemberReply]:
         """Run a batch, and return the reply or the error. After the device is lost, all batches fail."""
         if self.device_error is not None:
             return RuntimeError(self.device_error)
 
         try:
             return predict(batch)
-        except DeviceLost as error:
-            self.device_error = f"the replica is being replaced: {error}"
-            self.is_closing = True
-            return error
         except BaseException as error:  # a model that calls sys.exit() must not end the thread
             return error
+
+    def _finish_later(self, reply: Future[MemberReply], on_outcome: OutcomeCallback) -> None:
+        """Pass on a pipeline's outcome when it is ready. Until then, this thread receives the next batches."""
+
+        def finish() -> None:
+            outcome = reply.exception() or reply.result()
+            self._check_device(outcome)
+            on_outcome(outcome, self._batches_in_pipeline - 1)
+            self._batches_in_pipeline -= 1
+
+        self._batches_in_pipeline += 1
+        reply.add_done_callback(lambda _: self._call_in_thread(finish))
+
+    def _check_device(self, outcome: Outcome) -> None:
+        """Stop accepting batches if this one has left the device unusable."""
+        if isinstance(outcome, DeviceLost):
+            self.device_error = f"the replica is being replaced: {outcome}"
+            self.is_closing = True
 
     def _poll(self, timeout_s: float | None) -> None:
         """Read from all sockets that have data, waiting up to `timeout_s` for the first."""
@@ -390,6 +410,8 @@ class RouterSocket:
             head = {"busy_s": outcome.busy_s, "node": outcome.node, "ahead": queue_length}
             if outcome.answers is not None:
                 head["answers"] = list(map(int, outcome.answers))
+            if outcome.model_shares is not None:
+                head |= {"model_shares": outcome.model_shares, "model_errors": outcome.model_errors}
             self.send_message(head, outcome.probs)
             return
 

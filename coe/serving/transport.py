@@ -393,7 +393,15 @@ class ReplicaConnection:
             self._foreign_batches_until_s = asyncio.get_running_loop().time() + self._foreign_batches * head["busy_s"]
 
         if not reply.done():
-            reply.set_result(MemberReply(probs, head["busy_s"], head["node"], answers=head.get("answers")))
+            member_reply = MemberReply(
+                probs,
+                head["busy_s"],
+                head["node"],
+                answers=head.get("answers"),
+                model_shares=head.get("model_shares"),
+                model_errors=head.get("model_errors"),
+            )
+            reply.set_result(member_reply)
 
     def close(self) -> None:
         """Close the idle sockets now, and the others when their calls finish."""

@@ -8,8 +8,9 @@ from functools import cached_property
 
 import numpy as np
 
-from coe.cascade.evaluate import deciding_scores
+from coe.cascade.evaluate import deciding_scores, route
 from coe.planner.columns import call_fee_usd
+from coe.router.shared_calls import split_call
 from coe.simulator import compiled_engine
 from coe.simulator.arrivals import check_warm_up, stream
 from coe.simulator.compiled_engine import Outcome
@@ -125,7 +126,7 @@ def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator
     fees = [call_fee_usd(plan, p) for p in placements]
     for i in range(len(calls.member)):
         p = placements[calls.placement[i]]
-        yield BatchRun(
+        call = BatchRun(
             tier=int(run.network.member_tier[calls.member[i]]),
             member=p.member,
             node_type=p.node_type,
@@ -135,7 +136,10 @@ def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator
             busy_s=float(calls.busy_s[i]),
             fee_usd=int(calls.items[i]) * fees[calls.placement[i]],
         )
-    routing, load = run.load.routing, run.load
+        yield from split_call(call, p)
+
+    load = run.load
+    routing = route(plan.cascade, table)
     scores = deciding_scores(plan.cascade, table, routing)
     for q in np.argsort(run.outcome.done_s, kind="stable"):
         item = load.item[q]

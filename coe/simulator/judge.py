@@ -18,7 +18,7 @@ from coe.simulator import compiled_engine, verify
 from coe.simulator.arrivals import stream
 from coe.simulator.compiled_run import service_jitter
 from coe.simulator.figures import placements_of
-from coe.simulator.network import Z99, Network, QueryLoad, items_of, network_of
+from coe.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of
 from coe.types import Plan, Profiles, Tier
 from coe.types.tables import PredictionTable
 
@@ -80,7 +80,9 @@ class SimulationJudge:
         duration_s = min(verify.MIN_S, _MIN_SLOS * workload.latency_s)
         queries = int(np.clip(duration_s * workload.rate_per_s, verify.QUERIES, verify.MAX_QUERIES))
         arrival_s = stream(_SEED, "arrivals").exponential(1 / workload.rate_per_s, queries).cumsum()
-        return QueryLoad(arrival_s, items_of(self._sample, queries, None, _SEED), self._routings[tiers])
+        return QueryLoad(
+            arrival_s, items_of(self._sample, queries, None, _SEED), as_called(plan, self._routings[tiers])
+        )
 
 
 def _screen(plan: Plan, network: Network, load: QueryLoad) -> Screening:

@@ -77,8 +77,9 @@ class Members:
         """The stations of a plan's placements. Only hosted models have replicas at once. Raises `InvalidInput` where profiles
         lack data that the plan needs."""
         for placement in placements_of(plan):
-            if placement.member not in self._replies:
-                self._replies[placement.member] = replies_of(self._table, placement.member)
+            for member in placement.members:
+                if member not in self._replies:
+                    self._replies[member] = replies_of(self._table, member)
             self._open(plan, placement)
         return [self.station(p) for p in placements_of(plan)]
 
@@ -124,8 +125,9 @@ class Members:
                 sums.computed_s += len(rows) * computed_s
                 sums.round_trip_s += len(rows) * (loop.time() - asked_s - waited_s - computed_s)
         fee_usd = len(rows) * self.fee_usd[placement.deployment]
-        answers = self._table.answers[rows, self._table.members.index(placement.member)]
-        return MemberReply(self._replies[placement.member][rows], busy_s, fee_usd=fee_usd, answers=answers)
+        probs = [self._replies[member][rows] for member in placement.members]
+        answers = [self._table.answers[rows, self._table.members.index(member)] for member in placement.members]
+        return MemberReply(np.concatenate(probs), busy_s, fee_usd=fee_usd, answers=np.concatenate(answers))
 
 
 def replies_of(table: PredictionTable, member: str) -> Probabilities:

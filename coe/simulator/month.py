@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, usd_per_busy_s
+from coe.cost.shared_replicas import placement_profile
 from coe.report.money import fees_usd_per_hour
 from coe.report.replay import SteppedLoad, recent_min
 from coe.router import scaling as policy
@@ -258,7 +259,7 @@ def _busy_usd_per_query(plan: Plan) -> float:
 
 def _replica_start_s(plan: Plan, placement: Placement, profiles: Profiles | None) -> float:
     accelerator = plan.device(placement).accelerator
-    profile = None if profiles is None else profiles.find(placement.member, accelerator)
+    profile = None if profiles is None else placement_profile(placement, accelerator, profiles)
     return REPLICA_START_S + (0.0 if profile is None else profile.load_s)
 
 

@@ -440,7 +440,7 @@ def _hardware_pins(plan: Plan, user_pins: Pins) -> Pins:
     pins: list[Pin] = []
     for member in plan.cascade.members:
         given = [pin for pin in user_pins if pin.member == member]
-        placements = [placement for placement in plan.placements if placement.member == member]
+        placements = [placement for placement in plan.placements if member in placement.members]
         main = max(placements, key=lambda placement: placement.traffic)
         markets = {plan.offer(placement.node_type).market for placement in placements}
 
@@ -448,7 +448,7 @@ def _hardware_pins(plan: Plan, user_pins: Pins) -> Pins:
             pins += given
         elif len(markets) > 1:
             node_types = frozenset(placement.node_type for placement in placements)
-            pins.append(Pin(member, node_types, on_vcpus=main.on_vcpus))
+            pins.append(Pin(member, node_types, on_vcpus=main.on_vcpus, shared=bool(main.shared)))
         else:
             pins.append(
                 Pin(
@@ -457,6 +457,7 @@ def _hardware_pins(plan: Plan, user_pins: Pins) -> Pins:
                     share=main.share,
                     batch_size=main.batch_size,
                     on_vcpus=main.on_vcpus,
+                    shared=bool(main.shared),
                 )
             )
     return tuple(pins)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
 from coe.cascade.evaluate import Routing, route
 from coe.cost.capacity import RouterTime, as_served, at_work, batches_in_flight, in_flight, part_of, service_s
+from coe.cost.shared_replicas import placement_profile
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import HOSTED, link_delay_s
 from coe.simulator.arrivals import stream
@@ -83,11 +84,11 @@ def network_of(plan: Plan, profiles: Profiles) -> Network:
 
     Raises `InvalidInput` for a placement without a profile.
     """
-    members, router = plan.cascade.members, RouterTime.of(plan.workload.router_s_per_query)
+    members, router = plan.lead_members, RouterTime.of(plan.workload.router_s_per_query)
     by_member = [[p for p in plan.placements if p.member == m] for m in members]
     placements = [p for own in by_member for p in own]
     batch_size = [min(p.batch_size for p in plan.placements if p.member in tier.members) for tier in plan.cascade.tiers]
-    placed = [[[p for p in plan.placements if p.member == m] for m in tier.members] for tier in plan.cascade.tiers]
+    placed = [[own for own in by_member if own[0].member in tier.members] for tier in plan.cascade.tiers]
     far = plan.round_trip_s
     staged = [tier.dispatch == "staged" and len(tier.members) > 1 for tier in plan.cascade.tiers]
     calls = [
@@ -120,7 +121,7 @@ def network_of(plan: Plan, profiles: Profiles) -> Network:
         at_work=np.array(busy, dtype=np.int64),
         wait_s=plan.workload.batch_wait_s,
         staged=np.array(staged),
-        member_tier=np.array([t for t, tier in enumerate(plan.cascade.tiers) for _ in tier.members], dtype=np.int64),
+        member_tier=np.array([t for t, tier in enumerate(placed) for _ in tier], dtype=np.int64),
         first_placement=starts.astype(np.int64),
         replicas=np.array([p.replicas for p in placements], dtype=np.int64),
         traffic=np.array([p.traffic for p in placements]),
@@ -136,10 +137,10 @@ def network_of(plan: Plan, profiles: Profiles) -> Network:
 def profile_of(plan: Plan, placement: Placement, profiles: Profiles) -> Profile:
     """The profile of a placement: that on its node's accelerator, or that of the hosted model. `InvalidInput` without one."""
     accelerator = HOSTED if placement.api else plan.device(placement).accelerator
-    profile = profiles.find(placement.member, accelerator)
+    profile = placement_profile(placement, accelerator, profiles)
     if profile is None:
         rule, remedy = f"has no profile on {accelerator}", "use the profiles that the plan was made from"
-        raise InvalidInput(Problem(f"profiles: {placement.member}", rule, remedy=remedy))
+        raise InvalidInput(Problem(f"profiles: {placement.label}", rule, remedy=remedy))
     return profile if placement.api else as_served(profile, plan.device(placement), placement.share)
 
 
@@ -178,4 +179,12 @@ def load_of(plan: Plan, table: PredictionTable, arrival_s: FloatArray, item: Int
     Raises `InvalidInput` where a member of the plan has no predictions.
     """
     table.columns(list(plan.cascade.members))
-    return QueryLoad(arrival_s, item, route(plan.cascade, table))
+    return QueryLoad(arrival_s, item, as_called(plan, route(plan.cascade, table)))
+
+
+def as_called(plan: Plan, routing: Routing) -> Routing:
+    """Return a routing whose `asked` has the columns of a `Network`'s members, where a shared replica is one member."""
+    columns = [plan.cascade.members.index(member) for member in plan.lead_members]
+    if len(columns) == len(plan.cascade.members):
+        return routing
+    return replace(routing, asked=np.ascontiguousarray(routing.asked[:, columns]))

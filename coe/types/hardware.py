@@ -80,6 +80,7 @@ class Profile(ExtendedModel):
         "call_s",
         "timed_on",
         "thread_speedups",
+        "step_s",
     )
     member: Name
     accelerator: Name
@@ -113,6 +114,8 @@ class Profile(ExtendedModel):
     """True where a replica divides `host_s` among its vCPUs."""
     thread_speedups: dict[PositiveCount, Positive] | None = None
     """For a CPU: the measured speedup over one thread, by number of threads. None if the model uses one thread."""
+    step_s: dict[str, NotNegative] | None = None
+    """The seconds per item, within `timings`, of each preprocessing step that other models could share, by its key."""
 
     @property
     def is_timed_locally(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Sequence
 from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import Field
@@ -23,11 +24,20 @@ from coe.types.loads import Month
 from coe.types.pool import Pool
 from coe.types.workloads import Link, Workload
 
+_MAX_LABEL_CHARS = 80
+
+
+class SharedModel(FrozenModel):
+    """One of the models in a shared replica, with its predicted share of the replica's busy time."""
+
+    member: Name
+    busy_share: Fraction
+
 
 class Placement(ExtendedModel):
-    """One member on one node type: one Serve deployment."""
+    """One Serve deployment: a member on one node type, or several members of a tier that share their preprocessing."""
 
-    added: ClassVar[tuple[str, ...]] = ("on_vcpus", "min_replicas")
+    added: ClassVar[tuple[str, ...]] = ("shared", "on_vcpus", "min_replicas")
     member: Name
     node_type: Name
     replicas: PositiveCount
@@ -51,6 +61,37 @@ class Placement(ExtendedModel):
     """Whether the replicas run on the vCPUs of a GPU node, and not on its GPUs."""
     min_replicas: PositiveCount = 1
     """The floor under autoscaling that the planner chose in order to meet the latency SLO."""
+    shared: tuple[SharedModel, ...] = ()
+    """All models of a shared replica. `member` is the first, their *lead*; the others have no placement of their own."""
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The models in each replica."""
+        return tuple(model.member for model in self.shared) if self.shared else (self.member,)
+
+    @property
+    def label(self) -> str:
+        """The name of a replica's models, such as ``large`` or ``first+second``."""
+        if not self.shared:
+            return self.member
+
+        label = "+".join(self.members)
+        if len(label) > _MAX_LABEL_CHARS:
+            return f"{self.member[: _MAX_LABEL_CHARS - 5]}+{len(self.shared) - 1}-more"
+        return label
+
+    def cost_shares(self, measured: Sequence[float] | None = None) -> dict[str, float]:
+        """Return the names under which calls are billed, with their shares: shared preprocessing, and each model.
+
+        Args:
+            measured: The shares of `members` in one call. The default is the predicted ones.
+        """
+        if not self.shared:
+            return {self.member: 1.0}
+
+        shares = [model.busy_share for model in self.shared] if measured is None else measured
+        preprocessing = {f"preprocessing/{self.label}": max(0.0, 1 - sum(shares))}
+        return preprocessing | dict(zip(self.members, shares, strict=True))
 
     @property
     def billed_share(self) -> float:
@@ -72,7 +113,7 @@ class Placement(ExtendedModel):
     @property
     def deployment(self) -> str:
         """Name of the Serve deployment."""
-        return f"{self.member}@{self.node_type}"
+        return f"{self.label}@{self.node_type}"
 
 
 class RouterPlacement(ExtendedModel):
@@ -331,6 +372,12 @@ class PlanFields(ExtendedModel):
         """
         sites = self.workload.sites
         return None if sites is None or placement.api else sites.link(self.offer(placement.node_type).site)
+
+    @property
+    def lead_members(self) -> tuple[str, ...]:
+        """The models that routers call, in the cascade's order. Of those that share replicas, that is the first."""
+        followers = {member for placement in self.placements for member in placement.members[1:]}
+        return tuple(member for member in self.cascade.members if member not in followers)
 
     @property
     def slow_tiers(self) -> dict[int, float]:

@@ -216,7 +216,7 @@ def _notes_on_this_machine(plan: Plan) -> Iterator[str]:
             continue
 
         replicas = ", ".join(
-            f"{p.replicas} x {p.member} ({p.share:g} {'vCPU' if p.on_vcpus else 'GPU'} each)" for p in placements
+            f"{p.replicas} x {p.label} ({p.share:g} {'vCPU' if p.on_vcpus else 'GPU'} each)" for p in placements
         )
         yield f"Replicas on this machine's {offer.accelerators_per_node} x {offer.accelerator}: {replicas}."
 

@@ -40,7 +40,7 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> dict
         notify("self-check: skipped, because service.code names a folder in your own image")
         return {}
 
-    texts = {p.member: _cached_sample(project, plan.pool.member(p.member)) for p in placements}
+    texts = {name: _cached_sample(project, plan.pool.member(name)) for p in placements for name in p.members}
     if skipped := [model for model, text in texts.items() if not text]:
         notify(f"self-check: skipped for nondeterministic models: {', '.join(skipped)}")
     if any(texts.values()):
@@ -48,7 +48,9 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> dict
             f"self-check: up to {MAX_ROWS} rows of the data are deployed with the models; "
             "to deploy none, set `service: {self_check: false}`"
         )
-    return {p.deployment: {sample_file(p.member): texts[p.member]} for p in placements if texts[p.member]}
+
+    samples = {p.deployment: {sample_file(name): texts[name] for name in p.members if texts[name]} for p in placements}
+    return {deployment: sample for deployment, sample in samples.items() if sample}
 
 
 def _cached_sample(project: ClassifierProject, member: Member) -> str:

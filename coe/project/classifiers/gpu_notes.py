@@ -126,7 +126,10 @@ def float16_saving(
 def _float16_candidates(plan: Plan, times: Mapping[str, CoreTimes], pool: Pool) -> list[str]:
     """Return the networks that run on GPUs in float32 by default, and whose time in float16 can be estimated."""
     on_gpus = dict.fromkeys(
-        placement.member for placement in plan.placements if not placement.api and gpu_of(plan.device(placement))
+        member
+        for placement in plan.placements
+        for member in placement.members
+        if not placement.api and gpu_of(plan.device(placement))
     )
     return [
         name

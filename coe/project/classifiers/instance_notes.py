@@ -132,8 +132,8 @@ class _TypeSearch:
 def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:
     """Yield a note for each int8 model that was timed on a CPU whose instructions may differ from the planned one's."""
     cpu_times = plans.timings.node_profiles().cpu_times
-    for placement in plan.placements:
-        times = cpu_times.get(placement.member)
+    for placement, member in ((p, member) for p in plan.placements for member in p.members):
+        times = cpu_times.get(member)
         if times is None or times.used_vnni is None:
             continue
 
@@ -143,7 +143,7 @@ def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:
         if runs_on_gpu or not is_estimated or offer.market == "simulated" or machines.is_part_of_here(offer):
             continue
 
-        model = f"{placement.member} computes in int8, and was timed"
+        model = f"{member} computes in int8, and was timed"
         measure = f"To measure it: {Command('plan', '--measure', 'ADDRESS')}"
         slowdown = f"{VNNI_SPEEDUP:g} times slower"
         if times.used_vnni and has_vnni(offer) is False:

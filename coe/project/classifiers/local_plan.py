@@ -54,7 +54,7 @@ def on_this_machine(plan: Plan, gpus: Sequence[GpuGroup] = (), cpu_only: Collect
 
     moved: dict[str, list[Placement]] = defaultdict(list)
     for placement in sorted((p for p in plan.placements if p.api is None), key=lambda p: -p.share * p.replicas):
-        usable = [] if placement.member in cpu_only else gpu_offers
+        usable = gpu_offers if set(placement.members).isdisjoint(cpu_only) else []
         target = _gpu_for(plan.device(placement), usable, moved) or cpus
         moved[target.node_type].append(placement)
 
@@ -84,7 +84,7 @@ def one_node_of(offer: Offer) -> PlannedNodes:
 
 def gpu_notes(planned: Plan, local: Plan) -> Iterator[str]:
     """Yield a line for each model that is planned for GPUs: what it gets here, and the plan's GPUs if they differ."""
-    for member in dict.fromkeys(p.member for p in planned.placements):
+    for member in dict.fromkeys(p.label for p in planned.placements):
         wanted = _describe_gpus(planned, member)
         given = _describe_gpus(local, member)
         if wanted and wanted == given:
@@ -95,7 +95,7 @@ def gpu_notes(planned: Plan, local: Plan) -> Iterator[str]:
 
 def _describe_gpus(plan: Plan, member: str) -> str:
     """Return a model's replicas on GPUs, such as ``2 x 0.5 T4``."""
-    placements = [(p, plan.device(p)) for p in plan.placements if p.member == member and p.api is None]
+    placements = [(p, plan.device(p)) for p in plan.placements if p.label == member and p.api is None]
     parts = (
         f"{p.replicas} x {p.share:g} {offer.accelerator}" for p, offer in placements if offer.accelerators_per_node
     )

@@ -15,7 +15,7 @@ import numpy as np
 
 from coe.cost import accelerators
 from coe.cost.capacity import REPLICA_CALL_S, service_s
-from coe.cost.estimate import GIVEN_MACHINE, HOP_S, CoreTimes, with_activations
+from coe.cost.estimate import GIVEN_MACHINE, HOP_S, CoreTimes, with_activations, with_steps
 from coe.errors import InvalidInput, Problem, similar_names
 from coe.members import local_hardware
 from coe.profiling.estimate import is_cpu_only, profiles_on
@@ -60,7 +60,9 @@ class NodeProfiles:
             if profile.member not in self.cpu_times:
                 continue
             if profile.accelerator not in self.hardware.gpus or self._used_gpu(profile):
-                profiles[profile.member, profile.accelerator] = profile
+                times = self.cpu_times[profile.member]
+                is_gpu = profile.accelerator in self.hardware.real_gpus
+                profiles[profile.member, profile.accelerator] = with_steps(profile, times, is_gpu=is_gpu)
             else:
                 profiles |= {(profile.member, cpu.accelerator): cpu for cpu in self._on_cpu_sides(profile)}
 

@@ -22,6 +22,7 @@ from coe.cost.node_room import vcpu_room
 from coe.errors import Command, InvalidInput, Problem, gathered
 from coe.planner.columns import HOSTED
 from coe.planner.pins import Pin, Pins
+from coe.planner.sharing import can_share
 from coe.project.classifiers.cascade_key import cascade_entries
 from coe.project.entries import Place, Places
 from coe.types import Offer, Plan, Prices, Profiles
@@ -47,7 +48,19 @@ def parse_placement(placement: Mapping[str, Places], prices: Prices, profiles: P
         partial(_model_pins, member, places, prices, profiles, f"{location}.{member}")
         for member, places in placement.items()
     ]
-    return tuple(pin for pins in gathered(*steps) for pin in pins)
+    pins = tuple(pin for model_pins in gathered(*steps) for pin in model_pins)
+    _validate_sharing(pins, profiles, location)
+    return pins
+
+
+def _validate_sharing(pins: Pins, profiles: Profiles, location: str) -> None:
+    """Raise `InvalidInput` for a model that must share its replicas, but has no model to share them with."""
+    members = dict.fromkeys(pin.member for pin in pins if pin.shared)
+    for member in members:
+        if not any(can_share(member, other, profiles, pins) for other in members if other != member):
+            rule = "needs another model with the same entry and a preprocessing step in common"
+            remedy = "remove `shared`, or give the same entry to the other image models of its tier"
+            raise InvalidInput(Problem(f"{location}.{member}.shared", rule, "true", remedy))
 
 
 def _model_pins(member: str, places: Places, prices: Prices, profiles: Profiles, location: str) -> list[Pin]:
@@ -98,7 +111,8 @@ def _pin(member: str, place: Place, prices: Prices, profiles: Profiles, location
         per_node = offers[0].accelerators_per_node or vcpu_room(offer, share or 1.0)
         replicas = round(place.nodes * per_node / (share or 1.0))
 
-    return Pin(member, frozenset(offer.node_type for offer in offers), replicas, share, place.batch_size, on_vcpus)
+    allowed_types = frozenset(offer.node_type for offer in offers)
+    return Pin(member, allowed_types, replicas, share, place.batch_size, on_vcpus, place.shared)
 
 
 def _is_on_vcpus(member: str, place: Place, offers: Sequence[Offer], profiles: Profiles) -> bool:
@@ -253,6 +267,10 @@ def _placement_entries(plan: Plan) -> dict[str, Any]:
         if placement.share != 1:
             entry["share"] = placement.share
         entry["batch_size"] = placement.batch_size
-        by_model.setdefault(placement.member, []).append(entry)
+        if placement.shared:
+            entry["shared"] = True
+
+        for member in placement.members:
+            by_model.setdefault(member, []).append(entry)
 
     return {member: entries[0] if len(entries) == 1 else entries for member, entries in by_model.items()}

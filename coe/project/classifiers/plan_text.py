@@ -15,7 +15,8 @@ def tier_table(plan: Plan, *, is_narrow: bool = False) -> list[str]:
         location = _node_label(plan.offer(placement.node_type), is_narrow) if placement.api is None else "hosted"
         if placement.on_vcpus:
             location = "vCPUs" if is_narrow else f"{placement.node_type} (vCPUs)"
-        locations.setdefault(placement.member, []).append(location)
+        for member in placement.members:
+            locations.setdefault(member, []).append(location)
 
     rows = [("queries", "models", "answers", "runs on")]
     for tier, reach in zip(plan.cascade.tiers, plan.stats.reach, strict=True):
@@ -104,12 +105,18 @@ def _placement_changes(plan: Plan, cheapest: Plan) -> str:
     if plan.cascade.members != cheapest.cascade.members:
         return cheapest.cascade.in_words
 
+    labels = dict.fromkeys(placement.label for placement in plan.placements)
+    regrouped = [placement for placement in cheapest.placements if placement.label not in labels]
+    if regrouped:
+        changes = (f"{p.label} in {'shared' if p.shared else 'its own'} replicas" for p in regrouped)
+        return ", ".join(dict.fromkeys(changes))
+
     moves = []
     reductions = []
-    for member in plan.cascade.members:
+    for member in labels:
         before = _devices_by_node_type(plan, member)
         after = _devices_by_node_type(cheapest, member)
-        offers = [cheapest.device(p) for p in cheapest.placements if p.member == member and p.api is None]
+        offers = [cheapest.device(p) for p in cheapest.placements if p.label == member and p.api is None]
         names = " and ".join(_device_name(offer, plan) for offer in offers)
         if before.keys() != after.keys():
             moves.append(f"{member} on {names}")
@@ -130,7 +137,7 @@ def _devices_by_node_type(plan: Plan, member: str) -> dict[tuple[str, bool], flo
     return {
         (placement.node_type, placement.on_vcpus): placement.replicas * placement.share
         for placement in plan.placements
-        if placement.member == member and placement.api is None
+        if placement.label == member and placement.api is None
     }
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from coe.cost.shared_replicas import placement_profile
 from coe.report.formatting import duration
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.scaling import max_replicas, node_bounds, nodes_for_replicas, replica_bounds, work_per_query_s
@@ -57,7 +58,7 @@ def cold_start_notes(plan: Plan, scaling: Scaling, profiles: Profiles, *, has_au
     allowed = deployments_allowed_at_zero(plan, scaling)
     placements = [placement for placement in plan.placements if placement.deployment in allowed]
     for placement in placements:
-        yield f"Cold start of {placement.member} from zero replicas: {_cold_start(plan, placement, scaling, profiles)}."
+        yield f"Cold start of {placement.label} from zero replicas: {_cold_start(plan, placement, scaling, profiles)}."
 
     if placements:
         yield "The SLO does not cover cold starts: queries that need the model get 503 and Retry-After until it runs."
@@ -68,7 +69,7 @@ def cold_start_notes(plan: Plan, scaling: Scaling, profiles: Profiles, *, has_au
 
 
 def _cold_start(plan: Plan, placement: Placement, scaling: Scaling, profiles: Profiles) -> str:
-    profile = profiles.find(placement.member, plan.device(placement).accelerator)
+    profile = placement_profile(placement, plan.device(placement).accelerator, profiles)
     replica_s = REPLICA_START_S + (0.0 if profile is None else profile.load_s)
     if not _needs_new_node(plan, placement, scaling):
         return f"about {duration(replica_s)} (estimated), on a {placement.node_type} that stays rented"

@@ -131,18 +131,18 @@ def _adapted_plan(project: ClassifierProject, gpus: Sequence[GpuGroup], notify: 
 def _gpu_errors(project: ClassifierProject, plan: Plan) -> dict[str, Unavailable]:
     """Load the models that a plan puts on this machine's GPUs, and return the errors of those that cannot use them."""
     errors = {}
-    for placement in plan.placements:
+    for placement, member in ((p, member) for p in plan.placements for member in p.members):
         offer = plan.device(placement)
         if placement.api is not None or not offer.accelerators_per_node:
             continue
         try:
-            loaded_on(device_of(offer, 1.0), plan.pool.member(placement.member), plan.pool, project.folder).close()
+            loaded_on(device_of(offer, 1.0), plan.pool.member(member), plan.pool, project.folder).close()
         except Exception as error:
             if is_out_of_memory(error):  # the running version of the service may fill the GPU
                 continue
             if not isinstance(error, Unavailable):
                 raise
-            errors[placement.member] = error
+            errors[member] = error
     return errors
 
 

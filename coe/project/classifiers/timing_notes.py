@@ -86,9 +86,10 @@ def _changed_decision_notes(stages: Stages, plan: Plan) -> Iterator[Note]:
         for placement in plan.placements:
             if placement.api or plan.device(placement).accelerator != gpu:
                 continue
-            reply = reruns.load(placement.member, gpu)
-            if reply is not None:
-                replies[placement.member] = reply
+            for member in placement.members:
+                reply = reruns.load(member, gpu)
+                if reply is not None:
+                    replies[member] = reply
         if replies:
             yield changed_decisions(plan, reruns.certified, replies, gpu)
 

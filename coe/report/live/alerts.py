@@ -95,7 +95,11 @@ def _since(moment_s: float | None) -> str:
 def _cause(running: RunningTotals, hour: LiveWindow, minute: LiveWindow, raised: Mapping[str, str]) -> str:
     """Return the likely cause, from the calls of the last hour and the load of the busier window."""
     plan = running.plan
-    planned = {(p.member, p.node_type): p.expected_busy_s for p in plan.placements}
+    planned = {
+        (name, p.node_type): share * p.expected_busy_s
+        for p in plan.placements
+        for name, share in p.cost_shares().items()
+    }
     calls = (
         CallsSeen(
             member=row.member,

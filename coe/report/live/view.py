@@ -230,7 +230,9 @@ def _calls(plan: Plan, usage: Usage, bill: Bill) -> Iterator[LiveCalls]:
 
 def _busy(plan: Plan, usage: Usage, row: CallRow) -> float | None:
     """Return the utilization of a model's replicas; None if it is hosted, or their number varies."""
-    placements = [p for p in plan.placements if (p.member, p.node_type) == (row.member, row.node_type) and not p.api]
+    placements = [
+        p for p in plan.placements if row.member in p.cost_shares() and p.node_type == row.node_type and not p.api
+    ]
     replica_s = usage.window.seconds * sum(placement.replicas for placement in placements)
     if is_autoscaled(plan) or not replica_s:
         return None

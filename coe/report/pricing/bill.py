@@ -171,12 +171,12 @@ def _node_row(plan: Plan, planned: PlannedNodes, rent: _Rent, calls: Sequence[Ca
 
 def _call_rows(plan: Plan, usage: Usage, rents: Mapping[str, _Rent]) -> tuple[CallRow, ...]:
     tier_of = tiers_by_model(plan)
-    placements = {(tier_of[p.member], p.member, p.node_type): p for p in plan.placements}
+    placements = {(tier_of[name], name, p.node_type): p for p in plan.placements for name in p.cost_shares()}
     node_types = list(rents)
 
     def position(key: CallKey) -> tuple[int, int, int]:
         tier, member, node_type = key
-        return tier, plan.cascade.members.index(member), node_types.index(node_type)
+        return tier, list(tier_of).index(member), node_types.index(node_type)
 
     rows = []
     for key in sorted(placements.keys() | usage.totals.calls.keys(), key=position):
@@ -193,6 +193,7 @@ def _call_row(
     tier, member, node_type = key
     usd_per_device_s = usd_per_busy_s(offer, 1.0)
     usd = calls.device_s * usd_per_device_s
+    planned_share = placement.cost_shares()[member] if placement else 0.0
 
     return CallRow(
         tier=tier,
@@ -204,10 +205,10 @@ def _call_row(
         batch=calls.items / calls.calls if calls.calls else None,
         busy_s=calls.busy_s,
         device_s=calls.device_s,
-        busy_per_item_predicted_s=placement.expected_busy_s if placement else None,
+        busy_per_item_predicted_s=planned_share * placement.expected_busy_s if placement else None,
         busy_per_item_s=calls.busy_s / calls.items if calls.items else None,
         usd=usd,
-        usd_per_1k_predicted=1000 * _predicted_usd_per_query(plan, placement) if placement else 0.0,
+        usd_per_1k_predicted=1000 * planned_share * _predicted_usd_per_query(plan, placement) if placement else 0.0,
         usd_per_1k=per_1k(usd + calls.fee_usd, answers),
         usd_fees=calls.fee_usd,
         unpriced=calls.unpriced,

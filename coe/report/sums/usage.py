@@ -92,5 +92,11 @@ class PlanCheck:
 
 
 def tiers_by_model(plan: Plan) -> dict[str, int]:
-    """Return the index of each model's tier."""
-    return {member: number for number, tier in enumerate(plan.cascade.tiers) for member in tier.members}
+    """Return the index of the tier of each name that calls are billed under, in the order of the cascade."""
+    billed_with = {placement.member: list(placement.cost_shares()) for placement in plan.placements}
+    return {
+        name: number
+        for number, tier in enumerate(plan.cascade.tiers)
+        for member in tier.members
+        for name in billed_with.get(member, [member])
+    }

@@ -191,7 +191,7 @@ def _cut_deployments(plan: Plan, month: Month) -> list[str]:
     for placement in plan.placements:
         busy_replicas = placement.utilisation * placement.replicas
         if replica_bounds(plan, placement, month.scaling).maximum < busy_replicas:
-            cut.append(f"{placement.replicas} x {placement.member}")
+            cut.append(f"{placement.replicas} x {placement.label}")
     return cut
 
 

@@ -93,7 +93,7 @@ def _boxes(plan: Plan, node: PackedNode) -> list[_Box]:
         start = device + router_share
         for placement, first_device in node.replicas:
             share = device_shares(placement, first_device).get(device, 0.0)
-            name = f"{placement.member} (vCPU)" if placement.on_vcpus else placement.member
+            name = f"{placement.label} (vCPU)" if placement.on_vcpus else placement.label
             boxes.append(_Box(name, _member_color(plan, placement.member), start, share))
             start += share
 

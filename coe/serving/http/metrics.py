@@ -132,7 +132,7 @@ def exposition(running: RunningTotals, view: LiveView) -> bytes:
 
 def fleet_exposition(running: RunningTotals, overdue: Mapping[str, OverdueReplicas], router: str) -> bytes:
     """Return the metrics of the service's nodes, and of the replicas that have none."""
-    waiting = {(placement.member, placement.node_type): 0 for placement in running.plan.placements}
+    waiting = {(placement.label, placement.node_type): 0 for placement in running.plan.placements}
     waiting |= {(name.partition("@")[0], entry.node_type): entry.replicas for name, entry in overdue.items()}
 
     readings: Readings = [("coe_nodes", running.node_counts()), ("coe_overdue_replicas", waiting)]

@@ -1,0 +1,64 @@
+"""Times a model's preprocessing steps, so that the planner knows what sharing them would save."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from coe.data.images import BadPicture
+from coe.members.base import Batch, Checked
+
+
+class StepTimer:
+    """Runs a loaded model step by step, and sums the CPU time of each step.
+
+    The steps are timed within the calls that time the model, so both figures come from the same rows and caches.
+    """
+
+    def __init__(self, runner: Checked) -> None:
+        self._runner = runner
+        self._steps = runner.preprocessing()
+
+        # Only the largest batches count, because the fixed cost of a call distorts them least.
+        self._batch_size = 0
+        self._step_s: dict[str, float] = {}
+        self._total_s = 0.0
+
+    def predict(self, batch: Batch) -> None:
+        """Run a batch."""
+        if not self._steps:
+            self._runner.predict(batch)
+            return
+
+        if len(batch) > self._batch_size:
+            self._batch_size = len(batch)
+            self._step_s = {step.key: 0.0 for step in self._steps}
+            self._total_s = 0.0
+
+        start_s = time.process_time()
+        inputs = []
+        for row in batch:
+            try:
+                inputs.append(self._preprocess(row))
+            except BadPicture:
+                continue  # the model abstains
+        if inputs:
+            self._runner.ask_preprocessed(inputs)
+        self._total_s += time.process_time() - start_s
+
+    def step_shares(self) -> dict[str, float]:
+        """Return each step's share of the CPU time, by its key."""
+        return {key: seconds / self._total_s for key, seconds in self._step_s.items() if self._total_s}
+
+    def time_shares(self) -> tuple[float, float]:
+        """Return `Runner.time_shares`, including the steps, which ran outside the runner."""
+        in_steps = sum(self.step_shares().values())
+        on_host, in_network = self._runner.inner.time_shares()
+        return in_steps + (1 - in_steps) * on_host, (1 - in_steps) * in_network
+
+    def _preprocess(self, item: Any) -> Any:
+        for step in self._steps:
+            start_s = time.process_time()
+            item = step.apply(item)
+            self._step_s[step.key] += time.process_time() - start_s
+        return item

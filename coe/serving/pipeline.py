@@ -1,0 +1,146 @@
+"""Runs the batches of a replica whose preprocessing is separate from its models.
+
+1. Each distinct step runs once per item, for all models. Beside a GPU, a pool of threads does this as soon as a batch
+   arrives, while the previous batch is still running.
+2. The models run one after another, so that a CPU replica keeps to its vCPUs.
+3. A model that raises or hangs loses its own vote, and no other.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from functools import partial
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from coe.data.images import BadPicture
+from coe.members.base import Batch, BatchReply
+from coe.members.preprocessing import Step, apply_chains
+from coe.router.queries import DeviceLost, MemberReply
+
+log = logging.getLogger("coe.member")
+
+_MAX_ERROR_CHARS = 500
+
+Timed = Callable[[Callable[[], MemberReply], int], MemberReply]
+"""Runs the work on a batch of a given size, and returns its reply with the replica's node and busy time."""
+
+
+class LoadedModel(NamedTuple):
+    """A model's steps, and its prediction for an array of their results. Without steps, it gets the batch itself."""
+
+    steps: Sequence[Step]
+    predict: Callable[[Batch], BatchReply]
+
+
+class ModelWorker:
+    """The thread that loads one model and runs it. Libraries keep some of their settings per thread.
+
+    Args:
+        name: The model's name.
+        load: Loads the model. The constructor raises its errors.
+        hung_after_s: The time after which a call is abandoned. The model is then skipped until that call returns.
+    """
+
+    def __init__(self, name: str, load: Callable[[], LoadedModel], hung_after_s: float = math.inf) -> None:
+        self.name = name
+        self._timeout_s = hung_after_s if math.isfinite(hung_after_s) else None
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix=name)
+
+        self._latest_call: Future[Any] = self._thread.submit(load)
+        self.model: LoadedModel = self._latest_call.result()
+
+    def predict(self, inputs: Batch) -> BatchReply:
+        """Return the model's reply, or raise its error or `TimeoutError`."""
+        if self._latest_call.done():
+            call = self._thread.submit(self.model.predict, inputs)
+            self._latest_call = call
+            if wait([call], self._timeout_s).done:
+                return call.result()
+        raise TimeoutError(f"a call has been running for more than {self._timeout_s:g} s")
+
+
+class Pipeline:
+    """The preprocessing and the models of one replica.
+
+    Args:
+        workers: The models, in the order of the placement's members.
+        classes: The number of classes.
+        timed: Measures the busy time. It covers the wait for a batch's preprocessing, but not the part that overlaps
+            with an earlier batch.
+        threads: The number of threads that preprocess ahead; 0 preprocesses each batch when its turn comes.
+    """
+
+    def __init__(self, workers: Sequence[ModelWorker], classes: int, timed: Timed, threads: int = 0) -> None:
+        self._workers = workers
+        self._classes = classes
+        self._timed = timed
+
+        self._preprocess = partial(apply_chains, [worker.model.steps for worker in workers])
+        self._preprocessors = ThreadPoolExecutor(threads, thread_name_prefix="preprocess") if threads else None
+        self._batches = ThreadPoolExecutor(1, thread_name_prefix="batches")
+
+    def submit(self, batch: Batch) -> Future[MemberReply]:
+        """Queue a batch. The future has an error only if all models fail, or if the GPU is lost."""
+        # The built-in `map` is lazy, and that of an executor starts at once.
+        preprocessed: Iterable[list[Any]]
+        if self._preprocessors is None:
+            preprocessed = map(self._preprocess, batch)
+        else:
+            preprocessed = self._preprocessors.map(self._preprocess, batch)
+        return self._batches.submit(self._timed, partial(self._run, batch, preprocessed), len(batch))
+
+    def _run(self, batch: Batch, preprocessed: Iterable[list[Any]]) -> MemberReply:
+        start_s = time.perf_counter()
+        inputs_by_model = list(zip(*preprocessed, strict=True))
+
+        # Shape (models, items, classes). A row that stays NaN is a missing vote.
+        probs = np.full((len(self._workers), len(batch), self._classes), np.nan, dtype=np.float32)
+        answers = np.zeros(probs.shape[:2], dtype=np.int64)
+        model_s = []
+        errors: dict[str, str] = {}
+
+        for number, worker in enumerate(self._workers):
+            model_start_s = time.perf_counter()
+            try:
+                _write_votes(worker, batch, inputs_by_model[number], probs[number], answers[number])
+            except BaseException as error:  # including a call of sys.exit()
+                errors[worker.name] = f"{type(error).__name__}: {error}"[:_MAX_ERROR_CHARS]
+                if isinstance(error, DeviceLost) or len(errors) == len(self._workers):
+                    raise
+                log.warning("%s failed on a batch", worker.name, exc_info=error)
+            model_s.append(time.perf_counter() - model_start_s)
+
+        total_s = time.perf_counter() - start_s
+        return MemberReply(
+            probs.reshape(-1, self._classes),
+            total_s,
+            answers=answers.ravel(),
+            model_shares=[seconds / total_s for seconds in model_s],
+            model_errors=errors,
+        )
+
+
+def _write_votes(
+    worker: ModelWorker, batch: Batch, inputs: Sequence[Any], probs: np.ndarray, answers: np.ndarray
+) -> None:
+    """Run one model on the items whose preprocessing succeeded, and write its outputs to `probs` and `answers`."""
+    usable = [row for row, item in enumerate(inputs) if not isinstance(item, Exception)]
+    damaged = [row for row, item in enumerate(inputs) if isinstance(item, BadPicture)]
+    if not usable and not damaged:
+        raise inputs[0]
+
+    if usable:
+        if worker.model.steps:
+            batch = np.fromiter((inputs[row] for row in usable), dtype=object)
+        reply = worker.predict(batch)
+        probs[usable] = reply.probs
+        answers[usable] = reply.probs.argmax(axis=1) if reply.answers is None else reply.answers
+
+    # The model abstains, because a client's file must not count as its failure.
+    probs[damaged] = 0.0
