@@ -22,7 +22,7 @@ from typing import Any, NoReturn, TypeVar
 import click
 import ray
 import yaml
-from pydantic import BaseModel, ConfigDict, model_validator
+from pydantic import BaseModel, ConfigDict, Field, model_validator
 from ray.serve import Application
 from ray.serve.exceptions import RayServeException
 
@@ -36,6 +36,7 @@ from coe.deploy.local_cluster import default_address
 from coe.deploy.node_copies import is_same_on_all_nodes
 from coe.deploy.node_groups import FOLDER, TOKENS, TOKENS_THERE
 from coe.deploy.package import MAX_BYTES, upload
+from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.project.deployed_files import record_files
@@ -44,7 +45,6 @@ from coe.project.on_cluster import last_served, remember
 from coe.project.other_applications import serves_project
 from coe.project.running import without_http
 from coe.serving.app import CascadeArgs
-from coe.serving.scaling_policy import ROUTER
 
 Args = TypeVar("Args")
 
@@ -71,6 +71,8 @@ class PlannedArgs(CascadeArgs):
 
     folder: str | None = None
     """The folder that `coe plan --write` wrote, with the models in `project/`. None if `runtime_env` has them."""
+    digests: dict[str, str] = Field(default_factory=dict)
+    """Without a `folder`, a digest of each deployment's content, by which unchanged models are recognized."""
     wait_for_nodes: bool = False
     """As for `coe.serve:app`."""
     version: str | int | float | None = None
@@ -156,8 +158,10 @@ def _build_plan(args: PlannedArgs) -> Blueprint:
     for note in matching.assumptions():
         _notify(note)
 
-    cascade_args = args if args.folder is None else _upload_models(args, Path(args.folder))
-    blueprint = Blueprint(cascade_args, matching)
+    if args.folder is not None:
+        args = _upload_models(args, Path(args.folder))
+
+    blueprint = Blueprint(args, matching, digests=args.digests)
     if (proxy := running_proxy()) is not None:
         blueprint.check_proxy(proxy)
     return blueprint
@@ -262,7 +266,7 @@ def _waits_for_nodes(args: ProjectArgs | PlannedArgs) -> bool:
     return args.wait_for_nodes or _is_autoscaled()
 
 
-def _upload_models(args: PlannedArgs, written_folder: Path) -> CascadeArgs:
+def _upload_models(args: PlannedArgs, written_folder: Path) -> PlannedArgs:
     """Upload the models in a folder from `coe plan --write`, and return arguments that point to them and the tokens."""
     # The folder may have been copied since it was written, so look in the usual places too.
     folder = _find_folder([str(written_folder), FOLDER, written_folder.name, "."], PROJECT, "args.folder")
@@ -277,10 +281,10 @@ def _upload_models(args: PlannedArgs, written_folder: Path) -> CascadeArgs:
     else:
         uri = upload(models)
 
-    deployments = [ROUTER, *(placement.deployment for placement in args.plan.placements)]
+    digests = package_digests(args.plan, models)
     tokens = str(folder / TOKENS) if args.access.tokens == TOKENS_THERE else args.access.tokens
     access = args.access.model_copy(update={"tokens": tokens})
-    return args.model_copy(update={"code": dict.fromkeys(deployments, uri), "access": access})
+    return args.model_copy(update={"code": dict.fromkeys(digests, uri), "digests": digests, "access": access})
 
 
 def _find_folder(candidates: list[str], marker: str, key: str) -> Path:

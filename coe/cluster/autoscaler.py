@@ -34,8 +34,12 @@ class AutoscalerState:
 
     def cannot_add(self, selector: Mapping[str, str]) -> bool:
         """Return whether no group can add a node for the pending requests with this label selector."""
+        return self.count_infeasible(selector) > 0
+
+    def count_infeasible(self, selector: Mapping[str, str]) -> int:
+        """Return the number of pending requests with this label selector for which no group can add a node."""
         values = {key: frozenset(selected_values(expression)) for key, expression in selector.items()}
-        return values in self.infeasible
+        return self.infeasible.count(values)
 
 
 def selected_values(expression: str) -> list[str]:

@@ -8,7 +8,8 @@ from ray import serve
 from ray.serve import Application
 
 from coe.cluster.nodes import HEAD
-from coe.cluster.versions import versioned
+from coe.cluster.versions import RELEASE_ENV, versioned
+from coe.utils.release import release_id
 
 KEEPER = "packages"
 """Name of the deployment that keeps code in Ray."""
@@ -29,7 +30,7 @@ def keeper_of(uris: Iterable[str], *, on_head: bool = False) -> dict[str, Applic
     packages = sorted({uri for uri in uris if uri.startswith("gcs://")})
     if not packages:
         return {}
-    options = {"num_cpus": 0, "runtime_env": {"py_modules": packages}}
+    options = {"num_cpus": 0, "runtime_env": {"py_modules": packages, "env_vars": {RELEASE_ENV: release_id()}}}
     if on_head:
         options["resources"] = {HEAD: 0.001}
     deployment = serve.deployment(Keeper).options(name=KEEPER, max_surge_percent=BESIDE, ray_actor_options=options)

@@ -11,6 +11,9 @@ from ray.serve import Deployment
 from coe.utils.private_api import with_version
 from coe.utils.release import release_id
 
+RELEASE_ENV = "COE_RELEASE"
+"""Tells a service which release of `coe` has deployed it."""
+
 
 def versioned(deployment: Deployment, *facts: Any) -> Deployment:
     """The deployment with a version by which Ray Serve knows whether its replicas must start anew: where one of the facts, which

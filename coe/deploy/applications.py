@@ -21,6 +21,7 @@ from ray.serve.config import HTTPOptions, gRPCOptions
 from ray.serve.deployment import Deployment
 from ray.serve.schema import ApplicationStatus, ServeApplicationSchema, ServeDeploySchema
 
+from coe.cluster.versions import RELEASE_ENV as RELEASE_ENV
 from coe.deploy.proxy_health import recover_from_failed_start
 from coe.errors import Unavailable
 from coe.serving.scaling_policy import ROUTER
@@ -38,8 +39,6 @@ GATEWAY = "gateway"
 """Name of the only deployment of a gateway."""
 COMPANION = "~"
 """Follows the name of a gateway in those of the applications that run its models; no project's name has it."""
-RELEASE_ENV = "COE_RELEASE"
-"""Tells a service which release of `coe` has deployed it."""
 FOLDER_ENV = "COE_FOLDER"
 """Tells a gateway the folder of its project."""
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ray.serve import Application
 
 from coe.cluster.nodes import Matching, Places
 from coe.deploy.http_proxy import RESTART, HttpProxy, proxy_of
+from coe.deploy.package_reuse import RuntimeEnv, reuse_packages, running_envs
 from coe.errors import InvalidInput, Problem
 from coe.serving.app import CascadeArgs, application_on
 from coe.serving.occupancy import connected_nodes, match_connected
@@ -31,6 +33,13 @@ class Blueprint:
     """The application name, if the project states one."""
     route_prefix: str | None = None
     """The route prefix, if the project states one."""
+    digests: Mapping[str, str] = field(default_factory=dict)
+    """A digest of each deployment's content, if it is known."""
+
+    def as_update_of(self, application: str, default_env: RuntimeEnv | None = None) -> Blueprint:
+        """Return a copy that restarts none of an application's unchanged deployments; see `reuse_packages`."""
+        changes = reuse_packages(self.args.plan, self.args.code, self.digests, running_envs(application), default_env)
+        return replace(self, args=self.args.model_copy(update=changes))
 
     def application(self, build_id: str = "") -> Application:
         """Build the application. See `application_on` for `build_id`."""

@@ -36,7 +36,8 @@ from coe.deploy.node_groups import (
     gate_digests,
     gate_files,
 )
-from coe.deploy.package import MARKER
+from coe.deploy.package import IN_IMAGE, MARKER
+from coe.deploy.package_reuse import package_digests
 from coe.deploy.wheel import WHEEL, write_wheel
 from coe.errors import InvalidInput, Problem
 from coe.members.code import check_unchanged
@@ -232,7 +233,9 @@ def header(plan: AnyPlan) -> str:
     )
 
 
-def _written_serve_file(plan: AnyPlan, config: dict[str, Any], folder: Path, *, has_models: bool) -> str:
+def _written_serve_file(
+    plan: AnyPlan, config: dict[str, Any], folder: Path, project: Path | None, *, has_models: bool
+) -> str:
     """The folder's `serve.yaml`. Unlike `rayservice.yaml`, it also runs where no image or launcher brings the files."""
     lines, (application, *others) = header(plan).splitlines(), config["applications"]
     if isinstance(plan, Plan):
@@ -244,6 +247,8 @@ def _written_serve_file(plan: AnyPlan, config: dict[str, Any], folder: Path, *, 
                 "This file works on `ray start`, `ray up` and KubeRay clusters that have coe installed on every node.",
                 f"The head node needs this folder at args.folder, at {FOLDER}, or in the working directory of `serve run`.",
             ]
+        elif project is not None and not code_uri(config).startswith(IN_IMAGE):
+            application["args"] = {"digests": package_digests(plan, project), **application["args"]}
         if has_models and application["args"].get("access", {}).get("tokens") == TOKENS_THERE:
             lines.append(f"Routers on other nodes need {TOKENS} at the same path as on the head node.")
     elif has_models:
@@ -299,7 +304,7 @@ def write_folder(
     if found.service is not None:
         check_ray_service(found.service)
     has_models = project is not None and code_uri(config) == PROJECT_URI
-    texts = {"serve.yaml": _written_serve_file(plan, config, folder, has_models=has_models), **found.texts}
+    texts = {"serve.yaml": _written_serve_file(plan, config, folder, project, has_models=has_models), **found.texts}
     if clients is not None:
         texts[TOKENS] = first_line(plan, "client tokens; this file is not copied into the image") + to_yaml(
             clients.model_dump(mode="json")

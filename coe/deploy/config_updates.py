@@ -26,7 +26,7 @@ from ray.serve.schema import ServeApplicationSchema
 
 from coe.deploy import applications, service
 from coe.deploy.blueprint import Blueprint
-from coe.deploy.rolling_update import changeover, min_replicas, room_on_cluster
+from coe.deploy.rolling_update import is_serving, replaces_replicas, update_in_steps
 from coe.errors import InvalidInput, Problem
 from coe.utils.private_api import build_app, keep_versions, replica_counts, with_config_overrides
 
@@ -89,6 +89,7 @@ def prepare_update(blueprint: Blueprint, entry: ServeApplicationSchema, log: Cal
         remedy += ", or `route_prefix: /` to serve it where coe 0.4.0 did"
         raise InvalidInput(Problem(f"application {entry.name}: route_prefix", rule, remedy=remedy))
 
+    blueprint = blueprint.as_update_of(entry.name, entry.runtime_env)
     if _restart_in_steps(blueprint, entry, log):
         # The steps have marked the application as deployed by a program, which a later config file could not delete.
         _rebuild(applications.config_entries().values())
@@ -102,9 +103,7 @@ def prepare_update(blueprint: Blueprint, entry: ServeApplicationSchema, log: Cal
 def _restart_in_steps(blueprint: Blueprint, entry: ServeApplicationSchema, log: Callable[[str], None]) -> bool:
     """Replace the running replicas that have changed, and return whether there were any."""
     running = applications.submitted_deployments(entry.name)
-    names = {deployment.name for deployment in running}
-    replicas = replica_counts(entry.name)
-    if not running or any(min_replicas(deployment) and not replicas.get(deployment.name) for deployment in running):
+    if not is_serving(running, replica_counts(entry.name)):
         return False
 
     after = build_app(
@@ -115,13 +114,11 @@ def _restart_in_steps(blueprint: Blueprint, entry: ServeApplicationSchema, log: 
         default_runtime_env=ray.get_runtime_context().runtime_env,
     )
     after = replace(after, deployments=with_config_overrides(after.deployments, entry))
-    change = changeover(replace(after, deployments=running), after, room_on_cluster(), replicas)
-    if not change.beside and not change.in_place and names == {deployment.name for deployment in after.deployments}:
+    if not replaces_replicas(running, after.deployments):
         return False
 
-    for note in change.notes():
-        log(note)
-    for step in change.steps():
-        applications.submit(step)
+    def wait() -> None:
         service.wait_until_ready(entry.name, "", is_partial=True, command="serve deploy")
+
+    update_in_steps(running, after, applications.submit, wait, log)
     return True

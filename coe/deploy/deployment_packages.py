@@ -4,8 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from coe.deploy.contents import LOCK, REQUIREMENTS, Contents, _is_spoken_of, _needed, _texts
+from coe.deploy.node_groups import gate_files
+from coe.router.balancing import ROUTER
+from coe.types import Plan
+
+
+def file_references(plan: Plan, tokens: str | None = None) -> dict[str, list[Any]]:
+    """Return, for every deployment, the parts of the plan that refer to its code, weights and other files."""
+    rules = [tier.rule for tier in plan.cascade.tiers]
+    references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, tokens]}
+    for placement in plan.placements:
+        member = plan.pool.member(placement.member)
+        references[placement.deployment] = [member.model_dump(include={"runner", "model", "weights", "options"})]
+    return references
 
 
 def shares(folder: Path, found: Contents, named: Mapping[str, object]) -> dict[str, Contents]:

@@ -1,15 +1,17 @@
-"""The way from the running version of an application to the next, with as little away as possible.
+"""Updates a running application in steps, with as little downtime as possible.
 
-Where a machine has room, a new replica starts before the old one ends. Where none has, models restart one after the other, and
-the others answer meanwhile. The router changes last: to the new plan, and without a restart unless its own settings have changed.
-A router has a machine for itself. Where it is the only one, the next one starts there beside it all the same, without a claim on
-the machine; as soon as the old one has ended, another one with that claim takes over.
+1. Changed and new models start beside the running ones: on a node with room, or else on an additional node.
+2. Models that can get neither restart one at a time, while the others answer.
+3. The router switches to the new plan. It restarts only if its own settings have changed.
+
+If the only router fills its node, a new one starts there without reserving resources. Once the old router has stopped,
+a third one takes over with the reservation.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 
@@ -20,8 +22,9 @@ from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.keeper import BESIDE, KEEPER
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cluster.nodes import HEAD, is_selected, living
-from coe.deploy.applications import GATEWAY, applications, deployed, send
+from coe.deploy.applications import GATEWAY, applications, deployed, send, submitted_deployments
 from coe.deploy.initial_replicas import sized_for_current_load, starting_at
+from coe.deploy.surge import wait_for_nodes
 from coe.errors import Unavailable
 from coe.serving.scaling_policy import ROUTER
 from coe.utils.private_api import (
@@ -34,6 +37,8 @@ from coe.utils.private_api import (
 )
 
 _ROUNDING = 1e-6
+NODE_SURGE_PERCENT = 20
+"""The share of a deployment's replicas, rounded up, for which an update rents additional nodes."""
 ENDED_S = 15.0
 """Seconds that replicas which have just been told to end may still use their machines."""
 
@@ -55,18 +60,74 @@ def roll_out(
         loading_s: Each model's previous start-up time.
         needs_room: Whether to reject a new application for which the nodes have no capacity.
     """
-    running = deployed(after.name)
-    can_grow = any(map(autoscaling_config, after.deployments)) and read_autoscaler() is not None
-    if needs_room and not can_grow and after.name not in applications():
+    is_new = after.name not in applications()
+    if is_new and needs_room and not _can_grow(after):
         _wait_for_room(after)
 
-    before = replace(after, deployments=running) if running else None
-    change = changeover(before, after, room_on_cluster(), replica_counts(after.name), can_grow=can_grow)
-    for note in change.notes(loading_s):
-        notify(note)
-    for step in change.steps():
-        send(step)
+    running = [] if is_new else deployed(after.name) or _left_by_unfinished_update(after)
+    update_in_steps(running, after, send, wait, notify, loading_s)
+
+
+def update_in_steps(
+    running: Sequence[Deployment],
+    after: BuiltApplication,
+    submit: Callable[[BuiltApplication], None],
+    wait: Callable[[], None],
+    notify: Callable[[str], None],
+    loading_s: Mapping[str, float] = MappingProxyType({}),
+) -> None:
+    """Replace the `running` deployments. `submit` passes a step to Ray Serve; see `roll_out` for the others."""
+    before = replace(after, deployments=list(running)) if running else None
+    room = room_on_cluster()
+    replicas = replica_counts(after.name)
+    can_grow = _can_grow(after)
+
+    # The first step asks for additional nodes. If one is refused, plan the update again without it.
+    without_node: set[str] = set()
+    while True:
+        change = changeover(before, after, room, replicas, can_grow=can_grow, without_node=without_node)
+        for note in change.notes(loading_s):
+            notify(note)
+
+        first_step, *later_steps = change.steps()
+        submit(first_step)
+        refused = wait_for_nodes(after.name, change.on_new_nodes, notify) if change.on_new_nodes else set()
+        if not refused:
+            break
+
+        notify(f"the cluster added no node for {_model_names(refused)}, so the old replicas must stop first")
+        without_node |= refused
+
+    wait()
+    for step in later_steps:
+        submit(step)
         wait()
+
+
+def is_serving(deployments: Sequence[Deployment], replicas: Mapping[str, int]) -> bool:
+    """Return whether there are deployments, and each has a running replica unless it may scale to zero."""
+    return bool(deployments) and all(replicas.get(d.name) or not min_replicas(d) for d in deployments)
+
+
+def replaces_replicas(running: Sequence[Deployment], new: Sequence[Deployment]) -> bool:
+    """Return whether a new version adds, removes or restarts any deployment."""
+    old = {deployment.name: deployment for deployment in running}
+    return old.keys() != {d.name for d in new} or any(_restarts(old[d.name], d) for d in new)
+
+
+def _can_grow(application: BuiltApplication) -> bool:
+    return any(map(autoscaling_config, application.deployments)) and read_autoscaler() is not None
+
+
+def _left_by_unfinished_update(after: BuiltApplication) -> list[Deployment]:
+    """Return the deployments of an application whose old replicas still serve after a failed or interrupted update."""
+    submitted = submitted_deployments(after.name)
+    is_resumable = _unfinished(submitted, after.deployments) and is_serving(submitted, replica_counts(after.name))
+    return submitted if is_resumable else []
+
+
+def _model_names(deployments: Iterable[str]) -> str:
+    return ", ".join(sorted({name.partition("@")[0] for name in deployments}))
 
 
 def _wait_for_room(application: BuiltApplication) -> None:
@@ -127,6 +188,8 @@ class Changeover:
     """The running replicas before the update, by deployment."""
     initial_replicas: Mapping[str, int] = field(default_factory=dict)
     """The replicas with which new autoscaling deployments start, to take over the current load."""
+    on_new_nodes: frozenset[str] = frozenset()
+    """Those of `beside` that need an additional node, or else the place of a running replica."""
 
     @property
     def _first(self) -> str:
@@ -137,8 +200,10 @@ class Changeover:
         """Lines for users before it begins: the models that restart, those that are away meanwhile, and the remedy."""
         if self.before is None:
             return
-        if beside := sorted(name.partition("@")[0] for name in self.beside - {KEEPER}):
-            yield f"starting next to the running replicas, without downtime: {', '.join(beside)}"
+        if beside := self.beside - self.on_new_nodes - {KEEPER}:
+            yield f"starting next to the running replicas, without downtime: {_model_names(beside)}"
+        if self.on_new_nodes:
+            yield f"requesting additional nodes while the running replicas answer: {_model_names(self.on_new_nodes)}"
         new = {d.name: d for d in self.after.deployments}
         single = [name.partition("@")[0] for name in self.in_place if _replicas(new[name], self.replicas) == 1]
         if models := [name for name in single if name != self._first]:
@@ -157,7 +222,8 @@ class Changeover:
         """The states that Serve has to bring about, each before the next."""
         new, first = {d.name: d for d in self.after.deployments}, self._first
         new |= {name: starting_at(new[name], count) for name, count in self.initial_replicas.items()}
-        beside = {name: new[name].options(max_surge_percent=BESIDE) for name in self.beside}
+        surge = dict.fromkeys(self.beside, BESIDE) | dict.fromkeys(self.on_new_nodes, NODE_SURGE_PERCENT)
+        beside = {name: new[name].options(max_surge_percent=percent) for name, percent in surge.items()}
         now = dict(new) if self.before is None else {d.name: d for d in self.before.deployments}
         if self.before is not None:
             now |= {name: d for name, d in (new | beside).items() if name != first and name not in self.in_place}
@@ -190,6 +256,7 @@ def changeover(
     replicas: Mapping[str, int] = MappingProxyType({}),
     *,
     can_grow: bool = False,
+    without_node: Collection[str] = (),
 ) -> Changeover:
     """Return the steps from one version of an application to the next.
 
@@ -199,13 +266,19 @@ def changeover(
         room: The free resources while `before` runs.
         replicas: The running replicas of `before`, by deployment.
         can_grow: Whether Ray's autoscaler adds nodes for pending replicas.
+        without_node: The deployments for which it has not added one.
     """
     if before is None:
         return Changeover(None, after)
 
     running = {d.name: d for d in before.deployments}
     initial = sized_for_current_load(before.deployments, after.deployments, replicas)
-    left, beside, in_place, is_crowded = list(room), set[str](), list[str](), False
+    left = list(room)
+    beside: set[str] = set()
+    on_new_nodes: set[str] = set()
+    in_place: list[str] = []
+    is_crowded = False
+
     for deployment in after.deployments:
         old = running.get(deployment.name)
         if old is not None and not _restarts(old, deployment):
@@ -215,6 +288,7 @@ def changeover(
         rest = _placed(deployment, 1 if old is not None else _replicas(deployment, initial), left)
         if old is not None and max_replicas_per_node(deployment):
             rest = None  # every node of its type may already have one
+
         if rest is not None and (old is None or deployment.name != GATEWAY):
             left = rest
             beside.add(deployment.name)
@@ -223,11 +297,38 @@ def changeover(
             is_crowded = True
         elif old is None and can_grow and not _takes_over_nodes(deployment, before, after):
             beside.add(deployment.name)
+        elif can_grow and deployment.name not in without_node and _is_model_on_any_node(deployment):
+            beside.add(deployment.name)
+            on_new_nodes.add(deployment.name)
         elif old is None:  # it needs the place of one that ends
             return Changeover(None, after, initial_replicas=initial)
         else:
             in_place.append(deployment.name)
-    return Changeover(before, after, frozenset(beside), tuple(in_place), is_crowded, replicas, initial)
+
+    # The version that an unfinished update left may be broken, so no step can complete before it is replaced.
+    ingress = after.ingress_deployment_name
+    in_first_step = beside - {ingress} or set(in_place[:1]) or {ingress}
+    if _unfinished(before.deployments, after.deployments) & ({*beside, *in_place} - in_first_step):
+        return Changeover(None, after, initial_replicas=initial)
+
+    return Changeover(
+        before, after, frozenset(beside), tuple(in_place), is_crowded, replicas, initial, frozenset(on_new_nodes)
+    )
+
+
+def _is_model_on_any_node(deployment: Deployment) -> bool:
+    """Return whether a deployment is a model that is not bound to the head node."""
+    resources = (deployment.ray_actor_options or {}).get("resources") or {}
+    return "@" in deployment.name and HEAD not in resources
+
+
+def _unfinished(running: Sequence[Deployment], new: Sequence[Deployment]) -> set[str]:
+    """Return the deployments that an earlier update began to replace. Its last step would have removed their surge."""
+    return {d.name for d in running if _has_surge(d)} & {d.name for d in new if not _has_surge(d)}
+
+
+def _has_surge(deployment: Deployment) -> bool:
+    return bool(deployment_version(deployment).deployment_config.max_surge_percent)
 
 
 def _takes_over_nodes(deployment: Deployment, before: BuiltApplication, after: BuiltApplication) -> bool:
@@ -250,10 +351,10 @@ def without_room(application: BuiltApplication, room: Sequence[FreeResources]) -
 
 
 def _restarts(old: Deployment, new: Deployment) -> bool:
-    """True where Serve starts the replicas anew."""
-    was = deployment_version(old)
-    will = deployment_version(new)
-    return bool(was.requires_actor_restart(will))
+    """Return whether Ray Serve may have to replace replicas."""
+    if max_replicas_per_node(old) != max_replicas_per_node(new) or _unfinished([old], [new]):
+        return True
+    return bool(deployment_version(old).requires_actor_restart(deployment_version(new)))
 
 
 def _without_claim(deployment: Deployment) -> Deployment:

@@ -178,6 +178,7 @@ class ForegroundApplication:
             self._plan = plan
 
         url = proxy.url(mount.route_prefix)
+        blueprint = blueprint.as_update_of(mount.name)
         application = build_app(blueprint.application(), name=mount.name, route_prefix=mount.route_prefix)
         deploy_and_wait(
             application,

@@ -6,17 +6,17 @@ Unlike the sample of `coe.members.self_check`, this row is written to no file.
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 import ray
 from numpy.typing import NDArray
-from ray import serve
 from ray.serve.handle import DeploymentHandle
 
 from coe.deploy.applications import quiet
 from coe.members.self_check import LOW_PRECISION_TOLERANCE
-from coe.types import Plan
+from coe.types import Placement, Plan
 from coe.types.tables import PredictionTable
 from coe.utils.private_api import route_in_separate_loop
 
@@ -32,10 +32,8 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
     certified: predictions that begin with this row, which models of the hub must repeat.
     """
     found: dict[str, str] = {}
-    with quiet():
-        asked = {
-            p.member: _handle(p.deployment, application).predict.remote(row) for p in plan.placements if p.api is None
-        }
+    with _model_handles(application, plan) as handles:
+        asked = {placement.member: handle.predict.remote(row) for placement, handle in handles}
         for member, reply in asked.items():
             try:
                 probs = reply.result(timeout_s=ANSWER_S).probs[0]
@@ -54,10 +52,8 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
 def self_check_alerts(application: str, plan: Plan) -> list[str]:
     """Return the self-check alerts of one replica per deployment. The router collects those of all replicas."""
     alerts = []
-    with quiet():
-        replies = [
-            _handle(p.deployment, application).self_check_alert.remote() for p in plan.placements if p.api is None
-        ]
+    with _model_handles(application, plan) as handles:
+        replies = [handle.self_check_alert.remote() for _, handle in handles]
         for reply in replies:
             with suppress(Exception):  # a deployment may have no replica yet
                 alerts.append(reply.result(timeout_s=ALERT_S))
@@ -77,11 +73,21 @@ def _difference(member: str, probs: NDArray[Any], certified: PredictionTable) ->
     }
 
 
-def _handle(deployment: str, application: str) -> DeploymentHandle:
-    """One for a program without an event loop, also where the environment has Serve's settings for the cluster's machines."""
-    found = serve.get_deployment_handle(deployment, application)
-    route_in_separate_loop(found)
-    return found
+@contextmanager
+def _model_handles(application: str, plan: Plan) -> Iterator[list[tuple[Placement, DeploymentHandle]]]:
+    """Open a handle for each self-hosted placement, and shut them down on exit.
+
+    A handle reports autoscaling metrics from a background thread, which would connect to Ray again after this process
+    has disconnected. The handles of `serve.get_deployment_handle` cannot be shut down, because Ray Serve shares them.
+    """
+    handles: list[tuple[Placement, DeploymentHandle]] = [
+        (p, DeploymentHandle(p.deployment, application)) for p in plan.placements if p.api is None
+    ]
+    with quiet(), ExitStack() as stack:
+        for _, handle in handles:
+            route_in_separate_loop(handle)
+            stack.callback(handle.shutdown)
+        yield handles
 
 
 def exception_in(message: str) -> str:

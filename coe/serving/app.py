@@ -46,6 +46,8 @@ class CascadeArgs(BaseModel):
     plan: Plan
     code: dict[str, str] = {}
     """Deployment -> URI of a package with the code and weights that it needs; for all others that of the application."""
+    runtime_envs: dict[str, dict[str, Any]] = {}
+    """The rest of each deployment's `runtime_env`; see `coe.deploy.package_reuse`."""
     ledger_dir: str | None = None
     """Folder on the router's node; None keeps no ledger."""
     ledger: LedgerLimits = LedgerLimits()
@@ -56,6 +58,8 @@ class CascadeArgs(BaseModel):
     """Clients, limits, and the access log."""
     scaling: Scaling | None = None
     """Rules by which members' replicas follow the load; None keeps the plan's number."""
+    starts_at_plan: bool = False
+    """Whether autoscaled models start with the planned replicas, to take over the load of another cluster."""
     max_routers: int = 1
     """The most routers that `scaling` may ask for, if that is more than the plan has."""
     audits: Audits | None = None
@@ -125,7 +129,7 @@ def _member(
 
     deployment = serve.deployment(kind).options(
         name=name,
-        **member_options(plan, placement, args.scaling, build_id),
+        **member_options(plan, placement, args.scaling, build_id, starts_at_plan=args.starts_at_plan),
         max_ongoing_requests=max(MEMBER_QUEUE, in_flight(placement, 1, plan.round_trip_s.get(name, 0.0))),
         graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
         graceful_shutdown_timeout_s=SHUTDOWN_S,
@@ -155,4 +159,7 @@ def _questions(plan: Plan) -> dict[str, Any]:
 
 def _environment(args: CascadeArgs, name: str) -> dict[str, Any]:
     """The part of a deployment's actor options that brings its code."""
-    return {"runtime_env": {"working_dir": args.code[name]}} if name in args.code else {}
+    runtime_env = dict(args.runtime_envs.get(name, {}))
+    if name in args.code:
+        runtime_env["working_dir"] = args.code[name]
+    return {"runtime_env": runtime_env} if runtime_env else {}

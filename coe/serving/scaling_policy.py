@@ -100,25 +100,30 @@ def rate(sums: Iterable[TimeSeries], min_span_s: float = 0.0) -> float | None:
 # --- Deployment options ---
 
 
-def member_options(plan: Plan, placement: Placement, scaling: Scaling | None, build_id: str = "") -> dict[str, Any]:
+def member_options(
+    plan: Plan, placement: Placement, scaling: Scaling | None, build_id: str = "", *, starts_at_plan: bool = False
+) -> dict[str, Any]:
     """Return the deployment options for a model's number of replicas.
 
-    There is no `initial_replicas`, to which Serve would return with every update. A new deployment starts at its
-    minimum, and a running one keeps its replicas.
+    By default there is no `initial_replicas`, to which Serve would return with every update. A new deployment starts at
+    its minimum, and a running one keeps its replicas.
 
     Args:
         plan: The plan.
         placement: One of its placements.
         scaling: The autoscaling settings; None for a fixed fleet.
         build_id: A value that makes Serve register the policy again if it changes. No replica restarts.
+        starts_at_plan: Whether to start with the planned replicas instead.
     """
     if scaling is None or placement.api is not None:
         return {"num_replicas": placement.replicas}
 
     minimum, maximum = replica_bounds(plan, placement, scaling)
+    start = {"initial_replicas": Bounds(minimum, maximum).clamp(placement.replicas)} if starts_at_plan else {}
+
     settings: dict[str, Any] = {"build_id": build_id}
     if scaling.policy == "ongoing":
-        return _autoscaling_options(scaling, minimum, maximum, policy={"policy_kwargs": settings})
+        return _autoscaling_options(scaling, minimum, maximum, policy={"policy_kwargs": settings}, **start)
 
     settings["sizing"] = asdict(Sizing.of(plan, placement, scaling))
     settings["upscale_delay_s"] = scaling.upscale_delay_s
@@ -126,7 +131,9 @@ def member_options(plan: Plan, placement: Placement, scaling: Scaling | None, bu
     policy = {"policy_function": MODEL_POLICY, "policy_kwargs": settings}
 
     # `ReplicaPolicy` applies the delays itself.
-    return _autoscaling_options(scaling, minimum, maximum, policy=policy, upscale_delay_s=0.0, downscale_delay_s=0.0)
+    return _autoscaling_options(
+        scaling, minimum, maximum, policy=policy, upscale_delay_s=0.0, downscale_delay_s=0.0, **start
+    )
 
 
 def router_options(plan: Plan, scaling: Scaling | None, max_routers: int, build_id: str = "") -> dict[str, Any]:

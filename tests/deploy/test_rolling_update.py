@@ -125,9 +125,11 @@ def test_on_a_cluster_that_can_grow_a_new_model_starts_on_new_nodes_before_the_r
     assert restarted(changeover(version(smaller), version(), FULL, can_grow=True)) == [{NAMES[0]}, set()]
 
 
-def test_a_new_model_does_not_wait_for_the_nodes_of_the_model_that_it_replaces() -> None:
+def test_a_new_model_takes_the_nodes_of_the_one_that_it_replaces_only_if_it_gets_no_others() -> None:
     before, after = (PLAN.model_copy(update={"placements": PLAN.placements[i::2]}) for i in (0, 1))
-    assert changeover(version(before), version(after), FULL, can_grow=True).before is None
+    before, after = version(before), version(after)
+    assert changeover(before, after, FULL, can_grow=True).on_new_nodes == {NAMES[1]}
+    assert changeover(before, after, FULL, can_grow=True, without_node=[NAMES[1]]).before is None
 
 
 def test_a_new_model_that_needs_the_place_of_another_comes_with_its_end() -> None:

@@ -439,6 +439,7 @@ def _kuberay_head(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> 
         f"Give each node a {DISK_GB} GB disk: an image with CUDA may not fit on the 20 GiB that EKS gives by default.",
         *(["To see the cost so far:", report] if setup.report_settings else []),
         "Applying a changed plan starts a second cluster, so the pools need room for both until traffic has switched.",
+        *(["A new cluster starts at the planned size, and then scales down to the load."] if setup.scaling else []),
         *(
             [f"GPU nodes need NVIDIA driver {DRIVER} or newer and the NVIDIA device plugin."]
             if _capabilities(plan)

@@ -35,6 +35,7 @@ from coe.deploy.node_groups import (
     slugs,
 )
 from coe.errors import InvalidInput, Problem
+from coe.router.scaling import Bounds
 from coe.storage.files import to_yaml
 from coe.types import Access, Offer, Scaling
 from coe.types.billing import cost_tags
@@ -221,6 +222,8 @@ def _in_a_pod(serve: dict[str, Any]) -> dict[str, Any]:
         if access.get("tokens") == TOKENS_THERE:
             args = {**application["args"], "access": {**access, "tokens": f"{TOKENS_FOLDER}/{TOKENS}"}}
             application = {**application, "args": args}
+        if "scaling" in application["args"]:  # KubeRay switches all traffic as soon as the initial replicas run
+            application = {**application, "args": {**application["args"], "starts_at_plan": True}}
         applications.append(application)
     return {**changed, "applications": applications} if applications else changed
 
@@ -235,13 +238,19 @@ def _workers(
 ) -> Fields:
     return {
         "groupName": name,
-        "replicas": group.workers,
+        "replicas": _initial_workers(plan, group),
         "minReplicas": group.workers,
         "maxReplicas": group.workers + group.more,
         "labels": node_labels(group.offer),
         "rayStartParams": _counts(group.offer),
         "template": _pod(plan, group.offer, setup, ports, is_head=False, secret=secret),
     }
+
+
+def _initial_workers(plan: AnyPlan, group: NodeGroup) -> int:
+    """Return the workers that a new cluster starts with: those of the plan, within the group's range."""
+    planned = sum(nodes.count for nodes in plan.nodes if nodes.node_type == group.offer.node_type)
+    return Bounds(group.workers, group.workers + group.more).clamp(planned - group.is_head)
 
 
 def _counts(offer: Offer) -> dict[str, str]:

@@ -10,7 +10,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.code import unload_modules
 from coe.project.classifiers.check_samples import sample_files
 from coe.project.classifiers.scaling_notes import deployment_notes
-from coe.project.classifiers.serve_config import file_references, project_serve_config
+from coe.project.classifiers.serve_config import file_references, project_digests, project_serve_config
 from coe.project.classifiers.target_nodes import choose_target
 from coe.project.file import FILE
 from coe.project.folder import Notify
@@ -50,6 +50,7 @@ def build_application(project: ClassifierProject, *, is_local: bool, needs_nodes
     return Blueprint(
         args=CascadeArgs.model_validate(config["applications"][0]["args"]),
         places=target.places,
+        digests=project_digests(project, target.plan, "cluster", samples),
         config=config,
         name=project.file.name,
         route_prefix=settings.route_prefix if "route_prefix" in settings.model_fields_set else None,

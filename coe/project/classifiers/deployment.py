@@ -14,13 +14,14 @@ from coe.cost import machines
 from coe.deploy import service
 from coe.deploy.build import header
 from coe.deploy.connection import connected
+from coe.deploy.package_reuse import reuse_packages, running_envs
 from coe.deploy.smoke_check import faults, self_check_alerts
 from coe.errors import Command, Unavailable
 from coe.members.base import make_runner
 from coe.project.classifiers.check_samples import sample_files
 from coe.project.classifiers.plan_text import plan_summary
 from coe.project.classifiers.scaling_notes import deployment_notes
-from coe.project.classifiers.serve_config import file_references, project_serve_config
+from coe.project.classifiers.serve_config import file_references, project_digests, project_serve_config
 from coe.project.classifiers.target_nodes import match_cluster, replanning_advice
 from coe.project.classifiers.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
 from coe.project.deployed_files import record_files
@@ -129,6 +130,11 @@ def _deploy(
         notify(plan_summary(plan, previous_plan))
         for note in deployment_notes(plan, project.file.service.scaling, project.stages.requirements.load):
             notify(note)
+
+        # Unchanged deployments keep the packages that they are running from.
+        args = config["applications"][0]["args"]
+        args |= reuse_packages(plan, code, project_digests(project, plan, where, samples), running_envs(name))
+        code = args["code"]
 
         # Record the new deployment, with a backup of the previous record in case the rollout fails.
         comment = "".join(f"# {line}\n" for line in [*header(plan).splitlines(), *_portability_notes(code)])

@@ -7,8 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from coe.deploy.build import serve_config
-from coe.deploy.node_groups import gate_files, listens_on
+from coe.deploy.deployment_packages import file_references as file_references
+from coe.deploy.node_groups import listens_on
 from coe.deploy.package import IN_IMAGE, left_out
+from coe.deploy.package_reuse import content_digests
 from coe.errors import InvalidInput, Problem
 from coe.members.remote import is_uri
 from coe.project.classifiers.check_samples import sample_files
@@ -18,10 +20,9 @@ from coe.project.cluster_files import refuse_own_folder, write_files
 from coe.project.file import FILE
 from coe.project.offers import named_offers
 from coe.project.on_cluster import LEDGER, remote_ledger
-from coe.project.rollout import not_served
+from coe.project.rollout import not_served, travelling
 from coe.project.running import Where
 from coe.router.audits import with_alert_threshold
-from coe.serving.scaling_policy import ROUTER
 from coe.types import Offer, Plan
 
 if TYPE_CHECKING:
@@ -126,14 +127,19 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
     return (*notes, *ceiling_notes(plan, project.file.service.scaling))
 
 
-def file_references(plan: Plan, tokens: str | None = None) -> dict[str, list[Any]]:
-    """Return, for every deployment, the parts of the plan that refer to its code, weights and other files."""
-    rules = [tier.rule for tier in plan.cascade.tiers]
-    references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, tokens]}
-    for placement in plan.placements:
-        member = plan.pool.member(placement.member)
-        references[placement.deployment] = [member.model_dump(include={"runner", "model", "weights", "options"})]
-    return references
+def project_digests(
+    project: ClassifierProject, plan: Plan, where: Where, samples: Mapping[str, Mapping[str, str]]
+) -> dict[str, str]:
+    """Return a digest of each deployment's content; none if the files are in the user's own image."""
+    settings = project.file.service
+    if (settings.code or "").startswith(IN_IMAGE):
+        return {}
+
+    tokens = settings.access.tokens
+    not_uploaded = [] if where == "cluster" or tokens is None else [tokens]
+    contents = travelling(project, [*file_references(plan, tokens).values()], *not_uploaded)
+    sample_paths = {path for texts in samples.values() for path in texts}
+    return content_digests(plan, project.folder, contents.travelling, sample_paths, tokens)
 
 
 def _lookalike_offers(project: ClassifierProject, plan: Plan) -> list[Offer]:

@@ -1,0 +1,133 @@
+"""Keeps unchanged deployments on the packages that they are running from.
+
+Ray Serve restarts a deployment if its `runtime_env` changes, and the commands ship the same model under different URIs:
+in a package of its own, in one with all models, or in a folder on every node. Each deployment therefore records a
+digest of its own content. As long as that digest stays the same, the deployment keeps its URI.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Collection, Iterable, Mapping
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import ray
+
+from coe.cluster.versions import RELEASE_ENV
+from coe.deploy import applications
+from coe.deploy.contents import Contents, files_below
+from coe.deploy.deployment_packages import file_references, shares
+from coe.deploy.image import PROJECT_URI
+from coe.deploy.package import IN_IMAGE
+from coe.members import self_check
+from coe.types import Plan
+from coe.utils.private_api import replica_counts
+from coe.utils.release import release_id
+
+DIGEST_ENV = "COE_CONTENT"
+
+RuntimeEnv = dict[str, Any]
+
+
+def content_digests(
+    plan: Plan, folder: Path, paths: Iterable[Path], samples: Collection[str], tokens: str | None = None
+) -> dict[str, str]:
+    """Return a digest of each deployment's models and files.
+
+    Args:
+        plan: The plan.
+        folder: The folder with its files.
+        paths: The files that are deployed, relative to `folder`.
+        samples: The paths of the self-check's samples. Their rows do not count, so new data restarts no model.
+        tokens: The tokens file, if it is deployed with the router.
+    """
+    deployed = Contents(tuple(paths), (), ())
+    share_of = shares(folder, deployed, file_references(plan, tokens))
+    model_of = {placement.deployment: placement.member for placement in plan.placements}
+    interface = plan.pool.model_dump(mode="json", exclude={"members"})
+
+    # Any pickle may import a module that no other code does.
+    modules = {path for path in deployed.travelling if path.suffix == ".py"}
+    unclaimed_modules = modules.difference(*(share.needed for share in share_of.values()))
+
+    @cache
+    def hash_file(path: Path) -> str:
+        with (folder / path).open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+
+    digests = {}
+    for name, share in share_of.items():
+        files = {path.as_posix(): hash_file(path) for path in {*share.travelling, *unclaimed_modules}}
+        facts: list[Any] = [release_id(), interface, files]
+        if (model := model_of.get(name)) is not None:
+            facts += [plan.pool.member(model).model_dump(mode="json"), self_check.sample_file(model) in samples]
+
+        digests[name] = hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()
+    return digests
+
+
+def package_digests(plan: Plan, package: Path) -> dict[str, str]:
+    """Return `content_digests` for a folder in which the files of all deployments have been staged."""
+    paths = {path.relative_to(package) for path in files_below(package, ())}
+    samples = {path for path in paths if path.is_relative_to(self_check.FOLDER)}
+    return content_digests(plan, package, paths - samples, {path.as_posix() for path in samples})
+
+
+def running_envs(application: str) -> dict[str, RuntimeEnv]:
+    """Return the `runtime_env` of each of an application's deployments that has a running replica."""
+    if not ray.is_initialized() or application not in applications.applications():
+        return {}
+
+    replicas = replica_counts(application)
+    return {
+        deployment.name: (deployment.ray_actor_options or {}).get("runtime_env") or {}
+        for deployment in applications.submitted_deployments(application)
+        if replicas.get(deployment.name)
+    }
+
+
+def reuse_packages(
+    plan: Plan,
+    code: Mapping[str, str],
+    digests: Mapping[str, str],
+    running: Mapping[str, RuntimeEnv],
+    default_env: RuntimeEnv | None = None,
+) -> dict[str, Any]:
+    """Return the `code` and `runtime_envs` of `CascadeArgs` with which only the changed deployments restart.
+
+    Args:
+        plan: The new plan.
+        code: The URIs of its packages, by deployment.
+        digests: The result of `content_digests`. A deployment without one is identified by its URI.
+        running: The result of `running_envs`.
+        default_env: The application's `runtime_env`, which Ray Serve gives to deployments without a package.
+    """
+    uris = {}
+    envs = {}
+    for name in file_references(plan):
+        env = {} if name in code else dict(default_env or {})
+        uri = env.pop("working_dir", code.get(name))
+        digest = digests.get(name, uri or "")
+
+        old_env = running.get(name, {})
+        old_uri = old_env.get("working_dir")
+        is_unchanged = old_env.get("env_vars", {}).get(DIGEST_ENV) == digest
+        if is_unchanged and _store_of(old_uri) == _store_of(uri):
+            uri = old_uri
+
+        env["env_vars"] = {**env.get("env_vars", {}), RELEASE_ENV: release_id(), DIGEST_ENV: digest}
+        envs[name] = env
+        if uri is not None:
+            uris[name] = uri
+
+    return {"code": uris, "runtime_envs": envs}
+
+
+def _store_of(uri: str | None) -> str | None:
+    """Return the `service.code` that a URI belongs to, or None for the default. A former store may be deleted."""
+    if uri is None or uri == PROJECT_URI or uri.startswith("gcs://"):
+        return None
+    return uri if uri.startswith(IN_IMAGE) else uri.rpartition("/")[0]
