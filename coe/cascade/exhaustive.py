@@ -192,7 +192,8 @@ def _affordable_first_tiers(prepared: PreparedSample) -> list[Tier]:
     tiers = []
     for tier in prepared.space.first_tiers(prepared.ranked, prepared.sample):
         always_called = tier.members[:1] if tier.dispatch == "staged" else tier.members
-        if sum(mean_cost[member] for member in always_called) <= prepared.space.most_cost:
+        cost = sum(mean_cost[member] for member in always_called) - prepared.costs.saved_in(tier)
+        if cost <= prepared.space.most_cost:
             tiers.append(tier)
     return tiers
 

@@ -117,6 +117,9 @@ class PreparedSample:
 
         call_cost = self.cost[:, self.sample.columns(cascade.members)]
         item_cost = (call_cost * routing.asked).sum(axis=1)
+        for number, tier in enumerate(cascade.tiers):
+            if saved := self.costs.saved_in(tier):
+                item_cost -= saved * (routing.tier >= number)
 
         collapsed = None
         if can_measure_recall(claim, self.raw, self.reference):
@@ -175,7 +178,7 @@ class PreparedSample:
         """Return the tier's mean cost per item at each bar."""
         cost = self.cost[:, self.sample.columns(tier.members)]
         if tier.dispatch == "parallel":
-            return np.full(len(bars), cost.sum(axis=1).mean())
+            return np.full(len(bars), cost.sum(axis=1).mean() - self.costs.saved_in(tier))
 
         # A staged tier always calls its first model. It calls the next one only if the votes so far leave the outcome
         # open, that is, if lowest possible score < bar <= highest possible score.
@@ -204,6 +207,9 @@ class PreparedSample:
     def last_tier_costs(self, column_sets: Sequence[Sequence[int]]) -> FloatArray:
         """Return the cost of calling each set of models, shape (sets,), or (sets, items) if costs differ by item."""
         cost = np.stack([self.cost[:, columns].sum(axis=1) for columns in column_sets])
+        if self.costs.sharing_saves is not None:
+            for row, columns in enumerate(column_sets):
+                cost[row] -= self.costs.sharing_saves(tuple(self.sample.members[column] for column in columns))
         return cost if self.costs.by_item else cost[:, 0]
 
     def last_tier_correct(self, voter_sets: Sequence[tuple[int, ...]]) -> Bits:

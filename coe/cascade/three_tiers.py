@@ -43,7 +43,10 @@ class ThreeTiers:
         middle_tiers = middle_space.first_tiers(prepared.ranked, sample)
         self._middle_tiers = [tier for tier in middle_tiers if tier.rule == self._rule]
         self._middle_heads = [prepared.head(tier) for tier in self._middle_tiers]
-        self._middle_costs = [prepared.cost[:, sample.columns(tier.members)].sum(axis=1) for tier in self._middle_tiers]
+        self._middle_costs = [
+            prepared.cost[:, sample.columns(tier.members)].sum(axis=1) - prepared.costs.saved_in(tier)
+            for tier in self._middle_tiers
+        ]
 
         self._last_columns = sample.columns(prepared.ranked)
 

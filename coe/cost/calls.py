@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
-from coe.types import BoolArray, Costs, FloatArray, IntArray
+from coe.types import BoolArray, Costs, FloatArray, IntArray, Tier
 from coe.types.tables import PredictionTable
 
 
@@ -18,12 +18,14 @@ class CallCosts:
     """The cost of a call, the same for every item or one for each.
 
     per_call: (members,) or (items, members), finite and not negative, in `unit`.    source: where the figures are from.
+    sharing_saves: returns the cost per item that the members of a parallel tier save by sharing their preprocessing.
     """
 
     members: tuple[str, ...]
     per_call: FloatArray
     unit: str = "usd"
     source: str = ""
+    sharing_saves: Callable[[tuple[str, ...]], float] | None = field(default=None, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         if self.per_call.ndim not in (1, 2) or self.per_call.shape[-1] != len(self.members):
@@ -58,9 +60,15 @@ class CallCosts:
             raise InvalidInput(Problem("costs", f"must be given for {items} items", f"{len(costs)}"))
         return np.broadcast_to(costs, (items, len(columns)))
 
+    def saved_in(self, tier: Tier) -> float:
+        """Return the amount by which one item costs a tier less than separate calls of its members."""
+        if self.sharing_saves is None or tier.dispatch == "staged":
+            return 0.0
+        return self.sharing_saves(tier.members)
+
     def rows(self, mask: BoolArray | IntArray) -> CallCosts:
         """The costs on some of the items: where `mask` holds, or at these positions."""
-        return CallCosts(self.members, self.per_call[mask], self.unit, self.source) if self.by_item else self
+        return replace(self, per_call=self.per_call[mask]) if self.by_item else self
 
     def mean(self) -> dict[str, float]:
         """Member -> mean cost of a call."""

@@ -34,18 +34,20 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
     found: dict[str, str] = {}
     with _model_handles(application, plan) as handles:
         asked = {placement.member: handle.predict.remote(row) for placement, handle in handles}
-        for member, reply in asked.items():
+        for members, response in asked.items():
             try:
-                probs = reply.result(timeout_s=ANSWER_S).probs[0]
+                reply = response.result(timeout_s=ANSWER_S)
             except TimeoutError:
                 continue
             except ray.exceptions.RayTaskError as error:
-                found[member] = exception_in(str(error))
+                found |= dict.fromkeys(members, exception_in(str(error)))
             except Exception as error:  # what the model raised, where replies come past Ray
-                found[member] = exception_in(f"{type(error).__name__}: {error}")
+                found |= dict.fromkeys(members, exception_in(f"{type(error).__name__}: {error}"))
             else:
-                if certified is not None and plan.pool.member(member).runner == "transformers":
-                    found |= _difference(member, probs, certified)
+                for member, probs in zip(members, reply.probs, strict=True):
+                    if certified is not None and plan.pool.member(member).runner == "transformers":
+                        found |= _difference(member, probs, certified)
+                found |= reply.model_errors or {}
     return found
 
 

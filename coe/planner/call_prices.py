@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, partial
 
 import numpy as np
 
@@ -12,7 +15,8 @@ from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import HOSTED
 from coe.planner.hosted import HOSTED_RUNNER, call_usd_from_lengths, hosted_model_names
-from coe.types import ApiPrice, Offer, Pool, Prices, Profiles, Workload
+from coe.planner.sharing import groups_in, with_group_profiles
+from coe.types import ApiPrice, Offer, Pool, Prices, Profiles, Tier, Workload
 from coe.types.hardware import provenance
 from coe.types.tables import PredictionTable
 
@@ -52,9 +56,14 @@ def call_prices(
     used_prices: list[Offer | ApiPrice] = [*(prices.offers if node_usd else ()), *apis.values()]
     source = f"prices: {provenance(used_prices)}"
 
+    sharing_saves = None
+    if any(profile.step_s for profile in profiles.profiles):
+        sharing_saves = cache(partial(_saved_by_sharing_usd, node_usd, profiles, prices, batch))
+
     if table.tokens is None or not apis:
         call_usd = {**node_usd, **{member: call_usd_from_lengths(api, workload) for member, api in apis.items()}}
-        return constant({member: call_usd[member] for member in table.members}, "usd", source)
+        costs = constant({member: call_usd[member] for member in table.members}, "usd", source)
+        return replace(costs, sharing_saves=sharing_saves)
 
     item_usd = np.empty(table.answers.shape)
     for column, member in enumerate(table.members):
@@ -62,7 +71,20 @@ def call_prices(
             item_usd[:, column] = calls_usd(apis[member], table.tokens[:, column])
         else:
             item_usd[:, column] = node_usd[member]
-    return CallCosts(table.members, item_usd, "usd", source)
+    return CallCosts(table.members, item_usd, "usd", source, sharing_saves)
+
+
+def _saved_by_sharing_usd(
+    alone_usd: Mapping[str, float], profiles: Profiles, prices: Prices, batch: float, members: tuple[str, ...]
+) -> float:
+    """Return the price per item that a tier's members save in shared replicas, or 0 if they are cheaper apart."""
+    saved_usd = 0.0
+    for group in groups_in(Tier(members=members), profiles, ()):
+        lead = group[0]
+        with suppress(InvalidInput):  # together, they may fit on no device
+            shared_usd = unit_costs([lead], with_group_profiles(profiles, {lead: group}), prices, batch)[lead]
+            saved_usd += max(0.0, sum(alone_usd[member] for member in group) - shared_usd)
+    return saved_usd
 
 
 def _missing_api_prices(names: Sequence[str], pool: Pool | None, profiles: Profiles, where: str) -> Iterator[Problem]:

@@ -26,7 +26,7 @@ def sharing_choices(cascade: Cascade, profiles: Profiles, pins: Pins) -> Iterato
         InvalidInput: A pin requires sharing in a staged tier.
     """
     required = {pin.member for pin in pins if pin.shared}
-    groups = [group for tier in cascade.tiers for group in _groups_in(tier, profiles, pins)]
+    groups = [group for tier in cascade.tiers for group in groups_in(tier, profiles, pins)]
     options = [(True,) if group[0] in required else (False, True) for group in groups]
 
     for is_shared in itertools.product(*options):
@@ -65,7 +65,8 @@ def with_group_profiles(profiles: Profiles, groups: Groups) -> Profiles:
     return profiles.model_copy(update={"profiles": tuple(filter(None, replaced))})
 
 
-def _groups_in(tier: Tier, profiles: Profiles, pins: Pins) -> Iterator[tuple[str, ...]]:
+def groups_in(tier: Tier, profiles: Profiles, pins: Pins) -> Iterator[tuple[str, ...]]:
+    """Yield the largest groups of a tier's models that may share replicas."""
     if tier.dispatch == "staged":
         required = sorted({pin.member for pin in pins if pin.shared}.intersection(tier.members))
         if len(required) > 1:

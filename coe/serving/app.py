@@ -139,9 +139,9 @@ def _member(
         **common,
     )
     price = None if model is None else plan.api(model)
-    member = plan.pool.member(placement.member).model_dump(mode="json")
+    members = [plan.pool.member(member).model_dump(mode="json") for member in placement.members]
     calls = None if price is None else [price.model_dump(mode="json"), placement.calls_at_once, placement.batch_size]
-    found = versioned(deployment, args.code.get(name), _questions(plan), plan.python_path, member, calls)
+    found = versioned(deployment, args.code.get(name), _questions(plan), plan.python_path, *members, calls)
     if price is None:
         return found.bind(plan.pool, placement, plan.python_path, offer)
     return found.bind(plan.pool, placement, price, plan.python_path)

@@ -226,14 +226,16 @@ def _packages_bring_cuda(plan: AnyPlan) -> bool:
     if not isinstance(plan, Plan):
         return False
 
-    on_gpus = [p.member for p in plan.placements if plan.device(p).accelerators_per_node]
+    on_gpus = [name for p in plan.placements for name in p.members if plan.device(p).accelerators_per_node]
     return bool(on_gpus) and all(plan.pool.member(name).runner in RUNNERS_WITH_CUDA for name in on_gpus)
 
 
 def _needs(plan: AnyPlan, serve: dict[str, Any], project: Path | None) -> Needs:
     if not isinstance(plan, Plan):
         return Needs(has_servers=True, ray_llm=any("llm_configs" in a["args"] for a in serve.get("applications", ())))
-    placed = [(plan.pool.member(p.member), plan.device(p).accelerators_per_node) for p in plan.placements]
+    placed = [
+        (plan.pool.member(name), plan.device(p).accelerators_per_node) for p in plan.placements for name in p.members
+    ]
     graphs = ("onnxruntime", "tensorrt")
     return Needs(
         onnx_on_gpu=any(

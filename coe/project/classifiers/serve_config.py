@@ -60,7 +60,7 @@ def project_serve_config(
     if tokens is not None:
         access = access.model_copy(update={"tokens": tokens})
 
-    required_files = {f"models.{p.member}": plan.pool.member(p.member).weights for p in plan.placements}
+    required_files = {f"models.{name}": plan.pool.member(name).weights for name in plan.cascade.members}
     if is_cluster:
         required_files["service.access.tokens"] = access.tokens
     _check_files_are_uploaded(project, required_files)
