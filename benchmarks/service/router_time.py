@@ -48,7 +48,7 @@ from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.serving_apps import MAX_PER_BATCH, first_tier
 from coe.profiling.stopwatch import core_speed
-from coe.router.queries import MemberReply
+from coe.router.queries import MemberReply, holds_files
 from coe.serving.active_plan import ActivePlan
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.number_arrays import loads
@@ -138,6 +138,10 @@ class RouterSetup:
         plan = serving.plan_of(serving.NUMBERS[self.body], batch_size=self.batch_size)
         return plan.model_copy(update={"router": plan.router.model_copy(update={"replicas": self.routers})})
 
+    def requests(self) -> list[bytes]:
+        """Return the requests that the clients send in turn."""
+        return serving.requests_of(self.body)
+
 
 class Turn(NamedTuple):
     """Answers per second; and for each of them calls, and processor seconds."""
@@ -173,7 +177,7 @@ def started(setup: RouterSetup, server: Server | None = None) -> Iterator[Measur
         calls = [new.RawValue("q") for _ in range(setup.routers)]
         routers = dict(start(server or _router, addresses, setup, own) for own in calls)
         balancer, port = stack.enter_context(proxy(list(routers.values())))
-        requests = cycle(serving.requests_of(setup.body))
+        requests = cycle(setup.requests())
 
         def so_far() -> np.ndarray:
             return np.array(
@@ -284,8 +288,9 @@ def proxy(ports: Sequence[int]) -> Iterator[tuple[int, int]]:
 
 
 def _cpu_s(process: int) -> float:
-    """Processor seconds of another process."""
-    return float(sum(psutil.Process(process).cpu_times()[:2]))
+    """Processor seconds of another process and its children."""
+    parent = psutil.Process(process)
+    return float(sum(sum(member.cpu_times()[:2]) for member in (parent, *parent.children())))
 
 
 def _router(pipe: Connection, members: dict[str, Address], setup: RouterSetup, calls: Any) -> None:
@@ -329,7 +334,9 @@ async def _hold_to(share: float) -> None:
 def _replicas(pipe: Connection) -> None:
     async def serving_all() -> None:
         def of(number: int) -> Any:
-            return lambda batch: MemberReply(first_tier(batch, number), 0.0)
+            return lambda batch: MemberReply(
+                first_tier(np.ones(len(batch)) if holds_files(batch) else batch, number), 0.0
+            )
 
         servers = {name: ReplicaServer(name, HERE, lambda n=n: of(n)) for name, n in serving.OPTIONS.items()}  # type: ignore[misc]
         pipe.send({name: await server.address(HERE) for name, server in servers.items()})

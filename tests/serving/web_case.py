@@ -16,7 +16,7 @@ import numpy as np
 from coe.planner.optimize import place
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
-from coe.router.queries import AnswersCallback, CostTracker, MemberReply, Unanswered
+from coe.router.queries import AnswersCallback, CostTracker, MemberReply, Unanswered, holds_files
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
@@ -35,12 +35,14 @@ TABLE: PredictionTable = factories.table(n=120)
 
 
 @cache
-def planned(*, is_text: bool = False, columns: tuple[Column, ...] = ()) -> Plan:
-    """A plan of two tiers for items of shape (2, 2), for texts, or for rows of a table."""
+def planned(*, is_text: bool = False, columns: tuple[Column, ...] = (), is_picture: bool = False) -> Plan:
+    """A plan of two tiers for items of shape (2, 2), for texts, for images, or for rows of a table."""
     cascade = factories.cascade(rule="vote", quorum=3)
     inputs: dict[str, Any] = {"input_dtype": "text"} if is_text else {"input_shape": SHAPE}
     if columns:
         inputs = {"input_dtype": "record", "columns": columns}
+    if is_picture:
+        inputs = {"input_dtype": "picture"}
     return place(
         factories.pool(**inputs),
         [cascade],
@@ -147,10 +149,11 @@ def served(
     *,
     is_text: bool = False,
     columns: tuple[Column, ...] = (),
+    is_picture: bool = False,
     run_loop: Callable[..., Any] = asyncio.run,
 ) -> Iterator[Served]:
     """The application behind uvicorn, in a thread, on a free port."""
-    found = planned(is_text=is_text, columns=columns)
+    found = planned(is_text=is_text, columns=columns, is_picture=is_picture)
     router = FakeRouter(found)
     service = Service(found, access or Access(), router.ask, router.is_alive, lambda: router.lacking)
     api = application(service, log=log, submit=router.submit)
@@ -169,7 +172,9 @@ def served(
 
 
 def row_numbers(batch: np.ndarray) -> np.ndarray:
-    """(items,) the first number of each item; 0 for a text without one."""
+    """(items,) the first number of each item; 0 for a text without one, and its length for a file."""
+    if holds_files(batch):
+        return np.array([len(file) for file in batch[:, 0]], dtype=np.float64)
     batch = np.char.decode(batch) if batch.dtype.kind == "S" else batch
     if batch.dtype.kind != "U":
         return np.abs(batch[:, 0, 0].astype(np.float64))

@@ -1,0 +1,128 @@
+"""Images that clients upload in forms, the option `top_k`, and the bytes that a batch of files takes."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from contextlib import suppress
+
+import httpx
+import numpy as np
+import pytest
+from PIL import Image
+
+from coe.errors import InvalidInput
+from coe.serving import wire
+from coe.serving.http.large_bodies import LARGE_BYTES
+from coe.serving.http.uploads import form_files
+from coe.types import Access
+from coe.web.cross_origin import web_page_rejection
+from tests.serving.web_case import Served, served
+
+MAX_ITEMS = 12
+FORM_TYPE = "multipart/form-data; boundary=part"
+
+
+def png(side: int) -> bytes:
+    pixels = np.random.default_rng(side).integers(256, size=(side, side, 3), dtype=np.uint8)
+    file = io.BytesIO()
+    Image.fromarray(pixels).save(file, "PNG")
+    return file.getvalue()
+
+
+def form(*contents: bytes) -> bytes:
+    head = b'--part\r\nContent-Disposition: form-data; name="file"\r\n\r\n'
+    return b"".join(head + content + b"\r\n" for content in contents) + b"--part--\r\n"
+
+
+@pytest.fixture(scope="module")
+def service() -> Iterator[Served]:
+    with served(Access(max_items=MAX_ITEMS), is_picture=True) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def client(service: Served) -> Iterator[httpx.Client]:
+    with httpx.Client(base_url=service.url) as connected:
+        yield connected
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_files_in_a_form_get_the_answers_that_they_get_alone(client: httpx.Client, is_large: bool) -> None:
+    files = [png(side) for side in (*range(4, 12), 620 if is_large else 12)]
+    assert (len(files[-1]) > LARGE_BYTES) == is_large
+
+    alone = [client.post("/predict", content=file).json()["answers"][0]["class"] for file in files]
+    together = client.post("/predict", files=[("file", ("same name.png", file)) for file in files]).json()["answers"]
+
+    assert [answer["class"] for answer in together] == alone
+    assert len(set(alone)) > 1
+
+
+@pytest.mark.parametrize(
+    ("body", "content_type", "status", "message"),
+    [
+        pytest.param(form(png(4), b"cat.jpg"), FORM_TYPE, 422, "form[1]", id="a text field"),
+        pytest.param(form(png(4), png(5))[:-12], FORM_TYPE, 422, "closing boundary", id="truncated"),
+        pytest.param(form(), FORM_TYPE, 422, "one or more files", id="empty"),
+        pytest.param(form(png(4)), "multipart/form-data", 422, "boundary", id="no boundary"),
+        pytest.param(form(*[png(4)] * (MAX_ITEMS + 1)), FORM_TYPE, 413, "at most 12", id="too many files"),
+    ],
+)
+def test_invalid_form_is_rejected(
+    client: httpx.Client, body: bytes, content_type: str, status: int, message: str
+) -> None:
+    response = client.post("/predict", content=body, headers={"Content-Type": content_type})
+
+    assert response.status_code == status
+    assert message in response.text
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"), [({"Origin": "http://example.com"}, 403), ({"User-Agent": "Mozilla/5.0"}, 415)]
+)
+def test_web_pages_cannot_upload_to_localhost(headers: dict[str, str], status: int) -> None:
+    request = {"content-type": FORM_TYPE} | {name.lower(): value for name, value in headers.items()}
+    rejection = web_page_rejection("POST", request, accepts_uploads=True)
+
+    assert rejection is not None
+    assert rejection.status == status
+    assert web_page_rejection("POST", {"content-type": FORM_TYPE}, accepts_uploads=True) is None
+
+
+def test_damaged_forms_raise_only_invalid_input() -> None:
+    rng = np.random.default_rng(0)
+    for _ in range(500):
+        body = bytearray(form(b"one", b"two"))
+        body[rng.integers(len(body))] = rng.integers(256)
+        with suppress(InvalidInput):
+            assert len(form_files(bytes(body), b"part", MAX_ITEMS)) in (1, 2)
+
+
+@pytest.mark.parametrize("top_k", [1, 3, 99])
+def test_top_k_lists_the_largest_probabilities(client: httpx.Client, top_k: int) -> None:
+    (answer,) = client.post(f"/predict?probabilities=1&top_k={top_k}", content=png(4)).json()["answers"]
+    (by_header,) = client.post("/predict", content=png(4), headers={"X-Coe-Top-K": str(top_k)}).json()["answers"]
+
+    ranked = sorted(answer["probabilities"].items(), key=lambda entry: -entry[1])
+    assert [(entry["answer"], entry["probability"]) for entry in answer["top"]] == ranked[:top_k]
+    assert answer["top"][0]["class"] == answer["class"]
+    assert by_header["top"] == answer["top"]
+
+
+@pytest.mark.parametrize("top_k", ["0", "-1", "2.5", "all", ""])
+def test_top_k_must_be_a_positive_integer(client: httpx.Client, top_k: str) -> None:
+    assert client.post(f"/predict?top_k={top_k}", content=png(4)).status_code == 422
+
+
+def test_files_travel_unchanged_and_without_padding() -> None:
+    files = [b"short", b"ends in NUL\0", bytes(range(256)) * 1000]
+    sent = bytearray(b"".join(wire.message({}, np.array(files, dtype=object)[:, None])))
+    assert len(sent) < sum(map(len, files)) + 100
+
+    with pytest.raises(wire.Malformed, match="do not add up"):
+        wire.taken(sent.replace(b'"files":3', b'"files":2'))
+
+    _, batch = wire.taken(sent) or ({}, None)
+    assert batch is not None
+    assert batch[:, 0].tolist() == files
