@@ -11,8 +11,7 @@ Replies that state facts are compared with several strictnesses at once (`Proof.
 them. A looser one lets through all that a stricter one does, so they are tested in this order, each at the full level: if the
 first one that breaks the promise is never accepted, none behind it is.
 
-Checks while saving feed an e-detector (Shin, Ramdas and Rinaldo, "E-detectors", 2022): for each of a few rates above the promised
-one it multiplies likelihood ratios and starts again wherever the product falls below 1.
+Checks while saving feed a change detector (`coe.cascade.change_detection`).
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Annotated, Any, Literal
 
-import numpy as np
 from pydantic import BeforeValidator, Field
 
 from coe.cascade.anytime import (
@@ -35,6 +33,7 @@ from coe.cascade.anytime import (
     sampled_upper_bound,
     upper_bound,
 )
+from coe.cascade.change_detection import ChangeDetector
 from coe.gateway.routes.money import is_few
 
 Status = Literal["watching", "proved", "saving", "alarm", "stopped"]
@@ -61,6 +60,7 @@ CHECKS_PER_FALSE_ALARM = 5_000
 """Mean number of checks between false alarms, at least, of a task that only just keeps its promise."""
 DRIFTS = (1.5, 3.0, 10.0)
 """The rates that the alarm looks for, as multiples of the promised one."""
+DETECTOR = ChangeDetector(DRIFTS, CHECKS_PER_FALSE_ALARM)
 RECENT = 500
 """The approximate number of recent requests that decide whether asking the cheap models first still pays."""
 UNFINISHED = 2.0
@@ -490,12 +490,8 @@ class Proof:
         """Record a check while saving. True where the promise is broken."""
         self.checks += 1
         self.checked_worse += is_worse
-        for i, times in enumerate(DRIFTS):
-            rate = min(times * self.worse, (1 + self.worse) / 2)
-            ratio = rate / self.worse if is_worse else (1 - rate) / (1 - self.worse)
-            self.drift[i] = max(0.0, self.drift[i]) + math.log(ratio)
-        evidence = float(np.logaddexp.reduce(self.drift)) - math.log(len(DRIFTS))
-        return evidence >= math.log(CHECKS_PER_FALSE_ALARM)
+        self.drift = DETECTOR.evidence_after(self.drift, hits=is_worse, draws=1, limit=self.worse)
+        return DETECTOR.is_alert(self.drift)
 
     @property
     def is_suspicious(self) -> bool:
