@@ -17,8 +17,10 @@ def file_references(plan: Plan, tokens: str | None = None) -> dict[str, list[Any
     rules = [tier.rule for tier in plan.cascade.tiers]
     references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, tokens]}
     for placement in plan.placements:
-        member = plan.pool.member(placement.member)
-        references[placement.deployment] = [member.model_dump(include={"runner", "model", "weights", "options"})]
+        members = map(plan.pool.member, placement.members)
+        references[placement.deployment] = [
+            member.model_dump(include={"runner", "model", "weights", "options"}) for member in members
+        ]
     return references
 
 

@@ -46,7 +46,7 @@ def content_digests(
     """
     deployed = Contents(tuple(paths), (), ())
     share_of = shares(folder, deployed, file_references(plan, tokens))
-    model_of = {placement.deployment: placement.member for placement in plan.placements}
+    models_of = {placement.deployment: placement.members for placement in plan.placements}
     interface = plan.pool.model_dump(mode="json", exclude={"members"})
 
     # Any pickle may import a module that no other code does.
@@ -62,7 +62,7 @@ def content_digests(
     for name, share in share_of.items():
         files = {path.as_posix(): hash_file(path) for path in {*share.travelling, *unclaimed_modules}}
         facts: list[Any] = [release_id(), interface, files]
-        if (model := model_of.get(name)) is not None:
+        for model in models_of.get(name, ()):
             facts += [plan.pool.member(model).model_dump(mode="json"), self_check.sample_file(model) in samples]
 
         digests[name] = hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()

@@ -33,7 +33,7 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
     """
     found: dict[str, str] = {}
     with _model_handles(application, plan) as handles:
-        asked = {placement.member: handle.predict.remote(row) for placement, handle in handles}
+        asked = {placement.members: handle.predict.remote(row) for placement, handle in handles}
         for members, response in asked.items():
             try:
                 reply = response.result(timeout_s=ANSWER_S)
