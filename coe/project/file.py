@@ -297,6 +297,10 @@ class ServiceSettings(FrozenModel):
         ScalingSettings | None, BeforeValidator(_scaling, json_schema_input_type=ScalingSettings | bool | None)
     ] = None
     """Autoscaling; off by default. `true` turns it on with the default settings."""
+    degraded: Literal["answer", "reject"] = "answer"
+    """If a model that a query needs is down or late: `answer` with the other models' flagged answer, which the
+    certificate does not cover, or `reject` with 503.
+    """
     audits: Audits | None = None
     """Drift detection. On by default with `differs`; `null` turns them off."""
     ledger: LedgerLimits = LedgerLimits()

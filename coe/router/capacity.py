@@ -59,17 +59,18 @@ class TierCapacity:
         """The slots for calls in flight, by deployment."""
         self.batches = ResizableSemaphore(self._batch_limit())
         """The slots for batches in flight."""
-        self._saturating_batches = self._batches_to_saturate()
+        self.saturating_batches = self._batches_to_saturate()
+        """The batches in flight that keep all replicas of the member with the fewest busy."""
 
     @property
     def has_idle_replica(self) -> bool:
         """Whether the member with the fewest replicas has an idle one."""
-        return self.batches.taken < self._saturating_batches
+        return self.batches.taken < self.saturating_batches
 
     @property
     def has_spare_replica(self) -> bool:
         """Whether no batch is in flight, or a replica would stay idle even with one more batch."""
-        return self.batches.taken == 0 or self.batches.taken + 1 < self._saturating_batches
+        return self.batches.taken == 0 or self.batches.taken + 1 < self.saturating_batches
 
     def has_idle_replica_in(self, deployment: str) -> bool:
         """Return whether this router's share of a deployment has an idle replica."""
@@ -83,7 +84,7 @@ class TierCapacity:
         self._replicas[deployment] = replicas
         self.calls[deployment].resize(self._call_limit(deployment))
         self.batches.resize(self._batch_limit())
-        self._saturating_batches = self._batches_to_saturate()
+        self.saturating_batches = self._batches_to_saturate()
         self.planned_per_s = self._planned_throughput_per_s()
 
     def set_router_count(self, routers: int) -> None:
@@ -156,12 +157,11 @@ class ThroughputEstimate:
             self._previous_end_s = None
             return
 
-        if self._previous_end_s is not None and now_s > self._previous_end_s:
-            latest_per_s = items / (now_s - self._previous_end_s)
-            if math.isinf(self._observed_per_s):
-                self._observed_per_s = latest_per_s
-            else:
-                self._observed_per_s += SMOOTHING * (latest_per_s - self._observed_per_s)
+        if self._previous_end_s is not None:
+            # Average the time per item. Two replicas that finish together would dominate an average of rates.
+            latest_item_s = (now_s - self._previous_end_s) / items
+            item_s = (1 - SMOOTHING) / self._observed_per_s + SMOOTHING * latest_item_s
+            self._observed_per_s = 1 / item_s if item_s else math.inf
         self._previous_end_s = now_s
 
     def per_s(self, planned_per_s: float) -> float:

@@ -96,6 +96,8 @@ class RouterContext:
     """The number of routers that share the members' replicas."""
     hedge_after: float | None = None
     """A call is duplicated on an idle replica after this multiple of its planned time. None disables hedging."""
+    rejects_degraded: bool = False
+    """Whether a query fails instead of getting an answer that a missing vote or tier could have changed."""
     batch_bytes: float = math.inf
     """The maximum size of one call."""
     round_trip_s: Mapping[str, float] = field(default_factory=dict)

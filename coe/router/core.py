@@ -8,7 +8,10 @@ started by then omits the query, and the ledger records it as skipped. A call in
 
 **Failures.** A call that fails, returns invalid output or exceeds the latency SLO is retried once if there is time.
 Otherwise the member's vote is missing. Every call is billed when it ends. If no member of the last tier answers, the
-query falls back on the answer of an earlier tier, marked as degraded. It fails only if there is no such answer.
+query falls back on the answer of an earlier tier, marked as degraded. It fails only if there is no such answer, or
+with `rejects_degraded`.
+
+**Overload.** A full tier rejects the queries that reach it, and no others. See `coe.router.admission`.
 
 **Cold starts.** A query that reaches a tier whose models are scaled to zero is rejected, and has no fallback.
 
@@ -37,8 +40,8 @@ from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Placement
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import Decision
 
-ALWAYS_ADMITTED_BATCHES = 2
-"""Full batches that a tier always has room for. Without this floor, a slow tier could reject every query."""
+DEGRADED_RETRY_S = 1.0
+"""The shortest time after which a client should retry a query whose degraded answer was withheld."""
 NO_TIER = -1
 """The tier in the ledger record of a query that was rejected or failed."""
 
@@ -70,6 +73,12 @@ class RouterCore:
         self.tiers = [TierQueue(number, cascade, by_member, context, self) for number in range(len(cascade.tiers))]
         self.audits = None if sampler is None else AuditQueue(sampler, self.tiers[-1], context)
 
+        later_tiers_s = 0.0
+        for tier in reversed(self.tiers):
+            tier.admission.later_tiers_s = later_tiers_s
+            if tier.number not in context.slow_tiers:
+                later_tiers_s += tier.admission.reserved_s
+
     # --- Requests -----------------------------------------------------------------------------------------------------
 
     async def predict(self, items: Mapping[str, Item], *, timeout_s: float = math.inf) -> Answers:
@@ -80,16 +89,16 @@ class RouterCore:
             timeout_s: The time after which a query gets the best answer so far.
 
         Returns:
-            One answer per item, in order. An item that no member answered has an `Unanswered` in its place.
+            One answer per item, in order. An item without an answer has an `Unanswered` in its place.
 
         Raises:
-            Overloaded: If the queues are too long to meet the latency SLO. No work has been done.
+            Overloaded: If every item needs a tier whose queue is too long to meet the latency SLO.
             ColdStart: If an item needs a model that is scaled to zero. This is a kind of `Overloaded`.
         """
         queries = self._enqueue(items, timeout_s)
         try:
             for query in queries:
-                with suppress(Unanswered):
+                with suppress(Unanswered, Overloaded):
                     await query.result
         except BaseException:
             # The client has disconnected, or the router has a bug. Nobody will read the other results.
@@ -119,7 +128,7 @@ class RouterCore:
             self._record_rejections(items)
             raise cold_start
 
-        self._shed_load(items)
+        may_be_rejected_later = self._admit_request(items)
         if demand is not None:
             demand.on_arrival(len(items))
 
@@ -127,6 +136,11 @@ class RouterCore:
         deadline_s = now_s + timeout_s
         create_future = self._loop.create_future
         queries = [Query(query_id, item, now_s, now_s, create_future(), deadline_s) for query_id, item in items.items()]
+
+        if may_be_rejected_later:
+            admissions: dict[int, Overloaded | None] = {}
+            for query in queries:
+                query.admissions = admissions
 
         if self._context.listener is not None:
             self._context.listener.on_arrival(queries)
@@ -138,42 +152,56 @@ class RouterCore:
         # Cached, because `get_running_loop` makes a system call each time.
         return asyncio.get_running_loop()
 
-    def _shed_load(self, query_ids: Collection[str]) -> None:
-        """Reject arriving queries with `Overloaded` if they could not be answered within the latency SLO.
-
-        In each tier, a query waits for the queries that are queued or in flight, which leave at the throughput of the
-        tier's bottleneck member. It then needs time for its own batch and, if it escalates, for two batches in each
-        later tier that the SLO covers.
-
-        A plan that a simulation sized has no time for so many full batches. Its tiers admit the backlog that they had
-        in the simulation, and at least the work of one SLO.
-        """
+    def _admit_request(self, query_ids: Collection[str]) -> bool:
+        """Admit a request to the first tier, or raise `Overloaded`. Return whether a later tier is short of room."""
         arriving = len(query_ids)
 
         # Fast path: all queues are short.
         for tier in self.tiers:
-            if len(tier.waiting) + tier.queries_in_flight + arriving > ALWAYS_ADMITTED_BATCHES * tier.batch_size:
+            if len(tier.waiting) + tier.queries_in_flight + arriving > tier.admission.always_admitted:
                 break
         else:
-            return
+            return False
 
-        later_tiers_s = 0.0
-        for tier in reversed(self.tiers):
-            max_wait_s = tier.slo_s - later_tiers_s - tier.batch_s
-            if self._context.backlog_s:
-                max_wait_s = max(tier.slo_s, self._context.backlog_s[tier.number])
-            max_queries = max(tier.throughput_per_s * max_wait_s, ALWAYS_ADMITTED_BATCHES * tier.batch_size)
+        first_tier, *later_tiers = self.tiers
+        if rejection := self._reject_if_full(first_tier, first_tier.queries_held, arriving):
+            self._record_rejections(query_ids)
+            if self._context.demand is not None:
+                self._context.demand.on_rejection(arriving)
+            raise rejection
 
-            ahead = len(tier.waiting) + tier.queries_in_flight
-            total = ahead + arriving if tier.number == 0 else ahead
-            if ahead and total > max_queries:
-                self._record_rejections(query_ids)
-                if self._context.demand is not None:
-                    self._context.demand.on_rejection(arriving)
-                raise Overloaded(retry_after_s=(total - max_queries) / tier.throughput_per_s)
+        return any(tier.admission.is_overloaded or tier.admission.excess(tier.queries_held) > 0 for tier in later_tiers)
 
-            if tier.number not in self._context.slow_tiers:
-                later_tiers_s += 2 * tier.batch_s
+    def _admit_escalations(self, tier: TierQueue, queries: Sequence[Query]) -> list[Query]:
+        """Return the queries that a later tier has room for, and reject the others.
+
+        The tier takes all or none of a request's escalations, because a partly answered request fails anyway.
+        """
+        admitted: list[Query] = []
+        for query in queries:
+            rejection = None
+            if query.admissions is not None:
+                if tier.number not in query.admissions:
+                    query.admissions[tier.number] = self._reject_if_full(tier, tier.queries_held + len(admitted), 1)
+                rejection = query.admissions[tier.number]
+
+            if rejection is None:
+                admitted.append(query)
+            else:
+                self._end_without_answer(query, "refused", rejection)
+
+        if len(admitted) < len(queries) and self._context.demand is not None:
+            self._context.demand.on_cold_tier(tier.number, len(queries) - len(admitted))
+        return admitted
+
+    def _reject_if_full(self, tier: TierQueue, ahead: int, arriving: int) -> Overloaded | None:
+        """Return the error for arriving queries, or None if they fit. An empty tier admits a request of any size."""
+        excess = tier.admission.excess(ahead + arriving)
+        if not ahead or excess <= 0:
+            return None
+
+        tier.admission.on_rejection(self._context.clock())
+        return Overloaded(retry_after_s=excess / tier.throughput_per_s)
 
     def _start_if_cold(self, tier: int, queries: int) -> ColdStart | None:
         """Start a tier that is scaled to zero, and return the error for its queries. Return None if it is running."""
@@ -203,22 +231,38 @@ class RouterCore:
         answers = Answers()
         deciding_votes = []
         costs = []
+        rejections = []
         for query in queries:
             try:
                 answers.append(query.result.result())
             except Unanswered as unanswered:
                 answers.append(unanswered)
-                answers.retry_after_s = earliest_retry_s([tier.retry_in_s() for tier in self.tiers])
+                answers.retry_after_s = self._retry_after_s()
+            except Overloaded as rejection:
+                rejections.append(rejection)
+                answers.append(Unanswered(query.query_id))
+                answers.retry_after_s = rejection.retry_after_s
 
             deciding_votes.append(query.deciding_votes)
             # Calls in flight will still add to the cost, but must not change what the client is told.
             costs.append(query.spent.copy() if query.spent.calls_in_flight else query.spent)
+
+        for error in rejections:
+            if isinstance(error, ColdStart) or len(rejections) == len(queries):
+                raise error
 
         answers.deciding_votes = deciding_votes
         answers.scales = self._context.scales
         if self._context.costs is not None:
             answers.spent = tuple(costs)
         return answers
+
+    def _retry_after_s(self) -> float | None:
+        """Return the time until an unanswered query may succeed, or None if it may at once."""
+        retries_in_s = [tier.retry_in_s() for tier in self.tiers]
+        if self._context.rejects_degraded:
+            return max(DEGRADED_RETRY_S, retries_in_s[-1] or 0.0)
+        return earliest_retry_s(retries_in_s)
 
     # --- Events of the tiers (`TierRouter`) ---------------------------------------------------------------------------
 
@@ -235,6 +279,10 @@ class RouterCore:
         scores = decision.score.tolist()
         accepted = decision.accepted.tolist()
         degraded = decision.degraded.tolist()
+
+        # Only the last tier accepts an answer that a missing vote could have changed.
+        if is_last_tier and self._context.rejects_degraded and True in degraded:
+            accepted = (decision.accepted & (decision.settled | ~decision.degraded)).tolist()
 
         escalated = []
         for row, label in enumerate(labels):
@@ -257,7 +305,7 @@ class RouterCore:
             elif is_last_tier:
                 self._finish(query, query.fallback)
             else:
-                if label != MISSING_VOTE:
+                if label != MISSING_VOTE and not self._context.rejects_degraded:
                     query.fallback = answer
                 query.queued_s = now_s
                 escalated.append(query)
@@ -266,10 +314,14 @@ class RouterCore:
             self._escalate(tier, escalated)
 
     def _escalate(self, tier: int, queries: Sequence[Query]) -> None:
-        """Move queries from `tier` to the next tier's queue, or reject them if that tier is scaled to zero."""
+        """Move queries from `tier` to the next tier's queue, or reject them if that tier is full or scaled to zero."""
         if cold_start := self._start_if_cold(tier + 1, len(queries)):
             for query in queries:
                 self._end_without_answer(query, "refused", cold_start)
+            return
+
+        queries = self._admit_escalations(self.tiers[tier + 1], queries)
+        if not queries:
             return
 
         if self._context.listener is not None:

@@ -24,6 +24,8 @@ MIN_CALLS = 8
 """The calls of one size class that are needed before their timings count."""
 MAX_CALLS = 64
 """The most recent calls that are kept for each size class."""
+RECENT_S = 45.0
+"""The calls of this period overrule older ones, so that a change of speed shows within it."""
 OUTLIER_FACTOR = 4.0
 """A call counts as at most this multiple of the median, so that a warm-up or a single stall adds no replicas."""
 STANDARD_ERRORS = 2.0
@@ -32,6 +34,12 @@ MAX_COUNTED_QUERIES = 100_000
 """Above this count, older queries lose half their weight in the models' shares."""
 MIN_WORK_S = 1e-4
 """The least work of a deployment whose tier is in use. It keeps a rarely called model of that tier from going cold."""
+
+
+class _Call(NamedTuple):
+    start_s: float
+    items: int
+    busy_s: float
 
 
 class _Timing(NamedTuple):
@@ -51,7 +59,8 @@ class FullBatchTime:
     - A batch's time grows at least linearly, so extrapolating from two sizes gives a lower bound.
 
     Within these bounds the planned time applies, reduced if calls are faster than planned for their size. The bounds
-    tighten as batches grow, and meet at the measured time once batches are full.
+    tighten as batches grow, and meet at the measured time once batches are full. If a model's speed changes, the bounds
+    from the recent calls overrule the older timings.
 
     Args:
         placement: The deployment, with its planned timings.
@@ -63,8 +72,8 @@ class FullBatchTime:
         self._memory_s = memory_s
 
         # Size classes are powers of two.
-        self._calls: dict[int, deque[tuple[int, float]]] = {}
-        self._last_call_s: dict[int, float] = {}
+        self._calls: dict[int, deque[_Call]] = {}
+        self._latest_starts_s: deque[float] = deque(maxlen=2 * MIN_CALLS)
 
     def add_call(self, now_s: float, items: int, busy_s: float) -> None:
         """Record the size of a batch and the time that the replica worked on it."""
@@ -72,13 +81,16 @@ class FullBatchTime:
         if size_class not in self._calls:
             self._calls[size_class] = deque(maxlen=MAX_CALLS)
 
-        self._calls[size_class].append((items, busy_s))
-        self._last_call_s[size_class] = now_s
+        self._calls[size_class].append(_Call(now_s, items, busy_s))
+        self._latest_starts_s.append(now_s)
 
     def estimate_s(self, now_s: float) -> float:
         """Return the time of a full batch."""
         placement = self._placement
-        timings = self._timings(now_s)
+        self._calls = {
+            size: calls for size, calls in self._calls.items() if now_s - calls[-1].start_s <= self._memory_s
+        }
+        timings = self._timings(since_s=-math.inf)
 
         # A replica that works on several calls at once reports overlapping times.
         if not timings or placement.calls_at_once is not None:
@@ -88,17 +100,24 @@ class FullBatchTime:
         planned_s = self._planned_at_least_s(largest.items)
         expected_s = placement.full_s * largest.seconds / max(planned_s, largest.seconds)
 
-        lower_s = largest.seconds + _min_slope_s(timings[0], largest) * (placement.batch_size - largest.items)
-        upper_s = min(timing.seconds / timing.items for timing in timings) * placement.batch_size
-        return min(upper_s, max(lower_s, expected_s))
+        # A rarely called model needs a longer period for enough calls.
+        recent_timings = self._timings(since_s=min(now_s - RECENT_S, *self._latest_starts_s))
+        estimate_s = self._within_bounds(expected_s, timings)
+        return self._within_bounds(estimate_s, recent_timings) if recent_timings else estimate_s
 
-    def _timings(self, now_s: float) -> list[_Timing]:
-        """Drop outdated size classes, and return those with enough calls in increasing order of size."""
-        for size_class, last_call_s in list(self._last_call_s.items()):
-            if now_s - last_call_s > self._memory_s:
-                del self._calls[size_class], self._last_call_s[size_class]
+    def _within_bounds(self, full_batch_s: float, timings: list[_Timing]) -> float:
+        """Return the time of a full batch that is nearest to `full_batch_s` and consistent with the timings."""
+        batch_size = self._placement.batch_size
+        largest = timings[-1]
 
-        timings = [_summarize(calls) for _, calls in sorted(self._calls.items()) if len(calls) >= MIN_CALLS]
+        lower_s = largest.seconds + _min_slope_s(timings[0], largest) * (batch_size - largest.items)
+        upper_s = min(timing.seconds / timing.items for timing in timings) * batch_size
+        return min(upper_s, max(lower_s, full_batch_s))
+
+    def _timings(self, since_s: float) -> list[_Timing]:
+        """Return the size classes that have had enough calls since a time, in increasing order of size."""
+        by_size = ([call for call in calls if call.start_s >= since_s] for _, calls in sorted(self._calls.items()))
+        timings = [_summarize(calls) for calls in by_size if len(calls) >= MIN_CALLS]
         return [timing for timing in timings if timing.seconds > 0]
 
     def _planned_at_least_s(self, items: float) -> float:
@@ -114,8 +133,8 @@ class FullBatchTime:
         return max(proportional_s, placement.full_s - slope_s * (placement.batch_size - items))
 
 
-def _summarize(calls: deque[tuple[int, float]]) -> _Timing:
-    items, seconds = np.array(calls).T
+def _summarize(calls: list[_Call]) -> _Timing:
+    _, items, seconds = np.array(calls).T
     seconds = np.minimum(seconds, OUTLIER_FACTOR * np.median(seconds))
     return _Timing(float(items.mean()), float(seconds.mean()), float(seconds.std()) / math.sqrt(len(calls)))
 
@@ -168,7 +187,7 @@ class DemandMeter:
         self._rejected += queries
 
     def on_cold_tier(self, tier: int, queries: int) -> None:
-        """Count queries that a tier could not take. Later tiers start too, so that cold starts do not add up."""
+        """Count queries that a cold or full tier rejected. Later tiers grow too, so that start-ups do not add up."""
         if tier == 0:
             self._admitted += queries
 

@@ -44,7 +44,7 @@ class Overloaded(Exception):
 
 
 class Unanswered(Exception):
-    """No member of any tier answered a query."""
+    """A query has no answer: no member gave one that may be used, or the tier that it needed was full."""
 
 
 class InvalidReply(Exception):
@@ -213,6 +213,10 @@ class Query:
     """Set only if the query is an audit: the answer that the client has already received."""
     deciding_votes: VoteRow | None = None
     """The votes behind the latest tier's decision."""
+    admissions: dict[int, Overloaded | None] | None = None
+    """Set if the request arrived while a later tier was full: each later tier's rejection of it, or None if that tier
+    admitted it. All queries of the request share this dictionary.
+    """
 
 
 class Answers(list["Answer | Unanswered"]):
@@ -221,7 +225,7 @@ class Answers(list["Answer | Unanswered"]):
     spent: tuple[QueryCost, ...] = ()
     """The cost of each item at the time of the response. Empty if the router does not track costs."""
     retry_after_s: float | None = None
-    """If an item is unanswered and all members of all tiers are backing off, the time until the first trial call."""
+    """If an item is unanswered, the time after which a retry may succeed, if that is known."""
     deciding_votes: Sequence[VoteRow | None] = ()
     """For each item, the votes of the last tier that it reached."""
     scales: Sequence[ProbabilityScale] = ()

@@ -16,6 +16,7 @@ from coe.cascade.decide import decide
 from coe.cascade.evaluate import has_missing_vote
 from coe.cascade.probabilities import preprocess_outputs
 from coe.cost.capacity import half
+from coe.router.admission import Admission
 from coe.router.calls import TierCaller
 from coe.router.capacity import ArrivalGaps, ThroughputEstimate, TierCapacity
 from coe.router.context import RouterContext
@@ -106,6 +107,8 @@ class TierQueue:
             number, self.tier.members, tier_placements, self._capacity, context, router.on_audit_call
         )
         self._throughput = ThroughputEstimate()
+        backlog_s = context.backlog_s[number] if context.backlog_s else None
+        self.admission = Admission(self._capacity, self._throughput, self.slo_s, backlog_s)
 
         # Batching
         self.batch_size = self._capacity.batch_size
@@ -127,11 +130,9 @@ class TierQueue:
         return self._throughput.per_s(self._capacity.planned_per_s)
 
     @property
-    def batch_s(self) -> float:
-        """The time that a replica needs for a full batch: as planned, scaled by any observed slowdown."""
-        planned_per_s = self._capacity.planned_per_s
-        slowdown = planned_per_s / self._throughput.per_s(planned_per_s) if math.isfinite(planned_per_s) else 1.0
-        return self._capacity.full_batch_s * slowdown
+    def queries_held(self) -> int:
+        """The queries that are queued or in flight."""
+        return len(self.waiting) + self.queries_in_flight
 
     @property
     def has_spare_capacity(self) -> bool:
@@ -281,7 +282,9 @@ class TierQueue:
         # Only a saturated tier reveals its throughput, and time lost on failed members says nothing about it.
         is_saturated = batch_size == self.batch_size and self._capacity.batches.is_full and bool(self.waiting)
         is_valid_sample = is_saturated and error is None and not batch.failed.any()
-        self._throughput.on_batch_end(self._context.clock(), batch_size, is_full=is_valid_sample)
+        now_s = self._context.clock()
+        self._throughput.on_batch_end(now_s, batch_size, is_full=is_valid_sample)
+        self.admission.on_batch_end(now_s, batch_size, latency_s=now_s - batch.queries[0].arrival_s)
 
         self._capacity.batches.release()
         self._schedule_check()

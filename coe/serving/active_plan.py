@@ -183,6 +183,7 @@ class ActivePlan:
             scales=plan.scales,
             routers=plan.router.replicas,
             hedge_after=plan.workload.hedge_after,
+            rejects_degraded=plan.workload.rejects_degraded,
             batch_bytes=_max_batch_bytes(),
             round_trip_s=plan.round_trip_s,
             call=call,

@@ -62,6 +62,7 @@ class SimulatedRouter:
             backlog_s=plan.backlog_s,
             routers=plan.router.replicas,
             hedge_after=plan.workload.hedge_after,
+            rejects_degraded=plan.workload.rejects_degraded,
             round_trip_s=plan.round_trip_s,
             call=self._call,
             clock=clock,

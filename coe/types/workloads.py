@@ -97,6 +97,7 @@ class Workload(ExtendedModel):
         hedge_after: Hedge a call on an idle replica once it takes this multiple of its planned time. The first response
             is used, and both are billed. A batch may queue behind another, so values below 2 hedge more than necessary.
             None disables hedging.
+        rejects_degraded: Whether a query fails instead of getting an answer that a missing model could have changed.
         min_replicas: The minimum number of replicas per model.
         router_node_type: The routers' instance type. Defaults to the CPU instance type that gives the cheapest plan.
         router_replicas: The minimum number of routers, each on its own node; at least two with `survive_node_loss`.
@@ -114,7 +115,13 @@ class Workload(ExtendedModel):
     0.99
     """
 
-    added: ClassVar[tuple[str, ...]] = ("router_s_per_query", "max_class_loss", "mistake_usd", "is_label_free")
+    added: ClassVar[tuple[str, ...]] = (
+        "router_s_per_query",
+        "max_class_loss",
+        "mistake_usd",
+        "is_label_free",
+        "rejects_degraded",
+    )
     kind: Literal["workload"] = "workload"
     version: Literal[1] = 1
     rate_per_s: Positive
@@ -129,6 +136,7 @@ class Workload(ExtendedModel):
     target_utilisation: Annotated[float, Field(gt=0, le=1)] = 0.6
     batch_wait_s: NotNegative = 0.005
     hedge_after: Annotated[float, Field(ge=1)] | None = None
+    rejects_degraded: bool = False
     min_replicas: PositiveCount = 1
     router_node_type: Name | None = None
     router_replicas: PositiveCount = 1

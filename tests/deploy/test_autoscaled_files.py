@@ -121,7 +121,7 @@ def with_spot_nodes(plan):
 
 @pytest.mark.parametrize(
     ("plan", "grace_s"),
-    [(aws_plan(), 300), (with_spot_nodes(aws_plan()), 110), (with_spot_nodes(gcp_plan()), 15)],
+    [(aws_plan(), 660), (with_spot_nodes(aws_plan()), 110), (with_spot_nodes(gcp_plan()), 15)],
     ids=["on demand", "AWS spot", "Google spot"],
 )
 def test_a_worker_pod_finishes_draining_within_its_grace_period(plan, grace_s):

@@ -157,7 +157,7 @@ def _grace_period_s(offer: Offer, setup: ClusterSetup) -> int | None:
     """
     if offer.market == "spot" and _spot(offer):
         return SPOT_GRACE_S[provider_names.provider(offer)]
-    return None if setup.scaling is None else math.ceil(setup.scaling.node_start_s) + REPLICA_START_S
+    return None if setup.scaling is None else math.ceil(setup.scaling.start_s_of(offer)) + REPLICA_START_S
 
 
 def _revision(serve_config: str, groups: tuple[NodeGroup, ...]) -> str:

@@ -45,6 +45,7 @@ class Requirements:
 
         changes: dict[str, object] = {
             "router_s_per_query": file.service.router_time,
+            "rejects_degraded": file.service.degraded == "reject",
             "mistake_usd": self._error_costs_usd(),
         }
         if load is not None:
