@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 
 import numpy as np
+from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem
 from coe.types import ItemHashes
@@ -62,6 +63,10 @@ def _hash_items(table: PredictionTable) -> Hashes:
     assert identities is not None
     if identity_kind == "row" and table.content is not None:
         identities = np.char.add(np.char.add(identities, "\0"), table.content)
+    return hash_texts(identities)
 
-    digests = [hashlib.blake2b(identity.encode(), digest_size=8).digest() for identity in identities.tolist()]
+
+def hash_texts(texts: NDArray[np.str_]) -> Hashes:
+    """Return a uniformly distributed 64-bit hash of each text."""
+    digests = [hashlib.blake2b(text.encode(), digest_size=8).digest() for text in texts.tolist()]
     return np.frombuffer(b"".join(digests), dtype="<u8").astype(np.uint64)

@@ -101,6 +101,23 @@ class Looks(FrozenModel):
         return part_of_delta(number)
 
 
+class UsedSample(FrozenModel):
+    """A certification sample, with the entries of `Looks.questions` that were tested on it."""
+
+    rows: ItemHashes
+    groups: ItemHashes | None = None
+    input_format: str
+    attempts: tuple[str, ...]
+
+
+class UsedSamples(FrozenModel):
+    """A project's certification samples, with the most recently tested one last."""
+
+    kind: Literal["used_samples"] = "used_samples"
+    version: Literal[1] = 1
+    samples: tuple[UsedSample, ...]
+
+
 def part_of_delta(number: int) -> float:
     """The part of delta for look number 1, 2, ...: 70%, then 10%, 3.3%, 1.7%, ..."""
     return FIRST_LOOK if number == 1 else LATER_LOOKS / (number * (number - 1))

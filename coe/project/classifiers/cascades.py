@@ -1,7 +1,7 @@
 """The stage that finds and certifies a project's cascades. Pareto fronts are cached in `.coe`.
 
 The candidates come from a search, or from the explicit cascade that the key `cascade` describes. Every certification
-is recorded in `.coe/looks.yaml`, because repeated tests on the same rows share one error budget.
+is recorded by `ErrorBudget`, because repeated tests on the same rows share one budget.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ from coe.cascade.space import Space, last_tier_rule
 from coe.cascade.thresholds import threshold_front
 from coe.cascade.user_defined import WrittenCascade, WrittenTier
 from coe.cost.calls import CallCosts
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput
 from coe.members.code import make_importable
 from coe.methods.gate_learner import LogisticGateLearner
 from coe.planner.call_prices import call_prices
 from coe.project.cache import digest
 from coe.project.classifiers.cascade_key import parse_tiers
 from coe.project.classifiers.distillation import Distillation
+from coe.project.classifiers.error_budget import ErrorBudget
 from coe.project.classifiers.missing_students import check_students_exist
 from coe.project.classifiers.not_certified import NotCertified, explain_failure
 from coe.project.classifiers.predictions import Predictions
@@ -34,11 +35,9 @@ from coe.project.classifiers.timings import Timings
 from coe.project.entries import TierEntry
 from coe.project.folder import ProjectFolder, location
 from coe.storage import files
-from coe.storage.permissions import private_folder
-from coe.types import Cascade, Front, Looks, Workload
+from coe.types import Cascade, Front, Workload
 from coe.types.tables import PredictionTable
 
-LOOKS_FILE = "looks.yaml"
 FRONT_FILE = "front.json"
 EXPLICIT_FRONT_FILE = "written-front.json"
 COSTING_BATCH_SIZE = 8.0
@@ -100,7 +99,7 @@ class Cascades:
         written = WrittenCascade(tiers, table, self._call_costs(table, workload), workload)
 
         front = written.front(workload.max_accuracy_loss)
-        *passed, reference = certify_all(front, table, self._read_looks())
+        *passed, reference = certify_all(front, table, self._error_budget().looks)
         return tuple(passed) if front.candidates else (reference,)
 
     def front(self) -> Front:
@@ -206,28 +205,18 @@ class Cascades:
 
     def _certify(self, front: Front) -> tuple[Cascade, ...]:
         """Test a front's cascades, record the test, and return those that pass."""
-        previous_looks = self._read_looks()
-        passed = certify_all(front, self._predictions.table(), previous_looks)
+        budget = self._error_budget()
+        passed = certify_all(front, self._predictions.table(), budget.looks)
 
         certificate = passed[0].certificate
         assert certificate is not None
-        if certificate.looks != previous_looks:
-            cache = self._project.cache
-            private_folder(cache.folder)
-            files.write(cache.path(LOOKS_FILE), certificate.looks)
+        budget.record(certificate.looks)
         return passed
 
-    def _read_looks(self) -> Looks | None:
-        """Return the earlier tests on the certification rows. They count even if everything else has changed."""
-        path = self._project.cache.path(LOOKS_FILE)
-        if not path.exists():
-            return None
-        try:
-            return files.read(path, Looks)
-        except InvalidInput:
-            rule = "cannot be read; it records how often these labels have been used for certification"
-            remedy = "restore it, or remove it and certify on new rows"
-            raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
+    def _error_budget(self) -> ErrorBudget:
+        sample = self._predictions.table().split(CERTIFICATION_SPLIT)
+        data = self._students.data
+        return ErrorBudget(self._project.cache, sample, input_format=digest(data.features, data.x.shape[1:]))
 
     def _certificate_inputs(self) -> dict[str, str]:
         """Return the fingerprints of what a certificate is about: the predictions and the guarantee."""
@@ -268,7 +257,7 @@ class Cascades:
         """
         cache = self._project.cache
         tiers = self._explicit_tiers()
-        looks = self._read_looks()
+        looks = self._error_budget().looks
         if any(tier.is_open for tier in tiers):
             return None
 
