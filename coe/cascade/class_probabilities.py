@@ -5,16 +5,19 @@ only the queries on which it is confident. So each tier is calibrated separately
 and a shift for each class, are fitted to the logarithm of its voters' mean probabilities (temperature scaling with
 biases: Guo et al. 2017, arXiv 1706.04599; Alexandari et al. 2020, arXiv 1901.06852).
 
-Calibration changes no answer, so it may use the certification split. `fitted_scales` runs at planning time, and
-`calibrated_probabilities` in the service.
+With labels, the targets of the fit are the true classes. Without labels, they are the reference model's probabilities,
+and its own are returned unchanged, so that a cutoff that was chosen for that model keeps its meaning.
+
+Calibration changes no answer, so it may use the certification split. The scales are fitted at planning time, and
+`calibrated_probabilities` runs in the service.
 """
 
 from __future__ import annotations
 
 import numpy as np
 
-from coe.cascade.evaluate import route
-from coe.types import Cascade, FloatArray, IntArray, Probabilities
+from coe.cascade.evaluate import ModelOutputs, route
+from coe.types import Cascade, FloatArray, IntArray, Probabilities, Workload
 from coe.types.cascades import ProbabilityScale
 from coe.types.tables import Outputs, PredictionTable
 
@@ -27,20 +30,61 @@ _MIN_ROWS_PER_SHIFT = 10
 _MAX_NEWTON_STEPS = 50
 
 
+def scales_for_workload(cascade: Cascade, sample: PredictionTable, workload: Workload) -> tuple[ProbabilityScale, ...]:
+    """Fit each tier's scale to the labels, or to the reference model if the plan stands in for that model."""
+    if workload.is_label_free:
+        return scales_to_reference(cascade, sample, workload.reference, len(sample.classes), sample.weights)
+    return fitted_scales(cascade, sample)
+
+
 def fitted_scales(cascade: Cascade, sample: PredictionTable) -> tuple[ProbabilityScale, ...]:
     """Fit the scale of each tier, on labeled rows that no member was trained on.
 
     A tier that answers none of the rows gets the identity.
     """
+    one_hot = sample.labels[:, None] == np.arange(len(sample.classes))
+    return _fit_tiers(cascade, sample, one_hot.astype(np.float32), sample.weights)
+
+
+def scales_to_reference(
+    cascade: Cascade, sample: ModelOutputs, reference: str, classes: int, weights: FloatArray | None = None
+) -> tuple[ProbabilityScale, ...]:
+    """Fit the scale of each tier to the reference model's probabilities, which themselves stay unchanged.
+
+    Args:
+        cascade: The cascade.
+        sample: The outputs of its members and of the reference model, for rows that no member was trained on.
+        reference: The name of the reference model.
+        classes: The number of classes.
+        weights: The relative frequency of each row in production. Defaults to equal weights.
+    """
+    outputs = sample.outputs([reference])
+    has_voted = outputs.answers[:, 0] >= 0
+    targets = np.where(has_voted[:, None], _dense_probabilities(outputs, classes)[:, 0], 0)
+    row_weights = np.where(has_voted, 1.0 if weights is None else weights, 0.0)
+
+    scales = []
+    for index, scale in enumerate(_fit_tiers(cascade, sample, targets, row_weights)):
+        voters = cascade.voters(index)
+        reference_voter = voters.index(reference) if reference in voters else None
+        scales.append(scale.model_copy(update={"reference_voter": reference_voter}))
+
+    return tuple(scales)
+
+
+def _fit_tiers(
+    cascade: Cascade, sample: ModelOutputs, targets: Probabilities, weights: FloatArray
+) -> tuple[ProbabilityScale, ...]:
+    """Fit each tier to the targets, of shape (rows, classes), on the rows that it answers."""
     routing = route(cascade, sample)
 
     scales = []
     for index in range(len(cascade.tiers)):
         rows = np.flatnonzero((routing.tier == index) & (routing.answer >= 0))
         outputs = sample.outputs(cascade.voters(index)).rows(rows)
-        probs = _dense_probabilities(outputs, len(sample.classes))
+        probs = _dense_probabilities(outputs, targets.shape[1])
         log_probs = np.log(_smoothed_mean(outputs.answers, probs))
-        scales.append(_fit_scale(_ScalingLoss(log_probs, sample.labels[rows], sample.weights[rows])))
+        scales.append(_fit_scale(_ScalingLoss(log_probs, targets[rows], weights[rows])))
 
     return tuple(scales)
 
@@ -54,7 +98,12 @@ def calibrated_probabilities(scale: ProbabilityScale, answers: IntArray, probs: 
         probs: The voters' probabilities, of shape (items, voters, classes).
     """
     log_probs = np.log(_smoothed_mean(answers, probs))
-    return _softmax(scale.slope * log_probs + np.array(scale.shifts or (0.0,)))
+    calibrated = _softmax(scale.slope * log_probs + np.array(scale.shifts or (0.0,)))
+
+    if scale.reference_voter is not None:
+        has_voted = answers[:, scale.reference_voter] >= 0
+        calibrated[has_voted] = probs[has_voted, scale.reference_voter]
+    return calibrated
 
 
 def _smoothed_mean(answers: IntArray, probs: Probabilities) -> FloatArray:
@@ -99,32 +148,29 @@ class _ScalingLoss:
 
     Args:
         log_probs: The uncalibrated log probabilities, of shape (rows, classes).
-        labels: The true classes, of shape (rows,).
+        targets: The probabilities to match, of the same shape.
         weights: The relative frequency of each row in production, of shape (rows,).
     """
 
-    def __init__(self, log_probs: FloatArray, labels: IntArray, weights: FloatArray) -> None:
+    def __init__(self, log_probs: FloatArray, targets: Probabilities, weights: FloatArray) -> None:
         rows, classes = log_probs.shape
         self._log_probs = log_probs
+        self._targets = targets
         self._weights = weights
         self._has_shifts = rows >= _MIN_ROWS_PER_SHIFT * classes
-
-        self._true_entries = (np.arange(rows), labels)
-        self._one_hot = np.zeros_like(log_probs)
-        self._one_hot[self._true_entries] = 1
 
         self.identity = np.zeros(1 + classes if self._has_shifts else 1)
         self.identity[0] = 1.0
 
     def value(self, params: FloatArray) -> float:
-        true_probs = self._probabilities(params)[self._true_entries]
-        log_loss = -(self._weights * np.log(np.maximum(true_probs, 1e-300))).sum()
+        scaled_logs = np.log(np.maximum(self._probabilities(params), 1e-300))
+        log_loss = -(self._weights * (self._targets * scaled_logs).sum(axis=1)).sum()
         penalty = ((params - self.identity) ** 2).sum() / 2
         return float(log_loss + penalty)
 
     def gradient_and_hessian(self, params: FloatArray) -> tuple[FloatArray, FloatArray]:
         probs = self._probabilities(params)
-        residuals = probs - self._one_hot
+        residuals = probs - self._targets
         weighted_probs = self._weights[:, None] * probs
         centered_logs = self._log_probs - (probs * self._log_probs).sum(axis=1, keepdims=True)
 

@@ -19,6 +19,7 @@ from sklearn.utils.multiclass import check_classification_targets
 from sklearn.utils.validation import assert_all_finite, check_consistent_length, check_is_fitted, validate_data
 
 from coe.cascade.certify import certify_all
+from coe.cascade.class_probabilities import scales_to_reference
 from coe.cascade.search import search
 from coe.cascade.thresholds import threshold_front
 from coe.classifier.export import (
@@ -49,6 +50,7 @@ from coe.members.prefit import cloned, unfrozen
 from coe.storage import files
 from coe.students.in_memory import fit_students
 from coe.types import BEST, Cascade, Certificate, Costs, Front, Tier
+from coe.types.cascades import ProbabilityScale
 from coe.types.tables import CountedOnce, PredictionTable
 
 HELD_OUT_STEM = "held-back"
@@ -113,13 +115,17 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     classes_: NDArray[Any]
     named_estimators_: Mapping[str, Any]
 
-    # Users' pickles contain the next three attributes, so their names must not change.
+    # Users' pickles contain the next five attributes, so their names must not change.
     _held_back: tuple[Any, CountedOnce] | None
     """The held-out rows, with their labels and splits."""
     _held_groups: Groups = None
     """The group of each held-out row."""
     _is_label_free = False
     """Whether `fit` was called without `y`, so that the reference model's predictions serve as labels."""
+    _scales: tuple[ProbabilityScale, ...] = ()
+    """Without `y`, the mapping of each tier's probabilities to the reference model's."""
+    _has_threshold = False
+    """Without `y`, whether the reference model has a decision threshold."""
 
     def __init__(
         self,
@@ -157,6 +163,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             ValueError: If a parameter or the data is invalid.
         """
         self._check_parameters()
+        self._scales = ()
+        self._has_threshold = False
         estimators = estimators_by_name(self.estimators)
 
         is_one_fitted_model = len(estimators) == 1 and all(hasattr(model, "classes_") for model in estimators.values())
@@ -203,6 +211,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     def predict_proba(self, X: Any) -> NDArray[np.float64]:  # noqa: N803
         """Predict class probabilities, averaged over the estimators that voted in the answering tier.
 
+        After `fit` without `y`, the fitted model's probabilities are returned unchanged, and those of students are
+        rescaled to estimate them. The certificate covers only `predict`.
+
         Args:
             X: The input rows, with the same features as in `fit`.
 
@@ -211,7 +222,10 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             probability, unless one of these estimators has a decision threshold.
         """
         check_is_fitted(self)
-        return predict_probabilities(self.cascade_, self.named_estimators_, self.classes_, self._validate_rows(X))
+        x = self._validate_rows(X)
+        return predict_probabilities(
+            self.cascade_, self.named_estimators_, self.classes_, x, self._scales, has_threshold=self._has_threshold
+        )
 
     def save(self, folder: str | Path) -> Path:
         """Write a project that `coe.open` reads and `coe up` serves: coe.yaml, the estimators and the held-out rows.
@@ -366,6 +380,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             certified = self._with_measured_costs(certified, x_held_out)
             cheapest = min(reversed(certified), key=_cost_per_1k)  # the reference model wins a tie
         self.cascade_ = _with_total_group_count(cheapest, split.held_out_share)
+        if self._is_label_free:
+            self._fit_scales(table, front.reference)
 
         comparison = self.cascade_.compared
         assert comparison is not None
@@ -383,6 +399,14 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
                 reason = self.cascade_.explain()
             warnings.warn(reason, stacklevel=3)
         return self
+
+    def _fit_scales(self, table: PredictionTable, reference: str) -> None:
+        self._scales = scales_to_reference(self.cascade_, table, reference, len(self.classes_))
+
+        outputs = table.outputs([reference])
+        assert outputs.probs is not None
+        predicted_probs = np.take_along_axis(outputs.probs[:, 0], outputs.answers, axis=1)
+        self._has_threshold = bool((predicted_probs < outputs.probs.max(axis=2)).any())
 
     def _with_measured_costs(self, certified: Sequence[Cascade], x: Any) -> tuple[Cascade, ...]:
         """Return the first cascades and the reference model alone, with the time of their `predict` as their cost.

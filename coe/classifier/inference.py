@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 from sklearn.utils import _safe_indexing
 
+from coe.cascade.class_probabilities import calibrated_probabilities
 from coe.cascade.decide import decide
 from coe.cascade.probabilities import preprocess_outputs
 from coe.data.labels import spread
@@ -17,6 +18,7 @@ from coe.members.predict import answered
 from coe.members.runners.one_answer import places_in
 from coe.members.runners.sklearn_runner import scores_and_answers
 from coe.types import BoolArray, Cascade, IntArray, Probabilities
+from coe.types.cascades import ProbabilityScale
 from coe.types.tables import Outputs
 
 Prediction = tuple[Probabilities, IntArray]
@@ -49,19 +51,32 @@ def predict_classes(cascade: Cascade, estimators: Mapping[str, Any], classes: ND
 
 
 def predict_probabilities(
-    cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray[Any], x: Any
+    cascade: Cascade,
+    estimators: Mapping[str, Any],
+    classes: NDArray[Any],
+    x: Any,
+    scales: Sequence[ProbabilityScale] = (),
+    *,
+    has_threshold: bool = False,
 ) -> NDArray[np.float64]:
-    """Return each row's mean probabilities over the estimators that voted on it."""
+    """Return each row's mean probabilities over the estimators that voted on it, on its tier's scale if it has one.
+
+    `has_threshold` says that the scales imitate a model whose prediction need not be its most probable class.
+    """
     answers = np.zeros(len(x), dtype=np.int64)
     mean_probs = np.zeros((len(x), len(classes)))
     used_threshold = np.zeros(len(x), dtype=np.bool_)
 
-    for tier in _run_tiers(cascade, estimators, classes, x):
+    for index, tier in enumerate(_run_tiers(cascade, estimators, classes, x)):
         accepted = tier.is_accepted
         rows = tier.rows[accepted]
         answers[rows] = tier.answers[accepted]
-        mean_probs[rows] = tier.probs[accepted].mean(axis=1)
-        used_threshold[rows] = (tier.votes != answered(tier.probs)).any(axis=1)[accepted]
+        used_threshold[rows] = has_threshold | (tier.votes != answered(tier.probs)).any(axis=1)[accepted]
+
+        if scales:
+            mean_probs[rows] = calibrated_probabilities(scales[index], tier.votes[accepted], tier.probs[accepted])
+        else:
+            mean_probs[rows] = tier.probs[accepted].mean(axis=1)
 
     # scikit-learn expects `predict` to be the argmax of `predict_proba`, unless a decision threshold intervenes.
     mean_probs[~used_threshold] = _with_maximum_at(answers[~used_threshold], mean_probs[~used_threshold])

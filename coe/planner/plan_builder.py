@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from coe.cascade.class_probabilities import fitted_scales
+from coe.cascade.class_probabilities import scales_for_workload
 from coe.cost.capacity import MAX_MODEL_THREADS, PROXY_QUERY_S, RouterTime, service_s, thread_speedup
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
 from coe.cost.shared_replicas import shared_models
@@ -68,7 +68,7 @@ def build_plan(
         cascade=best.cascade.model_copy(update={"chosen_on": ()}),
         workload=inputs.workload.model_copy(update={"target_utilisation": best.problem.target_utilisation}),
         stats=best.stats,
-        scales=fitted_scales(best.cascade, inputs.sample) if with_scales else (),
+        scales=scales_for_workload(best.cascade, inputs.sample, inputs.workload) if with_scales else (),
         pool=inputs.pool.model_copy(update={"members": _members_with_fingerprints(best.cascade, inputs)}),
         placements=placements,
         router=router,

@@ -9,11 +9,13 @@ from typing import Any
 import numpy as np
 import pyarrow as arrow
 
+from coe.cascade.class_probabilities import calibrated_probabilities
 from coe.cascade.evaluate import route
 from coe.scoring.id_columns import IdColumn, string_array
 from coe.scoring.source import Block
 from coe.scoring.store import OutputView
 from coe.types import Cascade, FloatArray, IntArray
+from coe.types.cascades import ProbabilityScale
 
 COLUMNS = ("row", "answer", "confidence", "tier", "error")
 
@@ -29,10 +31,13 @@ class BlockResults:
     """By position in the block."""
 
 
-def cascade_results(cascade: Cascade, outputs: OutputView, *, prefers_reference: bool) -> BlockResults:
+def cascade_results(
+    cascade: Cascade, outputs: OutputView, *, prefers_reference: bool, scales: Sequence[ProbabilityScale] = ()
+) -> BlockResults:
     """Return the cascade's results from the stored outputs of its models.
 
-    With `prefers_reference`, rows that the last model has seen, such as those of samples, get its answer.
+    With `prefers_reference`, rows that the last model has seen, such as those of samples, get its answer. With
+    `scales`, each tier's confidence is on its scale.
     """
     routing = route(cascade, outputs)
     answer = routing.answer
@@ -47,10 +52,12 @@ def cascade_results(cascade: Cascade, outputs: OutputView, *, prefers_reference:
     no_answer = f"{last_model} gave no answer that is one of the classes"
     failed = np.flatnonzero(answer < 0).tolist()
     errors = {row: outputs[last_model].errors.get(outputs.rows[row], no_answer) for row in failed}
-    return BlockResults(answer, _confidence(cascade, outputs, answer, tier), tier, errors)
+    return BlockResults(answer, _confidence(cascade, outputs, answer, tier, scales), tier, errors)
 
 
-def _confidence(cascade: Cascade, outputs: OutputView, answer: IntArray, tier: IntArray) -> FloatArray:
+def _confidence(
+    cascade: Cascade, outputs: OutputView, answer: IntArray, tier: IntArray, scales: Sequence[ProbabilityScale]
+) -> FloatArray:
     """Return the mean probability of each answer among its tier's voters, or NaN if none has probabilities."""
     confidence = np.full(len(outputs), np.nan)
     for index in range(len(cascade.tiers)):
@@ -58,6 +65,13 @@ def _confidence(cascade: Cascade, outputs: OutputView, answer: IntArray, tier: I
         voters = [outputs[name] for name in cascade.voters(index)]
         soft_votes = [(voter.probs, voter.answers) for voter in voters if voter.probs is not None]
         if not soft_votes:
+            continue
+
+        if scales:
+            votes = outputs.outputs(cascade.voters(index)).rows(rows)
+            assert votes.probs is not None
+            scaled = calibrated_probabilities(scales[index], votes.answers, votes.probs)
+            confidence[rows] = scaled[np.arange(len(rows)), answer[rows]]
             continue
 
         n_votes = sum((answers[rows] >= 0).astype(np.float64) for _, answers in soft_votes)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from coe.cascade.class_probabilities import fitted_scales
+from coe.cascade.class_probabilities import scales_for_workload
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, node_lines
 from coe.errors import Infeasible
 from coe.planner.baseline import single_model_cascade
@@ -476,7 +476,7 @@ def _with_explanations(plan: Plan, peak_plan: Plan, inputs: PlanningInputs) -> P
     is_same_cascade = plan.cascade.tiers == peak_plan.cascade.tiers
     changes["scales"] = peak_plan.scales
     if peak_plan.scales and not is_same_cascade:  # plans that are only priced have none
-        changes["scales"] = fitted_scales(plan.cascade, inputs.sample)
+        changes["scales"] = scales_for_workload(plan.cascade, inputs.sample, inputs.workload)
     return plan.model_copy(update=changes)
 
 

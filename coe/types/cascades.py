@@ -534,12 +534,15 @@ class Cascade(FrozenModel):
         return hashlib.sha256(json.dumps(content, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
 
 
-class ProbabilityScale(FrozenModel):
+class ProbabilityScale(ExtendedModel):
     """The way from the votes of a tier to calibrated probabilities: see `coe.cascade.class_probabilities`."""
 
+    added: ClassVar[tuple[str, ...]] = ("reference_voter",)
     slope: NotNegative = 1.0
     shifts: tuple[float, ...] = ()
     """One for each class; empty for none."""
+    reference_voter: Count | None = None
+    """The index of the voter whose probabilities are returned unchanged whenever it has voted."""
 
 
 class CascadeStats(ExtendedModel):

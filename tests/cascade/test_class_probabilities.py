@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from sklearn.metrics import log_loss, roc_auc_score
 
-from coe.cascade.class_probabilities import calibrated_probabilities, fitted_scales
+from coe.cascade.class_probabilities import calibrated_probabilities, fitted_scales, scales_to_reference
 from coe.cascade.evaluate import route
 from coe.cascade.probabilities import with_top_k
 from coe.types import Cascade, Tier
@@ -98,3 +98,21 @@ def test_a_table_of_top_classes_gives_the_scale_of_the_full_table():
     for scale, expected in zip(fitted_scales(cascade, top_table), fitted_scales(cascade, table), strict=True):
         assert scale.slope == pytest.approx(expected.slope, rel=1e-2)
         assert scale.shifts == pytest.approx(expected.shifts, abs=1e-2)
+
+
+@pytest.mark.parametrize("carry", [0, 1])
+def test_without_labels_all_tiers_give_the_reference_probabilities(carry: int) -> None:
+    table = factories.table(n=4000, classes=3)
+    reference_probs = np.random.default_rng(0).dirichlet([3, 3, 3], len(table))
+    distorted = reference_probs**2 * [1, 2, 3]
+    probs = np.stack([distorted / distorted.sum(axis=1, keepdims=True)] * 3 + [reference_probs], axis=1)
+    table = replace(table, probs=probs.astype(np.float32), answers=probs.argmax(axis=2))
+
+    first = Tier(members=table.members[:1], rule="score", threshold=0.6)
+    cascade = Cascade(tiers=(first, Tier(members=("large",), rule="mean", carry=carry)))
+    scales = scales_to_reference(cascade, table, "large", classes=3)
+
+    for tier, tolerance in enumerate((0.02, 0.0)):
+        votes = table.outputs(cascade.voters(tier))
+        given = calibrated_probabilities(scales[tier], votes.answers, votes.probs)
+        np.testing.assert_allclose(given, table.probs[:, 3], rtol=0, atol=tolerance)

@@ -35,9 +35,12 @@ def test_a_folder_of_parts_is_scored_in_order_and_only_escalated_rows_reach_the_
     assert sorted(asked) == np.flatnonzero(found["tier"] == 2).tolist()
     assert 0.3 < len(asked) / len(ROWS) < 0.7
     b, c = (ROWS[name].to_numpy() for name in "bc")
-    assert found["confidence"] == pytest.approx(
-        1 / (1 + np.exp(-4 * np.abs(b + (found["tier"] - 1) * c / 2))), abs=1e-5
-    )
+    is_early = found["tier"] == 1
+    by_large = 1 / (1 + np.exp(-4 * np.where(is_early, np.sign(b) * (b + c / 2), np.abs(b + c / 2))))
+    by_small = 1 / (1 + np.exp(-4 * np.abs(b)))
+    assert found["confidence"][~is_early] == pytest.approx(by_large[~is_early], abs=1e-5)
+    bias = (found["confidence"] - by_large)[is_early].mean()
+    assert abs(bias) < (by_small - by_large)[is_early].mean() / 2, "early answers are on the reference's scale"
     assert bill.job.answered == (len(ROWS) - len(asked), len(asked))
     assert "At most 2% of these rows differ from the answers of large, with 95% confidence" in " ".join(
         str(bill).split()

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
+from coe.cascade.class_probabilities import scales_to_reference
 from coe.cascade.table_certificate import answers_and_scores, count_reaching, gated_tier, last_passing_threshold
 from coe.project.classifiers.scoring.column_order import save_order
 from coe.project.classifiers.scoring.consent import Consent
@@ -19,8 +20,9 @@ from coe.scoring.passes import PassWorkers, RowFilter, in_sample
 from coe.scoring.result_file import ResultFile
 from coe.scoring.results import cascade_results, result_table
 from coe.scoring.score_columns import with_score_columns
-from coe.scoring.store import Scores
+from coe.scoring.store import OutputView, Scores
 from coe.types import BoolArray, Cascade, IntArray, Tier
+from coe.types.cascades import ProbabilityScale
 from coe.types.jobs import BATCH_API, FirstTier, Job, Pass, TableCertificate
 
 BATCH_BYTES = 2**27
@@ -102,7 +104,19 @@ class JobExecutor:
             example = next(iter(errors.values()), example)
         self._state.failure_limit.check_total(n_failed, example)
 
-    def write_result(self, output: ResultFile, *, prefers_reference: bool) -> None:
+    def fit_scales(self) -> tuple[ProbabilityScale, ...]:
+        """Fit the first tier to the reference model's probabilities on the certification sample, if it has any."""
+        job = self._state.job
+        if job.cascade is None or job.certificate is None or not job.certificate.sampled:
+            return ()
+
+        classes = self._backends.pool.classes
+        sample = OutputView(self._state.stores, self._population.draw_sample(job.certificate.sampled), classes)
+        if sample[job.reference].probs is None:
+            return ()
+        return scales_to_reference(job.cascade, sample, job.reference, len(classes))
+
+    def write_result(self, output: ResultFile, scales: Sequence[ProbabilityScale], *, prefers_reference: bool) -> None:
         """Write the result file, and record the job as finished."""
         cascade = self._state.job.cascade
         assert cascade is not None
@@ -113,7 +127,7 @@ class JobExecutor:
 
         def tables() -> Iterator[Any]:
             for block, outputs in self._runner.blocks(id_names or self._runner.layout.features[:1]):
-                results = cascade_results(cascade, outputs, prefers_reference=prefers_reference)
+                results = cascade_results(cascade, outputs, prefers_reference=prefers_reference, scales=scales)
                 answered_by_tier[:] += np.bincount(results.tier[results.answer >= 0], minlength=len(cascade.tiers))
                 self._runner.progress(f"writing {output.name}", int(block.rows[-1]) + 1, source.rows)
                 table = result_table(block, id_columns, results, self._backends.pool.classes)

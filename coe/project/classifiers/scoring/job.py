@@ -124,7 +124,8 @@ def _run_steps(
         executor.run_passes({planned.model: planned for planned in estimate.passes})
 
     executor.check_unanswered_rows(prefers_reference=plan is None)
-    executor.write_result(output, prefers_reference=plan is None)
+    scales = plan.scales if plan is not None and plan.workload.is_label_free else executor.fit_scales()
+    executor.write_result(output, scales, prefers_reference=plan is None)
     backends.state.clean_up()
     return estimate
 
