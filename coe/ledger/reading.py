@@ -12,6 +12,7 @@ from itertools import chain, pairwise
 from pathlib import Path
 
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.ledger.handover import covered_by, successor_spans, without_handover
 from coe.ledger.lines import LostRecords
 from coe.ledger.node_time import node_time_once
 from coe.ledger.part import SUMS, is_ledger, ledger_of, part_path
@@ -21,7 +22,7 @@ from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position
 from coe.ledger.unwritten import Unwritten, is_disk_full, plan_prefix, read_markers
 from coe.types.records import NodeSpan, Record
-from coe.types.sums import CallSums, LedgerSums, Period, cut, overlap_s, seconds_in, union
+from coe.types.sums import CallSums, LedgerSums, Period, cut, overlap_s, seconds_in, subtract, union
 
 HOLE_S = 1.0
 """Spans of node time follow each other without a gap; a longer one than this is reported."""
@@ -29,13 +30,15 @@ HOLES_NAMED = 5
 NO_SUMS = (
     "an hourly aggregate file is missing or damaged and its records are not available, so the report omits their calls."
 )
-NOT_WRITTEN = "could not be written"
-"""Words of every note on records that the disk rejected."""
-DISK_FULL = f"The ledger's disk is full. Any records that {NOT_WRITTEN} are missing, and their number is unknown."
+DISK_FULL = "The ledger's disk is full. Any records that could not be written are missing, and their number is unknown."
 SMALL_BYTES = 16 * 2**20
 """Lines that a report reads in about a second."""
 FLUSH_S = 1.0
 """The longest time whose records a killed writer can lose."""
+
+
+class UnwrittenNote(str):
+    """A note on records that the disk rejected."""
 
 
 @dataclass(frozen=True)
@@ -193,14 +196,19 @@ class LedgerReader:
             by_cluster.setdefault(ledger.cluster, []).append((ledger, reading))
         spans: list[NodeSpan] = []
         runs = {name: _runs(own) for name, own in by_cluster.items()}
+        handovers: list[Period] = []
         for name, own in by_cluster.items():
-            written = [reading.tally.spans.found for _, reading in own]
-            spans += node_time_once(written) if len(written) > 1 else written[0]
-            self.clusters[name] = _served(runs[name], [o for o in self._others if o.cluster == name])
+            cluster_spans, handed_over = _node_time(own, self._others)
+            spans += cluster_spans
+            handovers += handed_over
+            served = _served(runs[name], [o for o in self._others if o.cluster == name])
+            self.clusters[name] = subtract(served, handed_over)
+
         unnamed = [run[:2] for run in runs.get("", ())]
         self.unnamed_routers = seconds_in(unnamed) / (seconds_in(union(unnamed)) or 1.0)
         served = union(chain(_served(list(chain(*runs.values())), self._others), *self.clusters.values()))
-        self.pauses = tuple((before[1], after[0]) for before, after in pairwise(served))
+        between_runs = [(before[1], after[0]) for before, after in pairwise(served)]
+        self.pauses = union([*between_runs, *subtract(handovers, chain(*self.clusters.values()))])
         self.notes = (*self._gaps(readings, is_summed=is_summed), *self._cluster_notes())
         return spans
 
@@ -239,7 +247,7 @@ class LedgerReader:
         own_plan = plan_prefix(self.plan_fingerprint)
         self.missing_records += sum(marker.records for marker in markers if marker.plan == own_plan)
         if open_ones and not markers and is_disk_full(self._folder):
-            notes.append(DISK_FULL)
+            notes.append(UnwrittenNote(DISK_FULL))
         return [*map(_describe_unwritten, markers), *notes]
 
     def _relevant_markers(self) -> list[Unwritten]:
@@ -273,11 +281,35 @@ def _current_markers(folder: Path, ledgers: Sequence[StoredLedger]) -> list[Unwr
 
 def _describe_unwritten(marker: Unwritten) -> str:
     answers = f" ({marker.answers:,} answers)" if marker.answers else ""
-    return (
-        f"{marker.ledger}: {marker.records:,} records{answers} since {_time(marker.since_s)} {NOT_WRITTEN}: "
+    return UnwrittenNote(
+        f"{marker.ledger}: {marker.records:,} records{answers} since {_time(marker.since_s)} could not be written: "
         f"{marker.reason}. The reported costs and counts are too low. A running service writes its buffered records "
         "as soon as the disk accepts them, so do not stop it before then."
     )
+
+
+def _node_time(
+    read: Sequence[tuple[StoredLedger, Reading]], others: Sequence[StoredLedger]
+) -> tuple[list[NodeSpan], tuple[Period, ...]]:
+    """Return a plan's node time in one cluster, and the periods in which all its routers had a successor."""
+    written = [reading.tally.spans.found for _, reading in read]
+
+    billed = []
+    in_charge: list[Period] = []
+    for (ledger, _), own in zip(read, written, strict=True):
+        later = successor_spans(ledger, own, others)
+        billed.append(without_handover(own, later))
+        in_charge += subtract(covered_by(own), covered_by(later))
+
+    spans = node_time_once(billed) if len(billed) > 1 else billed[0]
+    not_in_charge = subtract(covered_by(chain(*written)), in_charge)
+    handed_over = tuple((start_s, end_s) for start_s, end_s in not_in_charge if start_s < end_s)
+
+    if handed_over:
+        # The old router still answers during a handover. An empty span makes the report's window include that pause.
+        last = max(chain(*written), key=lambda span: span.end_s)
+        spans.append(last._replace(start_s=last.end_s))
+    return spans, handed_over
 
 
 def _runs(read: Iterable[tuple[StoredLedger, Reading]]) -> list[tuple[float, float, bool]]:
@@ -344,8 +376,10 @@ def _joined(
     parts = reading.parts
     lost = [*reading.lost, *(line for part in parts for line in part.lost)]
     notes = [
-        f"{name}: {line.records:,} records ({_counts(line)}) from {_time(line.start_s)} to {_time(line.end_s)} "
-        f"{NOT_WRITTEN}: {line.why}."
+        UnwrittenNote(
+            f"{name}: {line.records:,} records ({_counts(line)}) from {_time(line.start_s)} to {_time(line.end_s)} "
+            f"could not be written: {line.why}."
+        )
         for line in lost
     ]
     missing, found = _between(name, parts, reading.reached, deleted, is_alone=is_alone)

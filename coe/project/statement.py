@@ -8,7 +8,7 @@ from pathlib import Path
 
 from coe.cost.sources.exports import read_export
 from coe.errors import Command, InvalidInput, Problem, Unavailable
-from coe.ledger.reading import NOT_WRITTEN
+from coe.ledger.reading import UnwrittenNote
 from coe.project.kind import ProjectKind
 from coe.types.billing import PROJECT_TAG, Statement, cost_tags, month_period
 
@@ -25,7 +25,7 @@ def statement(kind: ProjectKind, *, month: str | None = None, exports: Sequence[
     paid = read_export(exports, tags, settings.usd_per_currency) if exports else Statement(())
     found = kind.charges(paid.charges, within)
     if not found.charges:
-        if gaps := [note for note in found.notes if NOT_WRITTEN in note]:
+        if gaps := [note for note in found.notes if isinstance(note, UnwrittenNote)]:
             raise Unavailable(f"{project.folder}: {' '.join(gaps)}")
         rule, remedy = (
             (f"has no charges in {month}", "remove --month") if month else ("has no charges", f"run: {Command('up')}")

@@ -179,6 +179,13 @@ def union(periods: Iterable[Period]) -> tuple[Period, ...]:
     return tuple(found)
 
 
+def subtract(periods: Iterable[Period], removed: Iterable[Period]) -> tuple[Period, ...]:
+    """Return the parts of periods that lie outside all removed ones."""
+    edges_s = [-math.inf, *(at_s for period in union(removed) for at_s in period), math.inf]
+    outside = list(zip(edges_s[::2], edges_s[1::2], strict=True))
+    return tuple(part for period in periods for part in cut(outside, *period))
+
+
 def seconds_in(periods: Iterable[Period]) -> float:
     """The sum of their lengths."""
     return math.fsum(end_s - start_s for start_s, end_s in periods)
