@@ -103,6 +103,28 @@ def test_regular_bursts_of_a_counter_are_not_smoothed(read):
     assert read(json.dumps([counter(totals)])).peak_per_s == pytest.approx(100)
 
 
+def servers(count):
+    """Return servers of different sizes that share the load, each with the noise of counted requests."""
+    counts = np.random.default_rng(0).poisson(10 * np.outer(1 + np.arange(count), RATES))
+    return {f"web{number}": RATES * share for number, share in enumerate(counts / counts.sum(axis=0))}
+
+
+def regions(count):
+    rates = list(servers(count).values())
+    return {"eu": sum(rates[::2]), "us": sum(rates[1::2])}
+
+
+@pytest.mark.parametrize("count", [4, 12, 30])
+def test_a_server_with_the_mean_load_of_two_others_is_no_subtotal(read, count):
+    assert read(table(**servers(count)), series="all", unit="rps").rate_per_s == pytest.approx(RATES, rel=0.001)
+
+
+def test_busy_servers_are_no_subtotals_although_their_noise_is_small(read):
+    counts = np.random.default_rng(0).poisson(6000 * np.outer([1, 2, 3, 5], RATES))
+    load = read(table(**dict(zip("abcd", counts / 60, strict=True))), series="all", unit="rps")
+    assert load.rate_per_s == pytest.approx(1100 * RATES, rel=0.01)
+
+
 def test_a_column_named_total_is_not_added_to_its_parts(read):
     load = read(table(a=0.3 * RATES, b=0.6 * RATES, Total=RATES), series="all", unit="rps")
 
@@ -115,6 +137,9 @@ def test_a_column_named_total_is_not_added_to_its_parts(read):
     [
         pytest.param(table(a=0.3 * RATES, b=0.7 * RATES, ingress=RATES), "rps", id="total"),
         pytest.param(table(a=0.3 * RATES, b=0.7 * RATES, c=0.3 * RATES), "rps", id="duplicate"),
+        pytest.param(table(a=0.1 * RATES, b=0.25 * RATES, eu=0.35 * RATES, us=0.65 * RATES), "rps", id="subtotal"),
+        pytest.param(table(**servers(4), **regions(4), site=RATES), "rps", id="subtotals-and-total"),
+        pytest.param(table(**servers(30), **regions(30)), "rps", id="subtotals-of-many"),
         pytest.param(json.dumps([counter(TOTALS, instance="a", job=job) for job in "xy"]), "counter", id="two-jobs"),
     ],
 )

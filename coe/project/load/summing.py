@@ -18,12 +18,16 @@ from coe.errors import InvalidInput, Problem
 from coe.project.load.exports import ALL_SERIES, Series
 from coe.project.load.intervals import Intervals
 from coe.project.load.settings import LoadSettings
+from coe.project.load.subtotals import find_subtotals
 from coe.types import FloatArray
 
 TOLERANCE = 0.01
 """Dashboards round their values to three digits."""
 MIN_DISTINCT_VALUES = 10
 """Series with fewer different values may be equal by chance."""
+MAX_COMPARED_SERIES = 100
+MAX_COMPARED_BINS = 500
+"""The limits of the search for subtotals. It uses the largest series, and evenly spaced bins."""
 
 _TARGET_LABELS = {"instance", "pod"}
 _REPLICA_LABELS = {"prometheus_replica", "__replica__"}
@@ -67,6 +71,8 @@ def add_up(path: Path, parts: Sequence[Part], edges_s: FloatArray, settings: Loa
         if equals_the_rest and not _are_peers(distinct):
             rule = f"'{largest_series.title}' equals the sum of the other series"
             raise _overlap_error(path, rule, largest[:1], parts, settings)
+
+        _reject_subtotals(path, parts, distinct, edges_s, settings)
 
     repeats = len(parts) - len(distinct)
     return requests, f"the sum of {len(distinct)} series" + (f" without {repeats} that repeat them" if repeats else "")
@@ -123,7 +129,7 @@ def _are_peers(parts: Sequence[Part]) -> bool:
     """Return whether series differ only in the values of their labels, as the pods of one metric do."""
     shapes = {(part.series.metric, frozenset(part.series.labels)) for part in parts}
     values = {value.lower() for part in parts for value in part.series.labels.values()}
-    return len(shapes) == 1 and bool(values) and values.isdisjoint(_TOTAL_WORDS)
+    return len(shapes) == 1 and bool(values) and values.isdisjoint({*_TOTAL_WORDS, "subtotal"})
 
 
 def _reject_duplicates(path: Path, parts: Sequence[Part], distinct: Sequence[Part], settings: LoadSettings) -> None:
@@ -149,6 +155,30 @@ def _reject_duplicates(path: Path, parts: Sequence[Part], distinct: Sequence[Par
 
     if rule:
         raise _overlap_error(path, rule, kept, parts, settings)
+
+
+def _reject_subtotals(
+    path: Path, parts: Sequence[Part], distinct: Sequence[Part], edges_s: FloatArray, settings: LoadSettings
+) -> None:
+    """Reject series that are the sum of some others, such as a region beside its servers."""
+    if _are_peers(distinct):
+        return
+
+    compared = sorted(distinct, key=lambda part: -part.intervals.requests.sum())[:MAX_COMPARED_SERIES]
+    bins = np.arange(0, len(edges_s) - 1, 1 + len(edges_s) // MAX_COMPARED_BINS)
+    requests = np.array([part.intervals.requests_between(edges_s)[bins] for part in compared])
+
+    rules = {}
+    for index, summand_indices in find_subtotals(requests).items():
+        subtotal = compared[index]
+        summands = [compared[summand] for summand in summand_indices]
+        if len(np.unique(requests[index].round(3))) >= MIN_DISTINCT_VALUES and not _are_peers([subtotal, *summands]):
+            titles = ", ".join(f"'{part.series.title}'" for part in summands)
+            rules[id(subtotal)] = f"'{subtotal.series.title}' equals the sum of {titles}"
+
+    if rules:
+        kept = [part for part in distinct if id(part) not in rules]
+        raise _overlap_error(path, next(iter(rules.values())), kept, parts, settings)
 
 
 def _overlap_error(
