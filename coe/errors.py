@@ -31,6 +31,9 @@ from typing import Any, Self
 
 command_folder: ContextVar[Path | None] = ContextVar("command_folder", default=None)
 """The project folder that proposed commands name. The command line sets it, unless it is the current directory."""
+is_cluster_folder: ContextVar[bool] = ContextVar("is_cluster_folder", default=False)
+"""Whether that folder is from `coe plan --write`. It has no data, so most commands name `PROJECT` instead."""
+PROJECT = "PROJECT"
 
 
 class Command:
@@ -50,7 +53,9 @@ class Command:
         self.takes_folder = takes_folder
 
     def __str__(self) -> str:
-        folder = command_folder.get()
+        reads_only_ledger = self.name == "report" and "--bench" not in self.arguments
+        folder = PROJECT if is_cluster_folder.get() and not reads_only_ledger else command_folder.get()
+
         without_folder = shlex.join(["coe", self.name, *self.arguments])
         if folder is None:
             return without_folder
@@ -88,6 +93,10 @@ class Problem:
     rule: str
     found: str = ""
     remedy: str = ""
+
+    def is_at(self, location: str) -> bool:
+        """Return whether the problem is at a location, such as a row of a file, or at a key within it."""
+        return self.where == location or self.where.startswith(f"{location}: ")
 
     def __str__(self) -> str:
         text = f"{self.where}: {self.rule}" if self.where else self.rule

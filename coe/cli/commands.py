@@ -13,7 +13,7 @@ import typer
 
 from coe.cli.consent import ask_first
 from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, set_project, show, steps
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, is_cluster_folder
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.gateway.kind import Gateway
@@ -444,6 +444,7 @@ def _opened_for_report(folder: Path) -> Iterator[ProjectKind]:
     from coe.project.classifiers.deployed_project import DeployedProject
 
     set_project(folder)
+    is_cluster_folder.set(True)
     with steps() as progress:
         yield kind_of(DeployedProject(folder, progress))
 

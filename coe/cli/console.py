@@ -23,6 +23,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextC
 
 from coe.errors import InvalidInput, Problem, command_folder
 from coe.storage import files
+from coe.utils.progress import Announcement
 
 
 @dataclass
@@ -161,7 +162,7 @@ def steps() -> Iterator[Callable[[str, int, int], None]]:
 
         def advance(step: str, done: int, total: int) -> None:
             nonlocal told_s
-            if step.endswith("."):  # a finding
+            if isinstance(step, Announcement):
                 say(f"  {step}")
                 return
             (step, _, detail), now_s = step.partition("\t"), time.monotonic()

@@ -18,7 +18,7 @@ import typer
 from typer.core import TyperGroup
 
 import coe
-from coe.errors import CoeError, InvalidInput, command_folder
+from coe.errors import CoeError, InvalidInput, command_folder, is_cluster_folder
 from coe.releases import goes_by_files
 
 VERBS = {
@@ -195,6 +195,7 @@ def _complain(error: CoeError) -> None:
 def _forget_project() -> None:
     """Keep a command's project out of the messages of the next command in this process."""
     command_folder.set(None)
+    is_cluster_folder.set(False)
     if console := sys.modules.get("coe.cli.console"):  # `coe --help` is faster without importing it
         console.settings.project = None
 

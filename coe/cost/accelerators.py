@@ -272,10 +272,15 @@ def unknown(name: str, memory_gib: float | None = None, where: str = "accelerato
     if known is not None and memory_gib is not None:
         rule = f"has {known.memory_gib:g} GiB; {memory_gib:g} GiB means a fraction of one, or a different device"
         return Problem(where, rule, f"'{name}'")
-    near = similar_names(_key(name), _BY_KEY, count=3, cutoff=0.5)
-    names = list(dict.fromkeys(_BY_KEY[k].name for k in near))
+    names = similar(name)
     remedy = f"did you mean {' or '.join(names)}?" if names else f"known: {', '.join(_BY_NAME)}"
     return Problem(where, "is not a known accelerator", f"'{name}'", remedy)
+
+
+def similar(name: str) -> list[str]:
+    """Return the known accelerators that a misspelled name may stand for."""
+    near = similar_names(_key(name), _BY_KEY, count=3, cutoff=0.5)
+    return list(dict.fromkeys(_BY_KEY[k].name for k in near))
 
 
 def is_called(name: str, spoken: str) -> bool:

@@ -27,6 +27,7 @@ from coe.cost.instance_types import has_vnni
 from coe.cost.machines import laptop
 from coe.types import BatchTiming, Offer, Profile
 from coe.types.base import ExtendedModel
+from coe.types.provenance import GIVEN_MACHINE as GIVEN_MACHINE
 from coe.types.variants import Engine, Precision, Variant
 
 T4_CORES = 50.0
@@ -51,8 +52,6 @@ HEADROOM = 1.5
 """The least p99 of a batch on a real machine, as a multiple of its mean: other work and cold caches slow single calls down."""
 TIMED_ON_ONE_CORE = "timed on one core of"
 """The beginning of the `source` of every profile that is made from `CoreTimes`."""
-GIVEN_MACHINE = "coe.yaml's machine"
-"""The `machine` of `CoreTimes` whose seconds the user has given."""
 PROCESS_GIB = 0.3
 """Memory of its machine that a replica's process takes beside a model on a CPU."""
 

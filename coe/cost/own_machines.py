@@ -168,7 +168,7 @@ def _gpu_group(name: str, count: int, memory_gib: float | None, where: str, with
             problem = replace(problem, remedy=remedy)
         raise InvalidInput(problem)
     if memory_gib is None:
-        suggestion = f"{problem.remedy} If not, " if problem.remedy.endswith("?") else ""
+        suggestion = f"{problem.remedy} If not, " if accelerators.similar(name) else ""
         remedy = f"{suggestion}describe this GPU by its memory in GiB, as in `{with_memory}`"
         raise InvalidInput(replace(problem, remedy=remedy))
     return GpuGroup(accelerators.canonical_name(name), count, memory_gib)

@@ -18,6 +18,7 @@ from coe.planner.hosted import HOSTED_RUNNER, call_usd_from_lengths, hosted_mode
 from coe.planner.sharing import groups_in, with_group_profiles
 from coe.types import ApiPrice, Offer, Pool, Prices, Profiles, Tier, Workload
 from coe.types.hardware import provenance
+from coe.types.provenance import PRICES_PREFIX
 from coe.types.tables import PredictionTable
 
 
@@ -54,7 +55,7 @@ def call_prices(
 
     node_usd = unit_costs(self_hosted, profiles, prices, batch=batch)
     used_prices: list[Offer | ApiPrice] = [*(prices.offers if node_usd else ()), *apis.values()]
-    source = f"prices: {provenance(used_prices)}"
+    source = PRICES_PREFIX + provenance(used_prices)
 
     sharing_saves = None
     if any(profile.step_s for profile in profiles.profiles):

@@ -10,6 +10,7 @@ from pathlib import Path
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE, ProjectFile, read_project
 from coe.types.base import NAME
+from coe.utils.progress import Announcement
 
 Progress = Callable[[str, int, int], None]
 """A callback for long steps, which gets the step's name, the work done and the total work.
@@ -67,8 +68,8 @@ def location(project: ProjectFolder, key: str = "") -> str:
 
 
 def announce(project: ProjectFolder, sentence: str) -> None:
-    """Show a sentence to the user during a long step. It must end with a period."""
-    project.progress(sentence, 1, 1)
+    """Show a sentence to the user during a long step. It must end with a period, for users' own callbacks."""
+    project.progress(Announcement(sentence), 1, 1)
 
 
 def _default_name(folder_name: str) -> str:

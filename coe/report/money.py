@@ -9,11 +9,9 @@ alternative is the baseline: the user's own model under the same requirements (`
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Mapping
 from typing import ClassVar, TypeVar
 
-from coe.cost.estimate import GIVEN_MACHINE
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.cost.node_room import model_vcpus
 from coe.errors import Command
@@ -22,6 +20,7 @@ from coe.types import Baseline, FrozenModel, Plan, PlannedNodes
 from coe.types.base import ExtendedModel
 from coe.types.loads import LoadCurve, Month, MonthCost, RentSteps
 from coe.types.plan_parts import alone_in_words
+from coe.types.provenance import timing_estimates
 
 N = TypeVar("N", bound=FrozenModel)
 
@@ -30,8 +29,6 @@ EXPLICIT_CASCADE = "cascade in coe.yaml"
 """The key in `Plan.inputs` that is present if the user has written the cascade."""
 SAME = 0.005
 """Relative difference below which two prices are called the same."""
-_ERROR_FACTOR = re.compile(r"estimated within a factor of (\d+(?:\.\d+)?)")
-"""The beginning of an entry of `Plan.profile_origins`, as every release has written it."""
 
 
 class Monthly(ExtendedModel):
@@ -369,8 +366,8 @@ def usd_range(plan: Plan) -> tuple[float, float] | None:
 
 def timing_error_factors(plan: Plan) -> dict[str, float]:
     """Return the factor by which the timings may be off, for each deployment whose timings are estimated."""
-    errors = {name: _ERROR_FACTOR.match(origin) for name, origin in plan.profile_origins.items()}
-    return {name: float(error[1]) for name, error in errors.items() if error is not None}
+    estimates = timing_estimates(plan.profile_origins)
+    return {name: estimate.error_factor for name, estimate in estimates.items() if estimate.error_factor is not None}
 
 
 def _node_count_range(plan: Plan, node: PlannedNodes, factors: Mapping[str, float]) -> tuple[int, int]:
@@ -425,10 +422,10 @@ def _basis(plan: Plan, *, is_planned: bool) -> str:
     """is_planned: the dollars are the plan's, and not those of a bill."""
     if any(offer.market == "simulated" for offer in plan.offers):
         return "The nodes are simulated, so the costs are only illustrative."
-    estimates = [origin for origin in plan.profile_origins.values() if origin.startswith("estimated")]
+    estimates = timing_estimates(plan.profile_origins).values()
     if not estimates:
         return ""
-    is_given = all(GIVEN_MACHINE in origin for origin in estimates)
+    is_given = all(estimate.is_from_user for estimate in estimates)
     if is_planned and (ends := usd_range(plan)) is not None:
         low, high = map(dollars, ends)
         start = "Estimated from the timings in coe.yaml" if is_given else "Estimated timings"

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from coe.cost.machines import MODELS_HERE, is_part_of_here
-from coe.errors import Command, InvalidInput, Problem
+from coe.errors import PROJECT, Command, InvalidInput, Problem
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.reading import refuse_if_unwritten
@@ -173,6 +173,8 @@ def _bill(
     totals = gather(plan, ledger, bench=run, table=table)
 
     notes = [*ledger.notes, *notes, *_notes_on_this_machine(plan)]
+    if is_standalone and isinstance(project, DeployedProject):
+        notes.append(f"This folder has no data. In commands, {PROJECT} stands for the folder with your coe.yaml.")
     if is_standalone and ledger.has_other_clusters:
         notes.append(
             f"Other clusters served different plans during this period. For the total: {Command('report', '--all')}"

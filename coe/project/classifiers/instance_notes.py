@@ -18,6 +18,7 @@ from coe.project.offers import allows_spot, is_cluster
 from coe.report.money import dollars, monthly
 from coe.storage import files
 from coe.types import Cascade, FrozenModel, Offer, Plan, Profiles
+from coe.types.provenance import timing_estimates
 
 MIN_SAVING = 0.1
 """An unlisted instance type is named if it would save more than this fraction of the monthly cost."""
@@ -138,7 +139,7 @@ def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:
             continue
 
         offer = plan.offer(placement.node_type)
-        is_estimated = plan.profile_origins.get(placement.deployment, "").startswith("estimated")
+        is_estimated = placement.deployment in timing_estimates(plan.profile_origins)
         runs_on_gpu = plan.device(placement).accelerators_per_node > 0
         if runs_on_gpu or not is_estimated or offer.market == "simulated" or machines.is_part_of_here(offer):
             continue

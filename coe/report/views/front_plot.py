@@ -12,6 +12,7 @@ from coe.report import formatting
 from coe.report.views.axis import Axis
 from coe.report.views.drawing import FONT_PX, MARGIN_PX, WIDTH_PX, Canvas, max_characters, shortened, text_width_px
 from coe.types import Front, FrontPoint
+from coe.types.provenance import price_citation
 
 LEFT_PX = 60
 RIGHT_PX = WIDTH_PX - MARGIN_PX
@@ -156,7 +157,7 @@ class _FrontPlot:
 
         y += 8
         line_length = max_characters(RIGHT_PX - MARGIN_PX, NOTE_FONT_PX)
-        source = self._front.cost_source.removeprefix("prices: ")
+        source = price_citation(self._front.cost_source)
         for line in textwrap.wrap(f"Prices: {source}", line_length):
             y += LINE_PX
             self.canvas.add_text(MARGIN_PX, y, line, "soft", font_px=NOTE_FONT_PX)

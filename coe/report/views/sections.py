@@ -196,18 +196,20 @@ def _cloud(report: Report) -> Section:
 
 
 def _tiers(report: Report) -> Section:
-    rows = tuple(TableRow((str(t.tier + 1), " + ".join(t.members), t.rule, *_tier_figures(t))) for t in report.tiers)
+    rows = tuple(
+        TableRow((str(t.tier + 1), " + ".join(t.members), t.rule, *_tier_figures(t, is_last=t is report.tiers[-1])))
+        for t in report.tiers
+    )
     titles = ("tier", "models", "answers if", "reach", "planned", "escalated", "planned", report.measure, "planned")
     return Section("tiers", "Tiers", Table(titles, "lllrrrrrr", rows, essential=(0, 1, 2, 3, 4, 7)))
 
 
-def _tier_figures(tier: TierRow) -> tuple[str, ...]:
-    last = tier.rule == "always answers"
+def _tier_figures(tier: TierRow, *, is_last: bool) -> tuple[str, ...]:
     figures = (
         formatting.percent(tier.reach),
         formatting.percent(tier.reach_predicted),
-        "-" if last else formatting.percent(tier.escalated),
-        "-" if last else formatting.percent(tier.escalated_predicted),
+        "-" if is_last else formatting.percent(tier.escalated),
+        "-" if is_last else formatting.percent(tier.escalated_predicted),
         formatting.percent(tier.accuracy),
         formatting.percent(tier.accuracy_predicted),
     )

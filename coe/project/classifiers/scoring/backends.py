@@ -28,6 +28,7 @@ from coe.profiling.quote import check_priceable
 from coe.project.classifiers.placement_key import parse_placement
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
 from coe.project.classifiers.scoring.state import JobState
+from coe.project.folder import announce
 from coe.project.offers import local_offer
 from coe.scoring.hosted import HostedModel
 from coe.scoring.inventory import Inventory
@@ -97,7 +98,7 @@ class Backends:
 
     def notify(self, message: str) -> None:
         """Show a message to the user."""
-        self.project.progress(message, 1, 1)
+        announce(self.project, message)
 
     def model_call(self, model: str, batch_rows: int | None = None) -> ModelCall:
         """Return the settings for calling a model."""

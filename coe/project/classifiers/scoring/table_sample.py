@@ -222,8 +222,7 @@ class TableSample:
             try:
                 return parse(table)
             except InvalidInput as error:
-                where = f"{error.problems[0].where}: "
-                others = [row for row in range(len(table)) if not where.startswith(f"{table.place(row)}: ")]
+                others = [row for row in range(len(table)) if not error.problems[0].is_at(table.place(row))]
                 if len(others) == len(table):
                     raise  # the error is not about a row
                 check_failure_rate(self._source, total - len(others), total, f"{error}. {_COLUMN_HINT}")
