@@ -6,14 +6,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from ray.serve import Deployment
 from ray.serve._private.build_app import BuiltApplication
 
 import coe
 from coe.cluster import versions
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.deploy import rolling_update
 from coe.deploy.applications import built
 from coe.deploy.build import serve_config
+from coe.deploy.manifests.kuberay import ray_service
+from coe.deploy.node_groups import ClusterSetup
 from coe.deploy.rolling_update import Changeover, FreeResources, changeover, without_room
 from coe.gateway.config import GatewayConfig, serve_entry
 from coe.project.gateway.config import gateway_config
@@ -221,3 +225,53 @@ def test_autoscaled_models_are_updated_according_to_their_running_replicas():
     change = changeover(before, after, FULL, dict.fromkeys(NAMES, 2) | {NAMES[0]: 0})
     assert change.in_place == (NAMES[-1],)
     assert list(change.notes()) == []
+
+
+def surging(step):
+    return {d.name for d in step.deployments if d._deployment_config.max_surge_percent}
+
+
+def test_only_a_model_that_gets_no_additional_node_stops_first(monkeypatch):
+    small, large = NAMES[0], NAMES[-1]
+    before = version(scaling=Scaling())
+    after = version(changed=(small, large), scaling=Scaling())
+    monkeypatch.setattr(rolling_update, "room_on_cluster", lambda: FULL)
+    monkeypatch.setattr(rolling_update, "replica_counts", lambda _: dict.fromkeys(NAMES, 1))
+    monkeypatch.setattr(rolling_update, "read_autoscaler", object)
+    monkeypatch.setattr(rolling_update, "wait_for_nodes", lambda _, names, __: names & {small})
+
+    steps = []
+    rolling_update.update_in_steps(before.deployments, after, steps.append, lambda: None, print)
+
+    old_versions = {d._version for d in before.deployments}
+    updated = [{d.name for d in step.deployments if d._version not in old_versions} for step in steps]
+    assert updated == [{small, large}, {large}, {small, large}, {small, large}]
+    assert [surging(step) for step in steps] == [{small, large}, {large}, {large}, set()]
+
+
+def test_repeating_an_interrupted_update_keeps_the_old_replica_until_the_new_one_runs():
+    after = version(changed=(NAMES[-1],))
+    interrupted = next(changeover(version(), after, FULL, can_grow=True).steps())
+    assert surging(next(changeover(interrupted, after, FULL, can_grow=True).steps())) == {NAMES[-1]}
+
+
+def test_no_step_waits_for_the_version_that_a_failed_update_left():
+    failed = next(changeover(version(), version(changed=(ROUTER,)), FULL).steps())
+    assert changeover(failed, version(changed=(NAMES[0],)), EMPTY).before is None
+
+
+@pytest.mark.parametrize("policy", ["reach", "ongoing"])
+@pytest.mark.parametrize(("ceiling", "expected"), [(9, 6), (4, 4)])
+def test_a_new_kuberay_cluster_starts_with_the_planned_replicas(policy, ceiling, expected):
+    plan, name = with_large_on("g5.xlarge", 6)
+    nodes = tuple(n.model_copy(update={"count": 6}) if n.node_type == "g5.xlarge" else n for n in plan.nodes)
+    plan = plan.model_copy(update={"nodes": nodes})
+    scaling = Scaling(policy=policy, max_replicas=ceiling)
+    config = serve_config(plan, ledger_dir=None, scaling=scaling, access=Access(anyone=True))
+
+    spec = ray_service(plan, config, ClusterSetup("2.60.0", "py311", image="shop", scaling=scaling))["spec"]
+    (large,) = (d for d in built(yaml.safe_load(spec["serveConfigV2"])).deployments if d.name == name)
+    (group,) = (g for g in spec["rayClusterConfig"]["workerGroupSpecs"] if "g5.xlarge" in g["labels"].values())
+
+    assert (autoscaling_config(large).min_replicas, autoscaling_config(large).initial_replicas) == (1, expected)
+    assert (group["minReplicas"], group["replicas"]) == (1, 6)

@@ -264,6 +264,34 @@ def test_a_second_cluster_with_the_same_traffic_doubles_the_bill_and_the_saving(
     assert focus_totals(tmp_path) == close_to(expected)
 
 
+@pytest.mark.parametrize("sample", [1.0, 0.1], ids=["lines", "sums"])
+@pytest.mark.parametrize("is_autoscaled", [False, True])
+def test_nodes_are_billed_once_while_the_old_router_drains(tmp_path, is_autoscaled, sample):
+    settings = [(is_autoscaled, False, 1, [(5, 4, 2)])] * 2
+    old, new = deploy(tmp_path, DECEMBER_S - 300, settings, sample=sample)
+    expected = focus_totals(tmp_path)
+    assert expected[0] == close_to(old.expected(oracle.bill_usd) + new.expected(oracle.bill_usd))
+
+    for path in tmp_path.glob(".coe/ledger/run0-0*"):
+        path.unlink()
+    draining = minute_of_service(old.plan, old.end_s, queries=0, large_nodes=2)
+    write(tmp_path / ".coe/ledger", old.records + draining, name="old", cluster="one", plan=old.plan, sample=sample)
+
+    bills = json.loads(coe_report(tmp_path, "--all", "--json"))
+    assert sum(bill["costs"][1]["usd"] for bill in bills) == close_to(expected[0])
+    assert sum(bill["baseline"]["saved_usd"] for bill in bills) == close_to(expected[1])
+    assert focus_totals(tmp_path) == close_to(expected)
+
+
+def test_a_report_from_a_cluster_folder_proposes_only_reports_for_that_folder(tmp_path):
+    deploy(tmp_path, DECEMBER_S, [(False, False, 1, [(5, 8, 1)])] * 2)
+    (tmp_path / "coe.yaml").rename(tmp_path / "report.yaml")
+
+    text = coe_report(tmp_path, "--json")
+    assert set(re.findall(rf"coe (\w+) {tmp_path}", text)) == {"report"}
+    assert "coe bench PROJECT, then coe report PROJECT --bench" in text
+
+
 def test_the_guides_ledger_has_one_saving(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     copy_recording("service")
