@@ -78,6 +78,7 @@ MACHINE_KEYS = {
     "A server that you describe defaults to `owned`, and is never released.",
     "vcpus": "The number of vCPUs.",
     "memory_gib": "The main memory.",
+    "network_gbit_per_s": "Sustained bandwidth. Built in for AWS, and estimated for Google Cloud.",
     "accelerator": "The GPU type, such as `L4`.",
     "accelerators_per_node": "The number of GPUs.",
     "accelerator_memory_gib": "The memory of one GPU; required if `coe` does not know the type.",

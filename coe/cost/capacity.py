@@ -17,7 +17,7 @@ from typing import Literal
 import numpy as np
 
 from coe.errors import InvalidInput, Problem
-from coe.types import SURVIVING_UTILISATION, BatchTiming, Offer, Placement, Profile, Workload
+from coe.types import SURVIVING_UTILISATION, BatchTiming, Offer, Placement, Plan, Profile, Workload
 from coe.utils.bisection import bisect
 
 Quantile = Literal["p50", "p99"]
@@ -43,6 +43,11 @@ PROXY_QUERY_S = 0.08e-3
 """Seconds of a core of Serve's proxy for a query; measured likewise."""
 REPLICA_CALL_S = 0.15e-3
 """Seconds of a replica to receive a batch and send its reply; measured likewise."""
+RECEIVE_S_PER_MB = {"binary": 1.3e-3, "json": 3.0e-3, "base64": 7.0e-3}
+SEND_S_PER_MB = 0.3e-3
+PROXY_S_PER_MB = 0.8e-3
+"""Seconds per megabyte for a router to receive and parse a request, for it to send an item to one replica, and for the
+proxy to forward a request; `python -m benchmarks.service.router_bytes` measures them."""
 AUDIT_WAIT_S = 1.0
 """How long a batch of audits waits to fill. Fuller batches cost less, and no client is waiting."""
 
@@ -61,6 +66,22 @@ class RouterTime:
         """The usual times; or one that was measured, per query with its calls."""
         return cls(ROUTER_QUERY_S, ROUTER_CALL_S) if measured_s_per_query is None else cls(measured_s_per_query, 0.0)
 
+    @classmethod
+    def for_workload(cls, workload: Workload, items_per_query: float) -> RouterTime:
+        """Return the times for a workload's queries, each of which is sent to this many replicas on average."""
+        payload = workload.payload
+        if payload is None or workload.router_s_per_query is not None:
+            return cls.of(workload.router_s_per_query)
+
+        receive_s = RECEIVE_S_PER_MB[payload.encoding] * payload.request_bytes / 1e6
+        send_s = SEND_S_PER_MB * items_per_query * payload.item_bytes / 1e6
+        return cls(ROUTER_QUERY_S + receive_s + send_s, ROUTER_CALL_S)
+
+    @classmethod
+    def for_plan(cls, plan: Plan) -> RouterTime:
+        """Return the times of a plan's routers."""
+        return cls.for_workload(plan.workload, items_per_query(plan))
+
     def busy(self, queries_per_s: float, calls_per_s: float) -> float:
         """Seconds of work per second."""
         return queries_per_s * self.query_s + calls_per_s * self.call_s
@@ -77,6 +98,17 @@ class RouterTime:
         return _smallest(is_full, 0.0, 1 / self.query_s) if self.query_s else None
 
 
+def items_per_query(plan: Plan) -> float:
+    """Return the mean number of replicas that a query is sent to."""
+    return sum(plan.stats.calls.get(member, 0.0) for member in plan.lead_members)
+
+
+def proxy_query_s(workload: Workload) -> float:
+    """Return the proxy's CPU seconds for one of a workload's queries."""
+    request_bytes = 0 if workload.payload is None else workload.payload.request_bytes
+    return PROXY_QUERY_S + PROXY_S_PER_MB * request_bytes / 1e6
+
+
 def _calls_per_s(asked: Sequence[tuple[float, int]], wait_s: float) -> float:
     return sum(rate / min(most, 1 + rate * wait_s) for rate, most in asked)
 
@@ -88,7 +120,9 @@ def routers_needed(workload: Workload, asked: Sequence[tuple[float, int]]) -> in
     asked: for each member, its items per second and its largest batch. Every router forms batches of its own, counted as those
     that fill while they wait.
     """
-    time, wait_s = RouterTime.of(workload.router_s_per_query), workload.batch_wait_s
+    items_per_s = sum(rate for rate, _ in asked)
+    time = RouterTime.for_workload(workload, items_per_s / workload.rate_per_s)
+    wait_s = workload.batch_wait_s
 
     def busy(routers: int) -> float:
         return time.busy(workload.rate_per_s, _calls_per_s(asked, wait_s / routers)) / routers
@@ -98,7 +132,7 @@ def routers_needed(workload: Workload, asked: Sequence[tuple[float, int]]) -> in
         return busy(routers) <= workload.target_utilisation and survive
 
     least = workload.router_replicas
-    alone_per_s = time.busy(workload.rate_per_s, sum(rate for rate, _ in asked))
+    alone_per_s = time.busy(workload.rate_per_s, items_per_s)
     most = least + 1 + math.ceil(alone_per_s / min(workload.target_utilisation, SURVIVING_UTILISATION))
     return bisect_left(range(most), True, lo=least, key=are_enough)
 

@@ -27,6 +27,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+import yaml
+
 from coe.cost import accelerators, instance_types, own_machines
 from coe.cost.instance_types import SPOT_SUFFIX, canonical_name
 from coe.cost.own_machines import GpuGroup
@@ -55,6 +57,9 @@ _SHOWN = 3
 _HARDWARE_KEYS = frozenset({"vcpus", "memory_gib", *own_machines.GPU_KEYS})
 _MEMORY_TOLERANCE = 0.9
 """A machine sold with 16 GiB reports a little less."""
+_GCP_GBIT_PER_VCPU = 2.0
+_GCP_MAX_GBIT = 16.0
+"""A low estimate of Google Cloud's egress limits. Its large machine types have more."""
 
 
 @dataclass(frozen=True)
@@ -102,6 +107,25 @@ def newest_prices(first: Prices, second: Prices) -> Prices:
 def laptop() -> Fleet:
     """Ten simulated machines that fit on two cores: to try a plan out, and for the demo."""
     return files.read(PRICE_LIST.with_name("laptop.yaml"), Fleet)
+
+
+def bandwidth_gbit_per_s(offer: Offer) -> float | None:
+    """Return the bandwidth that a node sustains in each direction, or None if it is unknown."""
+    if offer.network_gbit_per_s is not None:
+        return offer.network_gbit_per_s
+
+    cloud, _, instance_type = instance_types.full_type(offer).partition("/")
+    if cloud == "aws":
+        family, _, size = instance_type.partition(".")
+        return _aws_bandwidths().get(family, {}).get(size)
+    if cloud == "gcp":
+        return min(_GCP_GBIT_PER_VCPU * offer.vcpus, _GCP_MAX_GBIT)
+    return None
+
+
+@cache
+def _aws_bandwidths() -> Mapping[str, Mapping[str, float]]:
+    return dict(yaml.safe_load(files.read_text(PRICE_LIST.with_name("aws_bandwidth.yaml"))))
 
 
 def offers(

@@ -218,6 +218,7 @@ def split_by_gpu_type(host: Offer, gpus: Sequence[GpuGroup]) -> list[Offer]:
                 "part_of": host.node_type,
                 "vcpus": vcpus,
                 "memory_gib": share * host.memory_gib,
+                "network_gbit_per_s": host.network_gbit_per_s and share * host.network_gbit_per_s,
                 "usd_per_hour": share * host.usd_per_hour,
             }
         )

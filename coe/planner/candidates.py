@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from coe.cascade.evaluate import mistakes_usd, route, routing_stats, validate_cascade
 from coe.cost.capacity import routers_needed
 from coe.cost.model import SECONDS_PER_HOUR
+from coe.cost.network import routers_for_bandwidth
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.planner.batch_sizes import with_shared_batch_sizes
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, least_latency_s, lower_bound_usd_per_hour
@@ -23,7 +24,7 @@ from coe.planner.judge import Acceptance, Judge
 from coe.planner.pins import Pins, pinned_elsewhere
 from coe.planner.problem import PlacementProblem, Solution, build_problem, can_run, clusters
 from coe.planner.regions import LATENCY_TOLERANCE_S
-from coe.planner.routers import router_cores
+from coe.planner.routers import router_choices, router_cores
 from coe.planner.sharing import Groups, sharing_choices, with_group_profiles, with_leads_only
 from coe.planner.wider_search import interval_relaxation, solve_widely
 from coe.types import BoolArray, Cascade, CascadeStats, Offer, Pool, PredictedCost, Prices, Profiles, Tier, Workload
@@ -73,7 +74,7 @@ class Candidate:
         stats: Its accuracy and reach on the sample.
         problem: The problem of placing it in one cluster.
         workload: The workload as the user gave it, without a lower target utilization or added routers.
-        other_clusters: The same problem in the other cloud regions, and in each of them with shared replicas.
+        other_clusters: The same problem in the other cloud regions, with shared replicas, and with more routers.
     """
 
     cascade: Cascade
@@ -186,8 +187,9 @@ def _problems_with(
     workload = inputs.workload_of(cascade).model_copy(update={"router_replicas": _min_routers(stats, inputs)})
 
     return [
-        replace(_cluster_problem(leads, stats, inputs, workload, offers, hosted), shared=groups)
+        replace(problem, shared=groups)
         for offers in _usable_clusters(leads, inputs, workload, hosted)
+        for problem in _cluster_problems(leads, stats, inputs, workload, offers, hosted)
     ]
 
 
@@ -251,21 +253,23 @@ def _usable_clusters(
     return usable or all_clusters[:1]
 
 
-def _cluster_problem(
+def _cluster_problems(
     cascade: Cascade,
     stats: CascadeStats,
     inputs: PlanningInputs,
     workload: Workload,
     offers: tuple[Offer, ...],
     hosted: Mapping[str, Hosted],
-) -> PlacementProblem:
-    """Return the presolved problem of placing a cascade on the offers of one cluster."""
+) -> Iterator[PlacementProblem]:
+    """Yield the presolved problem of placing a cascade in one cluster, for each number of routers worth trying."""
     prices = inputs.prices.model_copy(update={"offers": offers})
     problem = build_problem(cascade, stats, inputs.profiles, prices, workload, hosted, inputs.pins)
 
     # A cascade's lower target utilization shortens the queues of its members. It does not apply to the routers.
-    problem = _with_routers(problem, workload.router_replicas, inputs.workload)
-    return without_dominated_offers(problem)
+    router_load = inputs.workload.model_copy(update={"router_replicas": workload.router_replicas})
+    choices = router_choices(problem.routers, router_load, sum(problem.demand_per_s.values()))
+    for count, router_offers in choices.items():
+        yield without_dominated_offers(_with_routers(replace(problem, routers=router_offers), count, inputs.workload))
 
 
 def _with_routers(problem: PlacementProblem, routers: int, workload: Workload) -> PlacementProblem:
@@ -382,11 +386,25 @@ def _place_in_cluster(
 
 
 def routers_needed_for(placed: PlacedCandidate) -> int:
-    """Return the number of routers that the load needs at the solution's batch sizes."""
+    """Return the number of routers that the load needs at the solution's batch sizes, and on its nodes."""
     problem = placed.problem
     batch_sizes = {problem.columns[c].member: problem.columns[c].batch_size for c in placed.solution.replicas}
     loads = [(problem.demand_per_s[member], batch_size) for member, batch_size in batch_sizes.items()]
-    return routers_needed(placed.workload, loads)
+    return max(routers_needed(placed.workload, loads), _routers_beside_replicas(placed))
+
+
+def _routers_beside_replicas(placed: PlacedCandidate) -> int:
+    """Return the number of routers for the bandwidth that the replicas on their nodes leave them."""
+    problem = placed.problem
+    solution = placed.solution
+    offer = next(offer for offer in problem.routers if offer.node_type == solution.router)
+
+    received_per_s = sum(
+        rate for c, rate in solution.traffic_per_s.items() if placed.node_type_of(c) == offer.node_type
+    )
+    is_only_node = sum(solution.nodes.values()) == 1
+    local_per_s = 0.0 if is_only_node else received_per_s / solution.nodes[offer.node_type]
+    return routers_for_bandwidth(placed.workload, offer, sum(problem.demand_per_s.values()), local_per_s)
 
 
 def _place_with_larger_batches(

@@ -22,6 +22,7 @@ from coe.cost.capacity import (
     tier_latency_s,
 )
 from coe.cost.model import priced_vcpus, usd_per_busy_s, usd_per_item
+from coe.cost.network import within_bandwidth
 from coe.cost.node_room import model_vcpus
 from coe.errors import InvalidInput, Problem
 from coe.types import Link, Offer, Placement, Plan, Profile, Sites, TokenLengths, TokenRate, Workload
@@ -179,7 +180,9 @@ def node_columns(
     device = priced_vcpus(offer) if on_vcpus else offer
     has_gpu = device.accelerators_per_node > 0
     shares = [share for share in replica_shares(profile, device) if has_gpu or share <= model_vcpus(offer)]
-    profile_by_share = {share: as_served(profile, device, share) for share in shares}
+    profile_by_share = {
+        share: within_bandwidth(as_served(profile, device, share), device, workload.payload) for share in shares
+    }
 
     # A language model batches internally, so it needs columns for only one batch size.
     timings = profile.timings[-1:] if is_language_model else profile.timings

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 
 import numpy as np
 
-from coe.cost.capacity import AUDIT_WAIT_S, PROXY_QUERY_S, RouterTime, expected_batch
+from coe.cost.capacity import AUDIT_WAIT_S, RouterTime, expected_batch, proxy_query_s
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
 from coe.cost.shared_replicas import placement_profile
 from coe.types import Audits, BatchTiming, Placement, Plan, Profile, Profiles
@@ -78,7 +78,8 @@ def planned_cpu_time(plan: Plan, profiles: Profiles, audits: Audits | None = Non
         models_s += calls * _mean_batch_s(profile, batch)
         calls_s += calls * profile.call_s
 
-    proxy_s = PROXY_QUERY_S + PROXY_WAKE_UP_S + ROUTER_WAKE_UP_S  # each query also wakes the metrics process
+    # Each query also wakes the metrics process.
+    proxy_s = proxy_query_s(plan.workload) + PROXY_WAKE_UP_S + ROUTER_WAKE_UP_S
     audits_s = 0.0 if audits is None else _audits_s(plan, profiles, audits)
     return CpuTime(models_s, calls_s, _router_s(plan, calls_by_member), proxy_s, audits_s)
 
@@ -103,7 +104,7 @@ def _formed_batch(plan: Plan, placement: Placement, profile: Profile) -> float:
     which the replica wakes up.
     """
     routers = plan.router.replicas
-    router_time = RouterTime.of(plan.workload.router_s_per_query)
+    router_time = RouterTime.for_plan(plan)
 
     def with_turnaround(timing: BatchTiming) -> BatchTiming:
         turnaround_s = profile.call_s + 2 * ROUTER_WAKE_UP_S + router_time.busy(timing.batch_size, 1)
@@ -119,7 +120,7 @@ def _formed_batch(plan: Plan, placement: Placement, profile: Profile) -> float:
 def _router_s(plan: Plan, calls_by_member: dict[str, float]) -> float:
     """Return the routers' CPU seconds per query: their work, and their wake-ups."""
     workload = plan.workload
-    work_s = RouterTime.of(workload.router_s_per_query).busy(1, sum(calls_by_member.values()))
+    work_s = RouterTime.for_plan(plan).busy(1, sum(calls_by_member.values()))
     if workload.router_s_per_query is not None:
         return work_s
 

@@ -8,8 +8,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from coe.cascade.class_probabilities import scales_for_workload
-from coe.cost.capacity import MAX_MODEL_THREADS, PROXY_QUERY_S, RouterTime, service_s, thread_speedup
+from coe.cost.capacity import MAX_MODEL_THREADS, RouterTime, proxy_query_s, service_s, thread_speedup
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
+from coe.cost.network import bandwidth_bytes_per_s, router_traffic
 from coe.cost.shared_replicas import shared_models
 from coe.planner.candidates import PlacedCandidate, PlanningInputs
 from coe.planner.check import busy_device_s_per_s, busy_s_per_item, expected_batches, tier_latencies_s, utilisation
@@ -136,7 +137,8 @@ def _router_placement(placed: PlacedCandidate, offer: Offer) -> RouterPlacement:
     problem = placed.problem
     solution = placed.solution
     workload = placed.workload
-    router_time = RouterTime.of(workload.router_s_per_query)
+    items_per_s = sum(problem.demand_per_s.values())
+    router_time = RouterTime.for_workload(workload, items_per_s / workload.rate_per_s)
 
     mean_batch = expected_batches(problem, solution)
     calls_per_s = sum(rate_per_s / mean_batch[c] for c, rate_per_s in solution.traffic_per_s.items())
@@ -145,6 +147,11 @@ def _router_placement(placed: PlacedCandidate, offer: Offer) -> RouterPlacement:
     batch_sizes = {problem.columns[c].member: problem.columns[c].batch_size for c in solution.traffic_per_s}
     per_query = [(problem.demand_per_s[member] / workload.rate_per_s, size) for member, size in batch_sizes.items()]
     one_router_per_s = router_time.per_s(per_query, workload.batch_wait_s)
+    capacity_per_s = None if one_router_per_s is None else one_router_per_s * problem.router_replicas
+
+    traffic = router_traffic(workload, items_per_s, problem.router_replicas)
+    if network_utilization := max(traffic) / bandwidth_bytes_per_s(offer):
+        capacity_per_s = min(capacity_per_s or math.inf, workload.rate_per_s / network_utilization)
 
     with_memory = replace(problem, short_of_memory=frozenset([offer.node_type]))
     nodes_for_models = model_nodes(with_memory, solution.replicas, solution.flows_per_s).get(offer.node_type, 0)
@@ -158,8 +165,8 @@ def _router_placement(placed: PlacedCandidate, offer: Offer) -> RouterPlacement:
         node_type=offer.node_type,
         replicas=problem.router_replicas,
         utilisation=busy_cores / problem.router_replicas,
-        proxy_cores=workload.rate_per_s * PROXY_QUERY_S,
-        capacity_per_s=None if one_router_per_s is None else one_router_per_s * problem.router_replicas,
+        proxy_cores=workload.rate_per_s * proxy_query_s(workload),
+        capacity_per_s=capacity_per_s,
         vcpus=None if has_dedicated_nodes else problem.router_vcpus(offer),
     )
 

@@ -1,11 +1,12 @@
-"""The instance types that can run the routers, and the vCPUs that a router takes on a node that it shares."""
+"""The instance types that can run the routers, their number, and the vCPUs that each takes on a shared node."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
 
-from coe.cost.capacity import PROXY_QUERY_S, SHARES, RouterTime
+from coe.cost.capacity import SHARES, RouterTime, proxy_query_s
+from coe.cost.network import routers_for_bandwidth
 from coe.cost.node_room import HEAD_GIB, head_gib
 from coe.errors import InvalidInput, Problem
 from coe.types import SURVIVING_UTILISATION, Offer, Prices, Workload
@@ -48,6 +49,30 @@ def router_offers(offers: Sequence[Offer], workload: Workload) -> tuple[Offer, .
     return tuple(sorted(roomy or suitable, key=lambda offer: (offer.usd_per_hour, offer.node_type)))
 
 
+def router_choices(offers: Sequence[Offer], workload: Workload, items_per_s: float) -> dict[int, tuple[Offer, ...]]:
+    """Return the numbers of routers that are worth trying, each with the offers whose bandwidth is then enough.
+
+    Args:
+        offers: The offers that can run routers, cheapest first.
+        workload: The load, with the number of routers that its CPU time needs.
+        items_per_s: The load of all models together.
+    """
+    needed = {offer.node_type: routers_for_bandwidth(workload, offer, items_per_s) for offer in offers}
+    counts = set(needed.values())
+
+    def total_vcpus(offer: Offer, routers: int) -> float:
+        cores = router_cores(workload.model_copy(update={"router_replicas": routers}), [items_per_s])
+        return routers * router_vcpus(offer, cores)
+
+    # Routers reserve whole vCPUs, so one more router may need fewer of them in total.
+    fewest = min(counts)
+    with_room = (offer for offer in offers if offer.vcpus > 1 and (offer.quota is None or offer.quota > fewest))
+    if any(total_vcpus(offer, fewest + 1) < total_vcpus(offer, fewest) for offer in with_room):
+        counts.add(fewest + 1)
+
+    return {count: tuple(offer for offer in offers if needed[offer.node_type] <= count) for count in sorted(counts)}
+
+
 def router_cores(workload: Workload, items_per_s: Iterable[float]) -> float:
     """Return an upper bound on the cores that one router and its proxy keep busy, for any batch sizes.
 
@@ -55,9 +80,12 @@ def router_cores(workload: Workload, items_per_s: Iterable[float]) -> float:
         workload: The load, with the number of routers that keeps each within the target utilization.
         items_per_s: The load of each model.
     """
-    unbatched = RouterTime.of(workload.router_s_per_query).busy(workload.rate_per_s, sum(items_per_s))
+    total_per_s = sum(items_per_s)
+    time = RouterTime.for_workload(workload, total_per_s / workload.rate_per_s)
+    unbatched = time.busy(workload.rate_per_s, total_per_s)
+
     router = min(workload.target_utilisation, unbatched / workload.router_replicas)
-    proxy = workload.rate_per_s * PROXY_QUERY_S / workload.router_replicas
+    proxy = workload.rate_per_s * proxy_query_s(workload) / workload.router_replicas
     return router + proxy
 
 

@@ -47,7 +47,7 @@ from coe.types.pool import STUDENT
 from coe.types.redis_address import RedisAddress
 from coe.types.scenarios import ScalingSettings, with_ceiling
 from coe.types.variants import with_variants
-from coe.types.workloads import LATENCIES
+from coe.types.workloads import LATENCIES, RequestFormat
 
 FILE = "coe.yaml"
 CORE = "core"
@@ -316,6 +316,8 @@ class ServiceSettings(FrozenModel):
     evidence, and also accept a URL with TLS and a user name, such as `rediss://user@host:6380/0`. The password is read
     from `REDIS_PASSWORD`.
     """
+    request_format: RequestFormat | None = None
+    """What most clients send, for planning routers. By default, image files are `binary` and other inputs `json`."""
     router_time: Seconds | None = None
     """Measured router CPU time per query, for planning routers: the rate of `coe_router_cpu_seconds_total` divided by
     that of `coe_requests_total`.

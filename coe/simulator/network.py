@@ -9,6 +9,7 @@ import numpy as np
 
 from coe.cascade.evaluate import Routing, route
 from coe.cost.capacity import RouterTime, as_served, at_work, batches_in_flight, in_flight, part_of, service_s
+from coe.cost.network import within_bandwidth
 from coe.cost.shared_replicas import placement_profile
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import HOSTED, link_delay_s
@@ -84,7 +85,7 @@ def network_of(plan: Plan, profiles: Profiles) -> Network:
 
     Raises `InvalidInput` for a placement without a profile.
     """
-    members, router = plan.lead_members, RouterTime.of(plan.workload.router_s_per_query)
+    members, router = plan.lead_members, RouterTime.for_plan(plan)
     by_member = [[p for p in plan.placements if p.member == m] for m in members]
     placements = [p for own in by_member for p in own]
     batch_size = [min(p.batch_size for p in plan.placements if p.member in tier.members) for tier in plan.cascade.tiers]
@@ -141,7 +142,11 @@ def profile_of(plan: Plan, placement: Placement, profiles: Profiles) -> Profile:
     if profile is None:
         rule, remedy = f"has no profile on {accelerator}", "use the profiles that the plan was made from"
         raise InvalidInput(Problem(f"profiles: {placement.label}", rule, remedy=remedy))
-    return profile if placement.api else as_served(profile, plan.device(placement), placement.share)
+    if placement.api:
+        return profile
+
+    device = plan.device(placement)
+    return within_bandwidth(as_served(profile, device, placement.share), device, plan.workload.payload)
 
 
 def service_times(placement: Placement, profile: Profile, needed: int, largest: int) -> list[float]:

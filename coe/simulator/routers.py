@@ -31,7 +31,7 @@ class SimulatedRouter:
         self.open: dict[asyncio.Task[None], None] = {}
         """Queries without an answer."""
         measured_s = setting.scenario.router_s_per_query
-        self.time = RouterTime.of(setting.plan.workload.router_s_per_query if measured_s is None else measured_s)
+        self.time = RouterTime.for_plan(setting.plan) if measured_s is None else RouterTime.of(measured_s)
         self._free_s = 0.0
         """The time at which its processor has finished its present work."""
         self.busy_s = 0.0

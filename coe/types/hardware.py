@@ -196,7 +196,7 @@ class Profiles(FrozenModel):
 class Offer(ExtendedModel):
     """One kind of node that can be rented or is owned, and its price. CPU-only nodes have no accelerators."""
 
-    added: ClassVar[tuple[str, ...]] = ("for_routers", "part_of", "is_priced_by_analogy")
+    added: ClassVar[tuple[str, ...]] = ("for_routers", "part_of", "is_priced_by_analogy", "network_gbit_per_s")
     node_type: Name
     accelerator: Name
     """The name that profiles use: ``T4``, ``A100-80GB``; for a CPU-only node a name of its CPU, ``CPU-m6i``."""
@@ -205,6 +205,8 @@ class Offer(ExtendedModel):
     """Memory of one accelerator; unused for a CPU-only node, whose memory is shared by its vCPUs."""
     vcpus: Positive = 1.0
     memory_gib: Positive
+    network_gbit_per_s: Positive | None = None
+    """Sustained bandwidth in each direction. Built in for AWS, estimated for Google Cloud, and otherwise unknown."""
     usd_per_hour: NotNegative
     market: Literal["on_demand", "spot", "reserved", "owned", "serverless", "simulated"] = "on_demand"
     """``serverless`` is billed by the second of use, at `usd_per_hour` / 3600. ``simulated`` machines do not exist: this machine

@@ -8,6 +8,7 @@ from pydantic import Field, model_validator
 
 from coe.errors import InvalidInput, Problem
 from coe.types.base import (
+    Count,
     ExtendedModel,
     Fraction,
     FrozenModel,
@@ -69,6 +70,23 @@ class TokenLengths(FrozenModel):
     share: Annotated[float, Field(gt=0, le=1)]
 
 
+RequestFormat = Literal["binary", "json"]
+
+
+class Payload(FrozenModel):
+    """The mean size of a query.
+
+    Attributes:
+        encoding: How clients send it: as a file or a binary tensor, as a file in JSON, or as other JSON.
+        request_bytes: Its size in a client's request.
+        item_bytes: Its size between a router and a replica.
+    """
+
+    encoding: Literal["binary", "base64", "json"] = "binary"
+    request_bytes: Count
+    item_bytes: Count
+
+
 SURVIVING_UTILISATION = 0.9
 """The highest utilisation allowed after a node is lost, until it is replaced."""
 
@@ -109,6 +127,7 @@ class Workload(ExtendedModel):
             above `SURVIVING_UTILISATION`.
         tokens: The distribution of LLM request lengths; the shares add up to 1.
         sites: The sites of the nodes and the network links between them, if there are several.
+        payload: The size of a query, which takes router time and bandwidth. None for small queries.
 
     >>> workload = coe.Workload(rate_per_s=150, latency_s=0.2, reference="large", max_accuracy_loss=0.01)
     >>> workload.latency_quantile
@@ -120,6 +139,7 @@ class Workload(ExtendedModel):
         "max_class_loss",
         "mistake_usd",
         "is_label_free",
+        "payload",
         "rejects_degraded",
     )
     kind: Literal["workload"] = "workload"
@@ -145,6 +165,7 @@ class Workload(ExtendedModel):
     survive_node_loss: bool = False
     tokens: tuple[TokenLengths, ...] = ()
     sites: Sites | None = None
+    payload: Payload | None = None
 
     @property
     def claim(self) -> Literal["excess", "disagreement"]:

@@ -10,6 +10,7 @@ from coe.errors import InvalidInput, Problem
 from coe.project.by_class import is_balanced, named
 from coe.project.classifiers.distillation import Distillation
 from coe.project.classifiers.inputs import promise_settings
+from coe.project.classifiers.payloads import payload_of
 from coe.project.classifiers.predictions import Predictions
 from coe.project.folder import ProjectFolder, location
 from coe.project.kind import Load
@@ -17,6 +18,7 @@ from coe.project.load.curve import project_load
 from coe.project.quantities import per_second
 from coe.types import BEST, Workload
 from coe.types.loads import LoadCurve
+from coe.types.workloads import Payload
 
 
 class Requirements:
@@ -33,6 +35,10 @@ class Requirements:
         promise_settings(self._project)
         return project_load(self._project)
 
+    @cached_property
+    def _payload(self) -> Payload | None:
+        return payload_of(self._students.data, self._project.file.service.request_format)
+
     def workload(self, load: Load = None) -> Workload:
         """Return the requirements, with the reference model resolved to its name and optionally another load."""
         file = self._project.file
@@ -46,6 +52,7 @@ class Requirements:
         changes: dict[str, object] = {
             "router_s_per_query": file.service.router_time,
             "rejects_degraded": file.service.degraded == "reject",
+            "payload": self._payload,
             "mistake_usd": self._error_costs_usd(),
         }
         if load is not None:

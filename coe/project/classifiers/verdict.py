@@ -16,6 +16,7 @@ from coe.cost.model import HOURS_PER_MONTH
 from coe.errors import Infeasible
 from coe.planner.cpu_time import planned_cpu_time
 from coe.project.classifiers import hub_models
+from coe.project.classifiers.bottlenecks import bottleneck_notes
 from coe.project.classifiers.cheaper_model import CheaperModel
 from coe.project.classifiers.check import Check, LabeledAccuracy
 from coe.project.classifiers.instance_notes import find_cheaper_types, int8_notes
@@ -68,7 +69,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, cascades, conditions),
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
-        notes=tuple(_notes(project, stages, plan)),
+        notes=(*_notes(project, stages, plan), *bottleneck_notes(stages.plans, plan, conditions)),
         is_written=bool(file.cascade),
         refusal=refusal,
         cheapest=stages.plans.unpinned_plan(cascades, conditions),

@@ -1,0 +1,57 @@
+"""Estimates the size of a project's queries from its data."""
+
+from __future__ import annotations
+
+import math
+from statistics import fmean
+
+import numpy as np
+import orjson
+
+from coe.data.dataset import DataSet
+from coe.types.workloads import Payload, RequestFormat
+
+SMALL_BYTES = 4096
+"""Up to this size, a request's bytes are negligible beside the router's fixed time for it."""
+_SAMPLED_ARRAYS = 16
+
+
+def payload_of(data: DataSet, request_format: RequestFormat | None) -> Payload | None:
+    """Return the mean size of a query, or None if queries are small.
+
+    By default, image files are assumed to arrive as they are, and everything else as JSON.
+    """
+    if data.is_picture:
+        payload = _file_payload(data, request_format)
+    elif data.is_text or data.columns:
+        payload = _text_payload(data)
+    else:
+        payload = _array_payload(data, request_format)
+    return payload if payload.request_bytes > SMALL_BYTES else None
+
+
+def _file_payload(data: DataSet, request_format: RequestFormat | None) -> Payload:
+    file_bytes = round(fmean(map(len, data.x.flat)))
+    if request_format == "json":
+        return Payload(encoding="base64", request_bytes=4 * math.ceil(file_bytes / 3), item_bytes=file_bytes)
+    return Payload(encoding="binary", request_bytes=file_bytes, item_bytes=file_bytes)
+
+
+def _text_payload(data: DataSet) -> Payload:
+    """Return the payload of texts or records. A record is already JSON, and a text travels to replicas as UTF-32."""
+    length = round(fmean(map(len, data.x.flat)))
+    if data.columns:
+        return Payload(encoding="json", request_bytes=length, item_bytes=length)
+
+    utf8_bytes = round(fmean(len(text.encode(errors="replace")) for text in data.x.flat))
+    return Payload(encoding="json", request_bytes=utf8_bytes, item_bytes=4 * length)
+
+
+def _array_payload(data: DataSet, request_format: RequestFormat | None) -> Payload:
+    tensor_bytes = data.x[0].size * np.dtype(np.float32).itemsize
+    if request_format == "binary":
+        return Payload(encoding="binary", request_bytes=tensor_bytes, item_bytes=tensor_bytes)
+
+    sample = data.x[:: math.ceil(len(data) / _SAMPLED_ARRAYS)]
+    json_bytes = round(fmean(len(orjson.dumps(array.tolist())) for array in sample))
+    return Payload(encoding="json", request_bytes=json_bytes, item_bytes=tensor_bytes)
