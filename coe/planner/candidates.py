@@ -301,10 +301,14 @@ def place_candidate(
         return f"its mistakes alone cost ${candidate.mistakes_usd_per_hour:.3f} per hour"
     budget_usd_per_hour = incumbent_usd_per_hour - candidate.mistakes_usd_per_hour
 
+    # Shared replicas come first. Their problem is smaller, so its solution is a quick cutoff for the others. They also
+    # win at equal cost, because they leave more of the nodes free.
+    problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
+
     placements: list[PlacedCandidate] = []
     rejections: list[str] = []
     open_bounds: list[float] = []
-    for problem in (candidate.problem, *candidate.other_clusters):
+    for problem in problems:
         cutoff_usd_per_hour = min([budget_usd_per_hour, *(placed.usd_per_hour for placed in placements)])
         try:
             result = _place_in_cluster(replace(candidate, problem=problem), cutoff_usd_per_hour, remaining)
@@ -324,8 +328,7 @@ def place_candidate(
     if not placements:
         return rejections[0] if len(set(rejections)) == 1 else _describe_cutoff(budget_usd_per_hour)
 
-    # At equal cost, shared replicas win, because they leave more of the nodes free.
-    best = min(placements, key=lambda placed: (placed.rounded_total_usd_per_hour, -len(placed.problem.shared)))
+    best = min(placements, key=lambda placed: placed.rounded_total_usd_per_hour)
     lowest_bound = min(open_bounds, default=math.inf)
     if lowest_bound < best.usd_per_hour - USD_TOLERANCE:
         return best.with_lower_bound(lowest_bound)
@@ -364,7 +367,7 @@ def _place_in_cluster(
     # Ties with the cutoff are allowed, because usage cost decides them.
     solved = solve_widely(problem, cutoff_usd_per_hour + 2 * USD_TOLERANCE, remaining)
     if solved is None:
-        return _describe_cutoff(cutoff_usd_per_hour) if cutoff_usd_per_hour < math.inf else _INFEASIBLE
+        return _describe_cutoff(cutoff_usd_per_hour)
 
     problem, solution = solved
     violations = check(problem, solution)
@@ -438,6 +441,8 @@ def _place_with_more_routers(
 
 
 def _describe_cutoff(cutoff_usd_per_hour: float) -> str:
+    if cutoff_usd_per_hour == math.inf:
+        return _INFEASIBLE
     return f"costs more than ${cutoff_usd_per_hour:.3f} per hour, or {_INFEASIBLE}"
 
 
