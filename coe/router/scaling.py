@@ -54,7 +54,7 @@ def replica_bounds(plan: Plan, placement: Placement, scaling: Scaling | None) ->
     if scaling is None or placement.api is not None:
         return Bounds(placement.replicas, placement.replicas)
 
-    minimum = scaling.min_replicas_of(placement.member)
+    minimum = configured_minimum(placement, scaling)
     maximum = max_replicas(placement, scaling)
 
     if minimum > 0:
@@ -68,8 +68,19 @@ def max_replicas(placement: Placement, scaling: Scaling | None) -> int:
     if scaling is None:
         return placement.replicas
 
-    default = max(placement.replicas, scaling.min_replicas_of(placement.member))
-    return scaling.max_replicas_of(placement.member) or default
+    default = max(placement.replicas, configured_minimum(placement, scaling))
+    return configured_maximum(placement, scaling) or default
+
+
+def configured_minimum(placement: Placement, scaling: Scaling) -> int:
+    """Return the highest `min_replicas` among a placement's models."""
+    return max(map(scaling.min_replicas_of, placement.members))
+
+
+def configured_maximum(placement: Placement, scaling: Scaling) -> int | None:
+    """Return the lowest `max_replicas` among a placement's models, but at least their minimum; None if none has one."""
+    limits = [limit for member in placement.members if (limit := scaling.max_replicas_of(member)) is not None]
+    return max(min(limits), configured_minimum(placement, scaling)) if limits else None
 
 
 def node_bounds(plan: Plan, scaling: Scaling | None) -> dict[str, Bounds]:

@@ -114,6 +114,8 @@ class CpuTimer:
             write=files.write,
             survives_upgrade=True,
         )
+        if self.pool.is_picture and times.host_share and times.step_shares is None:
+            times = self._with_step_shares(times, member, version)
         if stated_s:
             return times.model_copy(update={"seconds": stated_s, "machine": GIVEN_MACHINE, "used_vnni": None})
         if times.used_vnni is None and times.machine == local_hardware.cpu_name():  # earlier releases did not record it
@@ -121,6 +123,23 @@ class CpuTimer:
         if may_gain_from_threads(times) and thread_counts():
             return times.model_copy(update={"thread_speedups": self._thread_speedups(member, version)})
         return times
+
+    def _with_step_shares(self, times: CoreTimes, member: Member, version: str) -> CoreTimes:
+        """Add the preprocessing steps to the times of an earlier release. New times would start a new search."""
+        retimed = self.project.cache.get(
+            f"steps/{digest(member.name)[:16]}.yaml",
+            {"model": version, "rows": self.rows_fingerprint, "libraries": library_versions(member)},
+            compute=lambda: self._run(member, budget_s=TIMING_S, for_gpus=False),
+            read=lambda path: files.read(path, CoreTimes),
+            write=files.write,
+            survives_upgrade=True,
+        )
+        if not retimed.step_shares or not retimed.host_share:
+            return times
+
+        scale = times.host_share / retimed.host_share
+        step_shares = {key: scale * share for key, share in retimed.step_shares.items()}
+        return times.model_copy(update={"step_shares": step_shares})
 
     def _thread_speedups(self, member: Member, version: str) -> dict[int, float]:
         return self.project.cache.get(
