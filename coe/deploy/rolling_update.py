@@ -91,7 +91,7 @@ def update_in_steps(
 
         first_step, *later_steps = change.steps()
         submit(first_step)
-        refused = wait_for_nodes(after.name, change.on_new_nodes, notify) if change.on_new_nodes else set()
+        refused = _wait_for_new_replicas(change, notify) if can_grow else set()
         if not refused:
             break
 
@@ -102,6 +102,16 @@ def update_in_steps(
     for step in later_steps:
         submit(step)
         wait()
+
+
+def _wait_for_new_replicas(change: Changeover, notify: Callable[[str], None]) -> set[str]:
+    """Wait for the models of the first step, and return those that must take the place of running replicas after all."""
+    watched = {name for name in change.beside if "@" in name}
+    while watched and (refused := wait_for_nodes(change.after.name, watched, notify)):
+        if refused & change.on_new_nodes:
+            return refused & change.on_new_nodes
+        watched -= refused
+    return set()
 
 
 def is_serving(deployments: Sequence[Deployment], replicas: Mapping[str, int]) -> bool:

@@ -23,7 +23,11 @@ TIMEOUT_S = 1200.0
 
 
 def wait_for_nodes(application: str, deployments: Collection[str], notify: Callable[[str], None]) -> set[str]:
-    """Wait until the new replicas of some deployments run or have failed, or else return those that get no node."""
+    """Wait until the new replicas of some deployments run or have failed, or else return those that get no node.
+
+    The application's status is no guide: Ray Serve reports RUNNING as soon as autoscaling resizes a deployment, even
+    in the middle of its update.
+    """
     reporter = PendingReplicas(application, notify)
     previous = None
     changed_s = time.monotonic()
@@ -33,7 +37,7 @@ def wait_for_nodes(application: str, deployments: Collection[str], notify: Calla
         reporter.check()
 
         details = serve_details()["applications"].get(application)
-        if details is None or details["status"] in ("RUNNING", "DEPLOY_FAILED"):
+        if details is None or details["status"] == "DEPLOY_FAILED":
             return set()
 
         watched = {name: entry for name, entry in details["deployments"].items() if name in deployments}

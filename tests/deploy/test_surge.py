@@ -33,7 +33,7 @@ def test_an_update_waits_as_long_as_a_node_may_come(monkeypatch, replicas, infea
             "deployment_config": {"ray_actor_options": {"label_selector": {"gpu": "L4"}}},
             "replicas": [replica | {"replica_id": number} for number, replica in enumerate(current)],
         }
-        return {"applications": {"shop": {"status": "DEPLOYING", "deployments": {LARGE: deployment}}}}
+        return {"applications": {"shop": {"status": "RUNNING", "deployments": {LARGE: deployment}}}}
 
     monkeypatch.setattr(surge, "time", SimpleNamespace(sleep=sleeps_s.append, monotonic=lambda: sum(sleeps_s)))
     monkeypatch.setattr(surge, "serve_details", serve_details)

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from coe.errors import InvalidInput
+
 Fields = dict[str, Any]
 """An object of another system's API, with that system's field names."""
+
+
+class InvalidSetting(InvalidInput):
+    """A setting is wrong. Other errors only mean that one kind of file cannot express the plan."""
 
 
 def without_none(fields: Fields) -> Fields:

@@ -25,7 +25,7 @@ from coe.deploy.image import (
     requirements_text,
     servers_text,
 )
-from coe.deploy.manifests import Fields
+from coe.deploy.manifests import Fields, InvalidSetting
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS, aws_access, google_access
 from coe.deploy.manifests.kuberay import (
     GRPC,
@@ -296,7 +296,7 @@ def comment(*lines: str) -> str:
 
 def _left_out(what: str, error: InvalidInput) -> list[str]:
     """Notes on the reasons why a file is left out. Raises `error` where a setting is wrong."""
-    if any(p.where.startswith(("service.", "zone")) for p in error.problems):
+    if isinstance(error, InvalidSetting):
         raise error
     return [f"skipped {what}: {p}" for p in error.problems]
 

@@ -21,7 +21,7 @@ from jsonschema.exceptions import best_match
 
 from coe.cluster.labels import NODE_TYPE_LABEL, node_cpus, node_labels
 from coe.deploy.image import own_image
-from coe.deploy.manifests import Fields, provider_names, without_none
+from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
 from coe.deploy.node_groups import (
     ALL_ADDRESSES,
     TOKENS,
@@ -189,7 +189,7 @@ def service_ports(serve: dict[str, Any]) -> Ports:
     for name, port in ports.items():
         if port in HEAD_PORTS.values():
             rule = f"is used by Ray on the head node: {', '.join(f'{n} {p}' for n, p in HEAD_PORTS.items())}"
-            raise InvalidInput(
+            raise InvalidSetting(
                 Problem("service.grpc_port" if name == GRPC else "service.port", rule, str(port), "choose another port")
             )
     return ports

@@ -14,7 +14,7 @@ from packaging.version import Version
 
 from coe.cluster.labels import accelerator_resource, node_cpus, node_labels
 from coe.deploy.image import INSTALL_COMPILER, INSTALL_PACKAGES, INSTALL_PROGRAM, own_image
-from coe.deploy.manifests import Fields, provider_names, without_none
+from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
 from coe.deploy.manifests.cloud_access import google_account, launch_template
 from coe.deploy.node_groups import (
     FOLDER,
@@ -201,7 +201,7 @@ def zone(region: str, setup: ClusterSetup) -> str:
     if setup.zone is None:
         return f"{region}-b"
     if not setup.zone.startswith(f"{region}-"):
-        raise InvalidInput(Problem("zone", f"must be in the plan's region, {region}", setup.zone))
+        raise InvalidSetting(Problem("zone", f"must be in the plan's region, {region}", setup.zone))
     return setup.zone
 
 
