@@ -5,7 +5,7 @@ PYTHON ?= python3
 JOBS ?= 2
 BIN := .venv/bin
 
-.PHONY: setup demo demo-text serve stop test lint format docs bench bench-data bench-digits clean
+.PHONY: setup demo demo-text demo-images serve stop test lint format docs bench bench-data bench-digits clean
 
 # Install everything for development.
 setup: .venv/dev
@@ -17,6 +17,10 @@ demo: .venv/demo
 # Build a cascade from DistilBERT, serve it and measure it. SENTENCES=folder replaces the download of the data.
 demo-text: .venv/demo-text
 	@$(BIN)/python deployments/reviews/demo.py $(if $(SENTENCES),--sentences "$(SENTENCES)")
+
+# Serve three small image models before ViT-B and measure them. PHOTOS=folder replaces the download of the photos.
+demo-images: .venv/demo-images .venv/timm
+	@PYTHONPATH="$(CURDIR)/.venv/timm" $(BIN)/python deployments/photos/demo.py $(if $(PHOTOS),--photos "$(PHOTOS)")
 
 # Run the demo, and keep its service running until `make stop`.
 serve: .venv/demo

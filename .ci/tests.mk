@@ -56,15 +56,8 @@ test-focus: .venv/focus/installed
 	@$(INSTALL) --python $(@D)/bin/python focus-validator==2.2.1 'pyarrow<22'
 	@touch $@
 
-# timm needs torchvision, whose PyPI build does not load with a CPU build of torch. Installing it in .venv would break transformers.
-TIMM := timm==1.0.31 torchvision==0.28.0
-
-test-timm: .venv/timm
+test-timm: setup .venv/timm
 	PYTHONPATH=.venv/timm $(BIN)/pytest tests/members/timm_models.py
-
-.venv/timm: .ci/tests.mk | setup
-	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ $(TIMM)
-	@touch $@
 
 # The Ray tests, with the newest versions that pyproject.toml allows; `make newest` updates the pins. This environment has no torch.
 LEFT_OUT = %/test_digits_example.py $(if $(LONG),,%/test_autoscaler.py)

@@ -14,7 +14,6 @@ import shutil
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -32,6 +31,7 @@ from coe.data.dataset import DataSet
 from coe.errors import CoeError, Unavailable
 from coe.project.classifiers.cascade_key import cascade_entries
 from coe.project.classifiers.load_test import drive
+from deployments.measuring import CpuMeter, log, log_step, serving_processes, title
 
 HERE = Path(__file__).parent
 NEW_SENTENCES = 300
@@ -39,10 +39,6 @@ RATE_PER_S = 4.0
 """The load on this machine. One slow core can serve the model alone at this rate."""
 WARM_UP_QUERIES = 16
 IDLE_S = 4.0
-SERVING_PROCESSES = ("ray::ServeReplica", "ray::ProxyActor")
-"""The titles of the processes that work on queries: models, router and proxy."""
-
-_logged_steps: set[str] = set()
 
 
 @dataclass(frozen=True)
@@ -136,8 +132,7 @@ def measure_service(tiers: Sequence[Any], queries: DataSet) -> Measurement:
             url = project.up().url
             ray_processes = [process for process in psutil.process_iter() if process.pid not in existing_pids]
             ray_processes = [process for process in ray_processes if "ray" in title(process)]
-            serving = [process for process in ray_processes if title(process).startswith(SERVING_PROCESSES)]
-            serving += [child for process in serving for child in process.children(recursive=True)]  # HAProxy
+            serving = serving_processes(ray_processes)
             drive(url, queries, rate_per_s=RATE_PER_S, seconds=WARM_UP_QUERIES / RATE_PER_S)
 
             ray_meter = CpuMeter(ray_processes)
@@ -168,39 +163,6 @@ def local_copy(tiers: Sequence[Any], folder: Path) -> coe.Project:
     return coe.open(folder)
 
 
-class CpuMeter:
-    """Measures the CPU time of some processes from the moment of its creation."""
-
-    def __init__(self, processes: Sequence[psutil.Process]) -> None:
-        self._started_s = time.monotonic()
-        self._processes = processes
-        self._initial_s = self._cpu_seconds()
-
-    def elapsed_s(self) -> float:
-        """Return the wall time so far."""
-        return time.monotonic() - self._started_s
-
-    def cores(self) -> float:
-        """Return the mean number of cores that the processes have kept busy."""
-        used_s = sum(cpu_s - self._initial_s[pid] for pid, cpu_s in self._cpu_seconds().items())
-        return used_s / self.elapsed_s()
-
-    def _cpu_seconds(self) -> dict[int, float]:
-        seconds = {}
-        for process in self._processes:
-            with suppress(psutil.NoSuchProcess):  # Ray stops idle workers
-                seconds[process.pid] = process.cpu_times().user + process.cpu_times().system
-        return seconds
-
-
-def title(process: psutil.Process) -> str:
-    """Return a process's command line, or an empty string if it cannot be read."""
-    try:
-        return " ".join(process.cmdline())
-    except psutil.Error:
-        return ""
-
-
 def summary(pipeline: Measurement, alone: Measurement, cascade: Measurement) -> str:
     """Return the table of CPU times, and the share of the cascade's answers that differ from the pipeline's."""
     count = len(pipeline.answers)
@@ -227,18 +189,6 @@ def summary(pipeline: Measurement, alone: Measurement, cascade: Measurement) -> 
             f"Ray also uses {cascade.idle_cores:.2f} cores while idle, which the table does not include.",
         ]
     )
-
-
-def log_step(step: str, _done: int, _total: int) -> None:
-    """Report each step of `coe check` as it starts."""
-    if step not in _logged_steps:
-        _logged_steps.add(step)
-        log(f"  {step}")
-
-
-def log(text: str) -> None:
-    """Print progress to stderr."""
-    print(text, file=sys.stderr, flush=True)
 
 
 if __name__ == "__main__":

@@ -39,6 +39,7 @@ def test_there_is_an_example_for_each_kind_of_model() -> None:
         "hub",
         "language-models",
         "own-servers",
+        "photos",
         "reviews",
         "texts",
     ]

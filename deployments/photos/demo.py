@@ -1,0 +1,238 @@
+"""`make demo-images`: certify an ensemble of small image models before ViT-B, serve it, and measure its CPU time.
+
+    python deployments/photos/demo.py [--photos FOLDER]
+
+The same new JPEG files go to ViT-B in a plain Ray Serve deployment, and to the cascade under `serve run`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import numpy as np
+import psutil
+import yaml
+from scipy.stats import binomtest
+
+import coe
+from coe.cli.console import quiet_solver
+from coe.errors import CoeError, InvalidInput, Problem, Unavailable
+from coe.web.load import open_loop, request_bytes
+from deployments.measuring import CpuMeter, log, log_step, serving_processes
+from deployments.photos import sample_images
+
+HERE = Path(__file__).resolve().parent
+DATA = HERE / "images"
+CACHE = HERE / ".cache"
+ADDRESS = ("127.0.0.1", 8000)
+
+NEW_PHOTOS = 100
+MIN_DATA_PHOTOS = 200
+MAX_DATA_PHOTOS = 400
+WARM_UP_PHOTOS = 6
+RATE_PER_S = 1.2
+"""The load on this machine. One slow core can serve the large model alone at this rate."""
+IDLE_S = 5.0
+START_S = 600.0
+STOP_S = 30.0
+
+
+@dataclass(frozen=True)
+class Measurement:
+    """A service's answers to the new photos as class indices, and its CPU time per query."""
+
+    answers: list[int]
+    cpu_s: float
+
+
+def main() -> int:
+    """Run the demo, and return its exit code."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
+    parser.add_argument("--photos", type=Path, help="a folder of JPEG files, instead of the download")
+    folder = parser.parse_args().photos
+
+    started_s = time.monotonic()
+    try:
+        require_free_port()
+        if folder is None:
+            folder = CACHE / "photos"
+            log(f"fetching {sample_images.URL}")
+            sample_images.download(folder)
+        run(sample_images.choose(folder, NEW_PHOTOS + MIN_DATA_PHOTOS, NEW_PHOTOS + MAX_DATA_PHOTOS))
+    except CoeError as error:
+        log(str(error))
+        return 1
+
+    log(f"\n{time.monotonic() - started_s:.0f} s")
+    return 0
+
+
+def run(paths: Sequence[Path]) -> None:
+    """Check the project on most of the photos, measure it on the others, and print both results."""
+    new_photos = [path.read_bytes() for path in paths[:NEW_PHOTOS]]
+    write_data(paths[NEW_PHOTOS:])
+
+    log(f"coe check, on {len(paths) - NEW_PHOTOS} photos without labels")
+    project = coe.open(HERE, log_step)
+    with quiet_solver():
+        check = project.check()
+    print(f"\n{check}\n", flush=True)
+    if check.refusal:
+        raise Unavailable(f"the cascade is not certified on these photos; raise `differs` in {HERE / 'coe.yaml'}")
+
+    log("serving the cascade with `serve run`")
+    with TemporaryDirectory() as scratch:
+        folder = Path(scratch) / HERE.name
+        with quiet_solver():
+            planned_cpu_s = local_copy(folder).estimate().cpu_time.total_s
+        serve = str(Path(sys.executable).with_name("serve"))
+        cascade = measure([serve, "run", "coe.serve:app", f"project={folder}"], new_photos)
+
+    log("serving the large model with plain Ray Serve")
+    large = project.pool.member("large")
+    plain = measure(
+        [sys.executable, str(HERE / "plain_serve.py"), str(large.model), large.options["revision"]], new_photos
+    )
+
+    print(f"\n{summary(plain, cascade, planned_cpu_s)}")
+
+
+def write_data(paths: Sequence[Path]) -> None:
+    """Make these photos the project's data, in place of those of an earlier run."""
+    if any(path.resolve().is_relative_to(DATA) for path in paths):
+        raise InvalidInput(
+            Problem(str(DATA), "is overwritten by the demo", remedy="keep your photos in another folder")
+        )
+
+    DATA.mkdir(exist_ok=True)
+    for path in DATA.glob("demo-*.jpg"):
+        path.unlink()
+    for number, path in enumerate(paths):
+        shutil.copyfile(path, DATA / f"demo-{number:03}.jpg")
+
+
+def local_copy(folder: Path) -> coe.Project:
+    """Copy the project with its cached results, and set it to serve a light load on this machine's CPUs."""
+    shutil.copytree(HERE, folder, ignore=shutil.ignore_patterns(CACHE.name))
+
+    settings = yaml.safe_load((HERE / "coe.yaml").read_text())
+    settings["machines"] = [{"here": {"accelerators_per_node": 0, "usd_per_hour": 0.1}}]
+    settings["promise"] |= {"load": f"{RATE_PER_S}/s", "p99": "30 s"}
+    (folder / "coe.yaml").write_text(yaml.safe_dump(settings, sort_keys=False))
+    return coe.open(folder)
+
+
+def measure(command: Sequence[str], photos: Sequence[bytes]) -> Measurement:
+    """Run a service, and measure the CPU time that the photos add to that of its idle replicas and proxy."""
+    with running(command, photos[0]) as server:
+        post(photos[:WARM_UP_PHOTOS])
+        processes = serving_processes(server.children(recursive=True))
+        if not processes:
+            raise Unavailable(
+                "the service joined a running Ray cluster, where it cannot be measured; stop that cluster"
+            )
+
+        meter = CpuMeter(processes)
+        time.sleep(IDLE_S)
+        idle_cores = meter.cores()
+
+        meter = CpuMeter(processes)
+        answers = post(photos)
+        cpu_s = (meter.cores() - idle_cores) * meter.elapsed_s() / len(photos)
+
+    if len(answers) < len(photos):
+        raise Unavailable(f"the service answered only {len(answers)} of {len(photos)} queries; is this machine busy?")
+    return Measurement(answers, cpu_s)
+
+
+def post(photos: Sequence[bytes]) -> list[int]:
+    """Post the files with Poisson arrivals, and return the classes of those that are answered, in order."""
+    classes: dict[int, int] = {}
+
+    def record_response(number: int, status: int, body: bytes, _latency_s: float) -> None:
+        if status == 200:
+            classes[number] = json.loads(body)["answers"][0]["class"]
+
+    requests = [request_bytes("/predict", photo, "image/jpeg") for photo in photos]
+    due_s = np.cumsum(np.random.default_rng(0).exponential(1 / RATE_PER_S, len(photos)))
+    open_loop("http://{}:{}".format(*ADDRESS), requests, due_s, take=record_response)
+    return [classes[number] for number in sorted(classes)]
+
+
+@contextmanager
+def running(command: Sequence[str], probe: bytes) -> Iterator[psutil.Process]:
+    """Start a server, wait until it classifies a photo, and stop it with all its processes afterward."""
+    require_free_port()
+    CACHE.mkdir(exist_ok=True)
+    log_path = CACHE / "server.log"
+
+    environment = os.environ | {"COE_AGREE": "1", "CUDA_VISIBLE_DEVICES": ""}
+    with log_path.open("w") as output:
+        server = psutil.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment)
+
+    try:
+        deadline_s = time.monotonic() + START_S
+        while not post([probe]):
+            if server.poll() is not None or time.monotonic() > deadline_s:
+                raise Unavailable(f"the service did not start; see {log_path}")
+            time.sleep(1)
+        yield server
+    finally:
+        stop(server)
+
+
+def stop(server: psutil.Process) -> None:
+    """Interrupt a server, and kill those of its processes that do not exit."""
+    processes = [server]
+    with suppress(psutil.NoSuchProcess):
+        processes += server.children(recursive=True)
+        server.send_signal(signal.SIGINT)
+
+    _, remaining = psutil.wait_procs(processes, timeout=STOP_S)
+    for process in remaining:
+        with suppress(psutil.NoSuchProcess):
+            process.kill()
+    psutil.wait_procs(remaining, timeout=STOP_S)
+
+
+def require_free_port() -> None:
+    """Raise `Unavailable` if another program listens on the services' port."""
+    try:
+        socket.create_server(ADDRESS).close()
+    except OSError:
+        raise Unavailable(f"port {ADDRESS[1]} is in use; stop the service that listens on it") from None
+
+
+def summary(plain: Measurement, cascade: Measurement, planned_cpu_s: float) -> str:
+    """Return the table of CPU times, and the share of the cascade's answers that differ from the large model's."""
+    count = len(plain.answers)
+    differing = int(np.not_equal(cascade.answers, plain.answers).sum())
+    interval = binomtest(differing, count).proportion_ci(0.95)
+
+    lines = [
+        f"CPU time per query on this machine, for {count} new JPEG files at {RATE_PER_S:g} requests/s:",
+        f"{'':<38}{'measured':>10}{'planned':>10}",
+        f"  {'the large model, plain Ray Serve':<36}{1000 * plain.cpu_s:7.0f} ms",
+        f"  {'the cascade, served by coe':<36}{1000 * cascade.cpu_s:7.0f} ms{1000 * planned_cpu_s:7.0f} ms",
+        f"The cascade takes {cascade.cpu_s / plain.cpu_s:.0%} of the large model's time.",
+        f"It differs from the large model on {differing} of {count} photos: {differing / count:.1%} "
+        f"(95% interval: {interval.low:.1%} to {interval.high:.1%}).",
+    ]
+    return "\n".join(lines)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
