@@ -19,7 +19,7 @@ from typing import Any
 from benchmarks.classifiers.cascades import Data, loaded
 from benchmarks.figures import publish
 from benchmarks.planning.hardware import LAUNCH_S, imagenet_throughputs, speeds
-from benchmarks.planning.heterogeneous import accurate, searched
+from benchmarks.planning.imagenet_service import accurate, searched
 from coe.cascade.evaluate import evaluate
 from coe.cost.calls import constant
 from coe.planner.columns import link_delay_s

@@ -32,6 +32,8 @@ YARDSTICK = "NVIDIA GeForce RTX 4090 (Ada Lovelace)"
 DAY = "2026-08-08"
 P99 = 1.15
 """The p99 of a batch's time over its median; assumed."""
+RESIZE_SHARE = 0.3
+"""The part of an image's preprocessing that only models with the same input size can share; assumed."""
 REGIONS = ("us-east-1", "us-central1", "all")
 
 
@@ -153,6 +155,10 @@ def as_served(data: Path, prices: Prices, precision: Precision, decoding_s: floa
             work=works[f"{r['timm_arch']}@{r['input_px']}"],
             host_item_s=decoding_s or 12 * int(r["input_px"]) ** 2 / COPY_BYTES_PER_S,
             decodes_in_threads=decoding_s > 0,
+            host_share=1.0,
+            step_shares={"decode": 1 - RESIZE_SHARE, f"resize to {r['input_px']}": RESIZE_SHARE}
+            if decoding_s
+            else None,
         )
         for r in rows
     ]

@@ -1,0 +1,105 @@
+"""The service that the GPU benchmarks plan: ImageNet models on JPEG files, with the same offers and SLO for all.
+
+Each cloud is planned separately, on its on-demand instance types with one GPU. Speeds are the estimates of `coe check`
+for eager torch. Both sides receive, decode and resize every file, and the models of a tier may share that work.
+
+Cascades are searched on one split of the recorded predictions, and placed with their reach on the rest. They are not
+certified. The predictions are float32, whatever the precision.
+"""
+
+from __future__ import annotations
+
+import argparse
+from dataclasses import dataclass
+from pathlib import Path
+
+from benchmarks.classifiers.cascades import Data, loaded
+from benchmarks.planning.hardware import as_served, hardware
+from coe.cascade.search import search
+from coe.cascade.space import Space
+from coe.planner.candidates import PlanningInputs
+from coe.simulator.judge import SimulationJudge
+from coe.types import Cascade, Front, FrontPoint, Member, Pool, Prices, Tier, Workload
+from coe.types.variants import Precision
+from coe.types.workloads import Payload
+
+CLOUDS = ("aws", "gcp", "lambda")
+JPEG_BYTES = 110_000
+MARGIN = 0.002
+"""The accuracy that a candidate must have to spare on the split that it was searched on."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options that `ImageNetService` reads."""
+    parser.add_argument("--data", type=Path, required=True, help="the folder of the data sets")
+    parser.add_argument("--cloud", nargs="+", choices=CLOUDS, default=CLOUDS)
+    parser.add_argument("--reference", default="keras/nasnetlarge")
+    parser.add_argument("--loss", type=float, default=0.005, help="allowed accuracy loss (0.005)")
+    parser.add_argument("--latency", type=float, default=0.5, help="p99 latency SLO in seconds (0.5)")
+    parser.add_argument("--decoding", type=float, default=0.0035, help="vCPU seconds to decode and resize (0.0035)")
+    parser.add_argument("--json", metavar="OUT")
+
+
+@dataclass(frozen=True)
+class ImageNetService:
+    """The recorded predictions, and the cascades to compare with the reference model.
+
+    Attributes:
+        candidates: The cascades by kind. ``single`` is the reference model, ``confidence`` escalates on a probability,
+            and ``agreement`` escalates if an ensemble disagrees.
+    """
+
+    args: argparse.Namespace
+    data: Data
+    candidates: dict[str, list[Cascade]]
+
+    @classmethod
+    def load(cls, args: argparse.Namespace) -> ImageNetService:
+        """Read the predictions, and search for the cascades."""
+        data = loaded(args.data / "vision_imagenet", "top5", (), "", 0)
+        candidates = {"single": [Cascade(tiers=(Tier(members=(args.reference,)),))]}
+        for kind, rule in (("confidence", "score"), ("agreement", "vote")):
+            candidates[kind] = _cheapest_by_size(accurate(searched(data, (rule,)), args.reference, args.loss))
+        return cls(args, data, candidates)
+
+    def inputs(self, cloud: str, precision: Precision, rate_per_s: float) -> PlanningInputs:
+        """Return what the planner needs to place a cascade in one cloud."""
+        args = self.args
+        table = self.data.table.rows(self.data.table.splits != "calibration")
+        members = tuple(Member(name=name, runner="table") for name in table.members)
+        pool = Pool(classes=table.classes, input_shape=(1,), members=members)
+
+        offers = hardware(args.data).prices.offers
+        prices = Prices(offers=tuple(o for o in offers if o.provider == cloud and o.accelerators_per_node <= 1))
+        profiles = as_served(args.data, prices, precision, args.decoding)
+
+        workload = Workload(
+            rate_per_s=rate_per_s,
+            latency_s=args.latency,
+            reference=args.reference,
+            max_accuracy_loss=args.loss,
+            batch_wait_s=0.01,
+            payload=Payload(request_bytes=JPEG_BYTES, item_bytes=JPEG_BYTES),
+        )
+        return PlanningInputs(pool, table, profiles, prices, workload, judge=SimulationJudge(table))
+
+
+def searched(data: Data, rules: tuple[str, ...] | None = None) -> Front:
+    """Return the front of two-tier cascades with these deferral rules; by default, with all."""
+    space = Space(rules=rules, most_cells=2e10)
+    return search(data.table, data.costs, data.table.members[0], 0.01, 0.05, space, threads=2)
+
+
+def accurate(front: Front, reference: str, loss: float) -> list[FrontPoint]:
+    """Return the cascades of a front that lose no more accuracy than allowed, with `MARGIN` to spare."""
+    accuracy = {point.cascade.members[0]: point.stats.accuracy for point in front.singles}
+    min_accuracy = accuracy[reference] - loss + MARGIN
+    return [point for point in front.points if len(point.cascade.tiers) > 1 and point.stats.accuracy >= min_accuracy]
+
+
+def _cheapest_by_size(points: list[FrontPoint]) -> list[Cascade]:
+    """Return the cheapest cascade for each number of models in the first tier."""
+    by_size: dict[int, Cascade] = {}
+    for point in sorted(points, key=lambda point: point.cost_per_1k):
+        by_size.setdefault(len(point.cascade.tiers[0].members), point.cascade)
+    return list(by_size.values())
