@@ -78,6 +78,7 @@ def verify_certificate(cascade: Cascade, table: PredictionTable | None = None) -
             predictions.
         Stale: If the tiers or the predictions have changed since certification.
     """
+    cascade = cascade.unmonitored
     certificate = cascade.certificate
     if certificate is None:
         remedy = "certify it: coe.certify(front, predictions)"

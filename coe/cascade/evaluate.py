@@ -105,7 +105,23 @@ def route(cascade: Cascade, table: ModelOutputs) -> Routing:
         routing.degraded[answered] = has_missing_vote(outputs.answers, is_called)[is_answered]
         pending = pending[~is_answered]
 
+    if cascade.shadow_of is not None:
+        return _in_shadow_mode(routing, cascade, cascade.shadow_of, table)
     return routing
+
+
+def _in_shadow_mode(routing: Routing, cascade: Cascade, reference: str, table: ModelOutputs) -> Routing:
+    """Extend every route to the reference model, whose answer replaces the cascade's."""
+    reference_tier = cascade.tier_of(reference)
+
+    asked = routing.asked.copy()
+    for column, member in enumerate(cascade.members):
+        tier = cascade.tier_of(member)
+        if tier <= reference_tier:
+            asked[:, column] |= (routing.tier < tier) | (tier == reference_tier)
+
+    answer = table.outputs([reference]).answers[:, 0]
+    return Routing(answer, np.maximum(routing.tier, reference_tier), answer == MISSING_VOTE, asked)
 
 
 def deciding_scores(cascade: Cascade, table: PredictionTable, routing: Routing) -> FloatArray:

@@ -108,7 +108,7 @@ def _choose_among(
     if reference is None:
         return cheapest, None
 
-    if cheapest.cascade.members == best.cascade.members:
+    if cheapest.cascade.members == best.cascade.unmonitored.members:
         return reference, None
     return reference, cheapest
 

@@ -51,6 +51,8 @@ def saving_steps(
     if best.cascade.members != previous.cascade.members:
         previous = _on_same_node_types(best, previous, inputs, remaining)
         suffix = " alone" if len(best.cascade.members) == 1 else ""
+        if best.cascade.has_audit_tier:
+            suffix = " with audits"
         steps.append(_step("cascade", best.cascade.in_words + suffix, previous))
 
     if abs(best.total_usd_per_hour - previous.total_usd_per_hour) > USD_TOLERANCE:

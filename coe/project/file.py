@@ -264,6 +264,15 @@ def _scaling(value: object) -> object:
     return value
 
 
+class AuditSettings(Audits):
+    """Audits detect drift by rerunning a random sample of *early answers*, those of earlier tiers, on the last tier."""
+
+    share: Annotated[float, Field(gt=0, le=1)] | None = None  # type: ignore[assignment]  # `audits_of` fills it in
+    """Share of early answers to audit; sized from the load by default."""
+    usd_per_hour: Annotated[float, Field(gt=0)] | None = None  # type: ignore[assignment]  # likewise
+    """Budget for compute time and API fees; by default, twice the cost at the peak. Audits beyond it are skipped."""
+
+
 class ServiceSettings(FrozenModel):
     """Deployment settings."""
 
@@ -301,8 +310,8 @@ class ServiceSettings(FrozenModel):
     """If a model that a query needs is down or late: `answer` with the other models' flagged answer, which the
     certificate does not cover, or `reject` with 503.
     """
-    audits: Audits | None = None
-    """Drift detection. On by default with `differs`; `null` turns them off."""
+    audits: AuditSettings | None = None
+    """Drift detection. On with `monitoring` or `differs`; `null` turns them off."""
     ledger: LedgerLimits = LedgerLimits()
     """The record of every answer and call."""
     billing: BillingSettings = BillingSettings()
@@ -399,6 +408,10 @@ class ProjectFile(FrozenModel):
     """Misclassification costs by true and predicted class, such as `{fraud: {none: 120 USD}}`; unlisted errors are
     free. The planner minimizes the total cost including them.
     """
+    monitoring: Literal["audits", "shadow"] | None = None
+    """`audits` rechecks a sample of answers to detect drift. `shadow` serves the reference model's answers, and reports
+    what the cascade would have changed and saved.
+    """
     routes: dict[str, dict[str, Any]] = Field(default_factory=dict)
     """Gateway routes, keyed by the model name that applications send."""
     traffic: Traffic = Traffic()
@@ -414,6 +427,13 @@ class ProjectFile(FrozenModel):
     def is_label_free(self) -> bool:
         """True where the guarantee is about answers that differ from the reference's."""
         return self.promise is not None and self.promise.differs is not None
+
+    @property
+    def asks_for_audits(self) -> bool:
+        """Whether audits are turned on explicitly, so that they may add to the cost."""
+        if "audits" in self.service.model_fields_set:
+            return self.service.audits is not None
+        return self.monitoring is not None
 
     @property
     def trains_students(self) -> bool:
@@ -447,7 +467,7 @@ class ProjectFile(FrozenModel):
         if self.routes and (self.prevalence or self.mistakes):
             raise ValueError("prevalence and mistakes apply to classifiers, not to an LLM gateway")
         if self.routes and (
-            keys := sorted({"cascade", "escalate_on", "placement", "students"} & self.model_fields_set)
+            keys := sorted({"cascade", "escalate_on", "monitoring", "placement", "students"} & self.model_fields_set)
         ):
             raise ValueError(f"{keys[0]}: applies to classifiers, not to an LLM gateway; remove it")
         if self.is_label_free and (self.prevalence or self.mistakes):

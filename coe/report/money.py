@@ -41,6 +41,7 @@ class Monthly(ExtendedModel):
         "infeasible_model",
         "is_only_single_autoscaled",
         "unserved",
+        "is_shadow",
     )
     usd: float
     single_usd: float | None = None
@@ -55,6 +56,8 @@ class Monthly(ExtendedModel):
     """True if the load varies and the plan's fleet is fixed. The single model is priced with autoscaling regardless."""
     unserved: float = 0.0
     """The share of the requests that the plan has no capacity for, if that alone misses the SLO; otherwise 0."""
+    is_shadow: bool = False
+    """True in shadow mode, which is not meant to save anything."""
     is_prescribed: bool = False
     """True if the plan is one model because `coe.yaml` says so, and not as the result of a search."""
     infeasible_model: str = ""
@@ -116,6 +119,10 @@ class Monthly(ExtendedModel):
     def _costs(self) -> str:
         about = "about " if self.basis else ""
         costs = f"{about}{dollars(self.usd)} a month"
+        if self.is_shadow and self.single_usd is not None:
+            return f"Shadow mode: {costs}, against {dollars(self.single_usd)} for {self.single_in_words}."
+        if self.is_shadow:
+            return f"Shadow mode: {costs}."
         if self.is_single and self.is_prescribed:
             return f"One model, as coe.yaml specifies: {self.single} alone costs {costs}."
         if self.is_single:
@@ -159,7 +166,7 @@ def monthly_against(
 ) -> Monthly:
     """Return `monthly` for a baseline whose hourly rent and fees are given."""
     single = plan.baseline
-    queries = HOURS_PER_MONTH * SECONDS_PER_HOUR * (_mean_per_s(plan) if rate_per_s is None else rate_per_s)
+    queries = HOURS_PER_MONTH * SECONDS_PER_HOUR * (plan.mean_rate_per_s if rate_per_s is None else rate_per_s)
     ours = None if plan.stats.mistakes_usd is None else queries * plan.stats.mistakes_usd
     theirs = None if single is None or single.mistakes_usd is None else queries * single.mistakes_usd
     machines_usd = HOURS_PER_MONTH * (_mean_usd_per_hour(plan) if usd_per_hour is None else usd_per_hour)
@@ -174,9 +181,10 @@ def monthly_against(
         single_engine="" if single is None else single.engine,
         is_only_single_autoscaled=plan.month is not None and not plan.month.is_autoscaled,
         unserved=_unserved(plan) if usd_per_hour is None else 0.0,
+        is_shadow=plan.cascade.shadow_of is not None,
         is_prescribed=len(plan.cascade.members) == 1 and EXPLICIT_CASCADE in plan.inputs,
         is_single_uncertified=single is not None and single.is_uncertified,
-        what=plan.cascade.members[0] if len(plan.cascade.members) == 1 else CASCADE,
+        what=plan.cascade.members[0] if len(plan.cascade.unmonitored.members) == 1 else CASCADE,
         basis=_basis(plan, is_planned=usd_per_hour is None and rate_per_s is None),
     )
 
@@ -190,10 +198,6 @@ def monthly_against(
 def _unserved(plan: Plan) -> float:
     share = 0.0 if plan.month is None else plan.month.served.above_capacity
     return share if share > 1 - plan.workload.latency_quantile else 0.0
-
-
-def _mean_per_s(plan: Plan) -> float:
-    return plan.workload.rate_per_s if plan.month is None else plan.month.mean_per_s
 
 
 def _mean_usd_per_hour(plan: Plan) -> float:
@@ -351,7 +355,7 @@ def usd_range(plan: Plan) -> tuple[float, float] | None:
     if not factors:
         return None
 
-    mistakes_usd_per_hour = SECONDS_PER_HOUR * _mean_per_s(plan) * (plan.stats.mistakes_usd or 0.0)
+    mistakes_usd_per_hour = SECONDS_PER_HOUR * plan.mean_rate_per_s * (plan.stats.mistakes_usd or 0.0)
     if plan.month is not None and plan.month.is_autoscaled and plan.month.usd_range is not None:
         low, high = (usd + HOURS_PER_MONTH * mistakes_usd_per_hour for usd in plan.month.usd_range)
         return low, high

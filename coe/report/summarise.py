@@ -8,6 +8,7 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.report.findings.against_plan import best_single, metered_costs, planned_and_metered, tier_rows
 from coe.report.findings.headline import verdict
 from coe.report.findings.latency import bucketed_latency, exact_latency, running_latency
+from coe.report.findings.monitoring import NOT_MONITORED, needs_monitoring, shadow_findings
 from coe.report.findings.notes import client_notes, cluster_notes, report_notes, router_notes
 from coe.report.findings.precision import precision_notes
 from coe.report.findings.promises import check_promises
@@ -141,11 +142,15 @@ def _assemble(
     if usage.answers:
         sentences = verdict(served_plan, comparison.month, usage.rate_per_s, is_bench=usage.window.source == "bench")
 
+    notes = list(report_notes(served_plan, usage, bill, served, latency))
+    if quality.audits is None and needs_monitoring(plan):
+        notes.append(f"{NOT_MONITORED} To detect drift, add `monitoring: audits` to coe.yaml.")
+
     return Report(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
         window=usage.window,
-        verdict=sentences,
+        verdict=(*sentences, *shadow_findings(plan, usage, quality.audits)),
         served=served,
         # The bill
         costs=costs,
@@ -173,6 +178,6 @@ def _assemble(
         # Deviations from the plan
         tiers=tiers,
         comparisons=tuple(planned_and_metered(plan, costs, quality, tiers, bill.calls)),
-        notes=(*report_notes(served_plan, usage, bill, served, latency), *ledger_notes),
+        notes=(*notes, *ledger_notes),
         ledger_notes=tuple(ledger_notes),
     )

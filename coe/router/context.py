@@ -92,6 +92,8 @@ class RouterContext:
     """The work that each tier holds in ordinary operation, if a simulation sized the plan. See `coe.types.Plan`."""
     scales: Sequence[ProbabilityScale] = ()
     """The plan's probability calibration, one per tier."""
+    version: str = ""
+    """The plan's short fingerprint, for replies."""
     routers: int = 1
     """The number of routers that share the members' replicas."""
     hedge_after: float | None = None

@@ -428,7 +428,7 @@ def cost_in_words(value: float, unit: str) -> str:
     return f"${value:,.{decimals}f}"
 
 
-class Cascade(FrozenModel):
+class Cascade(ExtendedModel):
     """A sequence of tiers, from cheapest to most expensive.
 
     A query stops at the first tier that accepts it. The last tier always answers.
@@ -441,12 +441,16 @@ class Cascade(FrozenModel):
         certificate: The accuracy guarantee, or None if the cascade is not certified.
         compared: Cost and accuracy compared with the reference model alone.
         chosen_on: The items used to select models, rules and thresholds, which must not be used for certification.
+        has_audit_tier: Whether the last tier is the reference model, added only to audit the tier before it, which
+            always answers.
+        shadow_of: In shadow mode, the model whose answers clients get in place of the cascade's.
 
     >>> first = coe.Tier(members=("first", "second"), quorum=2)
     >>> coe.Cascade(tiers=(first, coe.Tier(members=("large",)))).in_words
     'first + second, then large'
     """
 
+    added: ClassVar[tuple[str, ...]] = ("has_audit_tier", "shadow_of")
     kind: Literal["cascade"] = "cascade"
     version: Literal[1] = 1
     tiers: Annotated[tuple[Tier, ...], Field(min_length=1)]
@@ -455,10 +459,17 @@ class Cascade(FrozenModel):
     certificate: Certificate | None = None
     compared: ReferenceComparison | None = None
     chosen_on: tuple[ItemHashes, ...] = ()
+    has_audit_tier: bool = False
+    shadow_of: Name | None = None
 
     @model_validator(mode="after")
     def _only_the_last_tier_always_answers(self) -> Self:
-        for i, tier in enumerate(self.tiers[:-1]):
+        if self.has_audit_tier and not (len(self.tiers) > 1 and self.tiers[-2].always_answers):
+            raise ValueError("has_audit_tier: the last tier must follow one that always answers")
+        if self.shadow_of not in (None, *self.members):
+            raise ValueError(f"shadow_of: '{self.shadow_of}' is not in any tier")
+
+        for i, tier in enumerate(self.unmonitored.tiers[:-1]):
             if tier.always_answers:
                 raise ValueError(
                     f"tiers[{i}] always accepts, so tiers[{i + 1}] is never reached; give it a quorum or a threshold"
@@ -482,6 +493,33 @@ class Cascade(FrozenModel):
         """The models of all tiers, in call order."""
         return tuple(m for tier in self.tiers for m in tier.members)
 
+    @property
+    def unmonitored(self) -> Cascade:
+        """The cascade as it was certified, without an audit tier or shadow mode."""
+        if not self.has_audit_tier and self.shadow_of is None:
+            return self
+
+        tiers = self.tiers[:-1] if self.has_audit_tier else self.tiers
+        return self.model_copy(update={"tiers": tiers, "has_audit_tier": False, "shadow_of": None})
+
+    def audited_by(self, reference: str) -> Cascade:
+        """Return the cascade with a model as its audit tier, or unchanged if it has that model already.
+
+        Args:
+            reference: The model's name.
+        """
+        if reference in self.members:
+            return self
+        return self.model_copy(update={"tiers": (*self.tiers, Tier(members=(reference,))), "has_audit_tier": True})
+
+    def tier_of(self, member: str) -> int:
+        """Return the index of the tier that calls a model.
+
+        Args:
+            member: One of `members`.
+        """
+        return next(index for index, tier in enumerate(self.tiers) if member in tier.members)
+
     def voters(self, tier: int) -> tuple[str, ...]:
         """Return the models whose outputs a tier uses: its own, then those of the tiers it carries, latest first.
 
@@ -496,7 +534,7 @@ class Cascade(FrozenModel):
         """The tiers as text, such as ``small + middle, then large``; ``in turn`` marks staged dispatch."""
         return ", then ".join(
             " + ".join(tier.members) + (" in turn" if tier.dispatch == "staged" and len(tier.members) > 1 else "")
-            for tier in self.tiers
+            for tier in self.unmonitored.tiers
         )
 
     def explain(self) -> str:

@@ -295,10 +295,30 @@ class SolverReport(FrozenModel):
     message: str = ""
 
 
+class PlanCosts(FrozenModel):
+    """The fields of a `Plan` from which its cost and its saving at any load are computed."""
+
+    stats: CascadeStats
+    cost: PredictedCost
+    allocation_lines: tuple[CostLine, ...]
+    baseline: Baseline | None
+    month: Month | None
+    loads: tuple[LoadPoint, ...]
+
+
 class PlanFields(ExtendedModel):
     """The fields of a `Plan`, which documents them."""
 
-    added: ClassVar[tuple[str, ...]] = ("scales", "tried", "cheapest_single", "saving_steps", "month", "backlog_s")
+    added: ClassVar[tuple[str, ...]] = (
+        "scales",
+        "tried",
+        "cheapest_single",
+        "saving_steps",
+        "month",
+        "backlog_s",
+        "audit_tier_usd_per_month",
+        "after_shadow",
+    )
     kind: Literal["plan"] = "plan"
     version: Literal[1] = 1
     name: Name
@@ -324,6 +344,8 @@ class PlanFields(ExtendedModel):
     cheapest_single: Baseline | None = None
     saving_steps: tuple[SavingStep, ...] = ()
     month: Month | None = None
+    audit_tier_usd_per_month: NotNegative = 0.0
+    after_shadow: PlanCosts | None = None
     python_path: str = ""
     rejected: tuple[str, ...] = ()
     sensitivities: tuple[Sensitivity, ...] = ()
@@ -378,6 +400,16 @@ class PlanFields(ExtendedModel):
         """The models that routers call, in the cascade's order. Of those that share replicas, that is the first."""
         followers = {member for placement in self.placements for member in placement.members[1:]}
         return tuple(member for member in self.cascade.members if member not in followers)
+
+    @property
+    def mean_rate_per_s(self) -> float:
+        """The mean of the load that the plan is made for."""
+        return self.workload.rate_per_s if self.month is None else self.month.mean_per_s
+
+    @property
+    def short_fingerprint(self) -> str:
+        """The start of the fingerprint, which replies give as the deployed version."""
+        return self.fingerprint()[:12]
 
     @property
     def slow_tiers(self) -> dict[int, float]:

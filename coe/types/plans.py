@@ -44,6 +44,8 @@ class Plan(PlanFields):
         saving_steps: The changes that lead from the baseline to this plan; empty in older plans.
         month: The monthly costs under the project's load, with and without autoscaling. None for a constant load on a
             fixed fleet. All other costs of the plan are those at the peak load.
+        audit_tier_usd_per_month: The part of the monthly cost that is due to the cascade's audit tier.
+        after_shadow: In shadow mode, the costs of the plan that will follow it.
         python_path: The folder of the pool file, which must be importable where the models run.
         rejected: The cheapest alternatives that were not chosen, with reasons.
         sensitivities: The binding constraints, and the cost if each were relaxed slightly.

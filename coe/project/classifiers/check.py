@@ -9,7 +9,7 @@ else is in `Check.details`, which `coe plan` prints.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from coe.data.dataset import DataSummary
 from coe.data.labels import in_yaml
@@ -31,6 +31,7 @@ from coe.report.views.month import (
     month_lines,
     node_ranges,
 )
+from coe.router.audit_sizing import AuditForecast
 from coe.types import Certificate, Plan
 from coe.types.cascades import ClassFound
 from coe.types.loads import LoadCurve
@@ -67,6 +68,8 @@ class Check:
         simpler_option: A cascade with fewer models that gets most of the saving, if there is one.
         cpu_time: The predicted CPU time per query at the planned load. None unless all models run on CPU nodes.
         daily_cycle: The plan with the month that it would have if its constant load were the peak of a daily cycle.
+        audits: The cost and detection delay of the audits; None without audits, and in shadow mode.
+        monitoring: How live accuracy is monitored, in words.
     """
 
     name: str
@@ -86,6 +89,8 @@ class Check:
     simpler_option: SimplerOption | None = None
     cpu_time: CpuTime | None = None
     daily_cycle: Plan | None = None
+    audits: AuditForecast | None = None
+    monitoring: str = ""
 
     def __str__(self) -> str:
         cost = monthly(self.plan)
@@ -96,7 +101,7 @@ class Check:
         return _join_paragraphs(
             [cost.sentence, self.placement(), cost.basis],
             self.tiers(),
-            [self.accuracy(), *self.by_class(), *self._fleet_lines(), data],
+            [self.accuracy(), *self.by_class(), self.monitoring, *self._fleet_lines(), data],
             ["Warnings", *warnings] if warnings else [],
             [f"next: {tip}"] if tip else [],
         )
@@ -150,6 +155,7 @@ class Check:
             "mistakes_usd_per_month": cost.mistakes_usd,
             "single_model_mistakes_usd_per_month": single.single_mistakes_usd,
             **self._quality_metrics(),
+            "audits": None if self.audits is None else asdict(self.audits),
             "reach": list(plan.stats.reach),
             "tiers": [list(tier.members) for tier in plan.cascade.tiers],
             "machines": {node.node_type: node.count for node in plan.nodes},

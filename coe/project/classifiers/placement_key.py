@@ -239,7 +239,7 @@ def plan_as_yaml(plan: Plan) -> str:
     The first line is empty, so the text can be appended to a file that lacks a final newline.
     """
     lines = ["", "cascade:"]
-    lines += [f"  - {_inline_yaml(entry)}" for entry in cascade_entries(plan.cascade)]
+    lines += [f"  - {_inline_yaml(entry)}" for entry in cascade_entries(plan.cascade.unmonitored)]
 
     if entries := _placement_entries(plan):
         lines.append("placement:")

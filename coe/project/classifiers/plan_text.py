@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coe.report.formatting import align_columns
 from coe.report.money import SAME, dollars, monthly
-from coe.types import Offer, Plan, Tier
+from coe.types import Cascade, Offer, Plan, Tier
 from coe.types.cascades import PassedOver
 
 
@@ -21,9 +21,17 @@ def tier_table(plan: Plan, *, is_narrow: bool = False) -> list[str]:
     rows = [("queries", "models", "answers", "runs on")]
     for tier, reach in zip(plan.cascade.tiers, plan.stats.reach, strict=True):
         runs_on = dict.fromkeys(location for member in tier.members for location in locations[member])
-        rows.append((f"{reach:.0%}", ", ".join(tier.members), acceptance_condition(tier), ", ".join(runs_on)))
+        rows.append((f"{reach:.0%}", ", ".join(tier.members), _role(plan.cascade, tier), ", ".join(runs_on)))
 
     return align_columns(rows, "llll")
+
+
+def _role(cascade: Cascade, tier: Tier) -> str:
+    if cascade.shadow_of is not None:
+        return "always" if cascade.shadow_of in tier.members else "never (shadow mode)"
+    if cascade.has_audit_tier and tier == cascade.tiers[-1]:
+        return "only audits"
+    return acceptance_condition(tier)
 
 
 def _node_label(offer: Offer, is_narrow: bool) -> str:
@@ -83,7 +91,7 @@ def plan_summary(plan: Plan, served: Plan | None) -> str:
 def _key_facts(plan: Plan) -> tuple[str, str, str]:
     last_tier = " + ".join(plan.cascade.tiers[-1].members)
     return (
-        plan.cascade.in_words,
+        plan.cascade.in_words + (", in shadow mode" if plan.cascade.shadow_of else ""),
         f"{last_tier} handles {plan.stats.reach[-1]:.0%} of queries",
         f"{dollars(monthly(plan).usd)} a month",
     )

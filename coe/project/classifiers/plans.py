@@ -36,9 +36,11 @@ from coe.simulator.planning import plan as cheapest_plan
 from coe.storage import files
 from coe.types import Cascade, Plan, Prices, Profiles, Scaling, Workload
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, LoadCurve
+from coe.types.plan_parts import PlanCosts
 
 PLAN_FILE = "plan.yaml"
 UNPINNED_PLAN_FILE = "cheapest-plan.yaml"
+UNMONITORED_PLAN_FILE = "unmonitored-plan.yaml"
 DAILY_PLAN_FILE = "daily-cycle-plan.yaml"
 PINNED_UTILIZATIONS = (0.8, 0.95)
 """The utilizations that a fixed number of replicas may reach if the simulation meets the SLO. The default is 60%."""
@@ -63,6 +65,9 @@ class Conditions:
     """The autoscaling settings, or None for a fixed fleet."""
     profiles: Profiles | None = None
     """Replaces the project's profiles, if `prices` has instance types that the project does not."""
+    has_audits: bool = False
+    """Whether a cascade of one tier gets the reference model beside it, for audits."""
+    is_shadow: bool = False
 
     def with_workload(self, **changes: float) -> Conditions:
         """Return a copy in which some fields of the workload have other values."""
@@ -102,6 +107,16 @@ class Plans:
         cascades = self.cascades.certified()
         return self.plan_for(cascades, self.conditions(load, what_if))
 
+    def unmonitored_plan(self) -> Plan:
+        """Return `plan` without an audit tier or shadow mode, which only a service needs."""
+        cascades = self.cascades.certified()
+        conditions = self.conditions(None, None)
+        if not conditions.has_audits and not conditions.is_shadow:
+            return self.plan_for(cascades, conditions)
+        return self._cached_plan(
+            UNMONITORED_PLAN_FILE, cascades, replace(conditions, has_audits=False, is_shadow=False)
+        )
+
     def conditions(self, load: Load, what_if: WhatIf) -> Conditions:
         """Return the project's prices, requirements and pins, after applying the overrides."""
         project = self.project
@@ -115,7 +130,16 @@ class Plans:
             scaling = scaling.model_copy(update={"target_utilization": workload.target_utilisation})
 
         is_hypothetical = load is not None or bool(what_if)
-        return Conditions(prices, workload, pins, is_hypothetical, None if curve.kind == "constant" else curve, scaling)
+        return Conditions(
+            prices,
+            workload,
+            pins,
+            is_hypothetical,
+            None if curve.kind == "constant" else curve,
+            scaling,
+            has_audits=project.file.asks_for_audits,
+            is_shadow=project.file.monitoring == "shadow",
+        )
 
     def plan_for(self, cascades: Sequence[Cascade], conditions: Conditions) -> Plan:
         """Return the cheapest plan of these cascades, which may be uncertified.
@@ -150,7 +174,8 @@ class Plans:
         Raises:
             Infeasible: No plan meets all requirements.
         """
-        return self.with_month(self._solve(cascades, conditions, with_reasons=False), cascades, conditions)
+        plan = self.with_month(self._solve(cascades, conditions, with_reasons=False), cascades, conditions)
+        return self._with_monitoring(plan, conditions)
 
     def unsimulated_plan(self, cascades: Sequence[Cascade], conditions: Conditions) -> Plan:
         """Return the solver's plan at the peak load, which is quick to find but may miss the SLO.
@@ -181,6 +206,9 @@ class Plans:
         if plan.month is not None or not (has_spare_nodes or has_larger_baseline):
             return None
 
+        if plan.cascade != plan.cascade.unmonitored:
+            cascades = [plan.cascade]
+
         def compute() -> Plan:
             peak_per_s = plan.workload.rate_per_s
             load = LoadCurve.daily(float(f"{peak_per_s / TYPICAL_PEAK_TO_MEAN:.3g}"), peak_per_s)
@@ -204,6 +232,8 @@ class Plans:
             # Beside an explicit cascade, no other was tested.
             certified = () if self.project.file.cascade else cascades
             candidates = candidates_to_plot(self.cascades.candidate_front(), plan.cascade, certified)
+
+            plan = self._with_monitoring(plan, conditions)
             return plan.model_copy(update={"name": self.project.name, "inputs": inputs, "tried": candidates})
 
         if conditions.is_hypothetical or cascades[0].certificate is None:
@@ -211,6 +241,8 @@ class Plans:
 
         # These stay out of the plan's own inputs, so that a setting that changes no figure does not make a new plan.
         key = dict(inputs)
+        if conditions.has_audits or conditions.is_shadow:
+            key["monitoring"] = digest(conditions.has_audits, conditions.is_shadow)
         if conditions.load is not None:
             key["load"] = digest(conditions.load, conditions.load.bin_s, conditions.load.rate_per_s.tobytes().hex())
         if conditions.scaling is not None:
@@ -259,6 +291,39 @@ class Plans:
             baseline_profiles=self.timings.baseline_profiles(),
             judge=SimulationJudge(sample),
         )
+
+    # --- Monitoring ---------------------------------------------------------------------------------------------------
+
+    def _with_monitoring(self, plan: Plan, conditions: Conditions) -> Plan:
+        """Place a plan's cascade again if monitoring needs more capacity. The choice of the cascade is unaffected."""
+        reference = conditions.workload.reference
+        if plan.cascade.members == (reference,):
+            return plan
+
+        if conditions.has_audits and len(plan.cascade.tiers) == 1 and reference not in plan.cascade.members:
+            with suppress(Infeasible):  # `coe check` then says why the plan is not monitored
+                plan = self._with_audit_tier(plan, conditions)
+        return self._in_shadow_mode(plan, conditions) if conditions.is_shadow else plan
+
+    def _with_audit_tier(self, plan: Plan, conditions: Conditions) -> Plan:
+        audited = self._place(plan.cascade.audited_by(conditions.workload.reference), conditions)
+        extra_usd = max(0.0, monthly(audited).usd - monthly(plan).usd)
+        return audited.model_copy(update={"audit_tier_usd_per_month": extra_usd})
+
+    def _in_shadow_mode(self, plan: Plan, conditions: Conditions) -> Plan:
+        reference = conditions.workload.reference
+        cascade = plan.cascade.audited_by(reference).model_copy(update={"shadow_of": reference})
+        try:
+            shadow = self._place(cascade, conditions)
+        except Infeasible as error:
+            conflict = [f"`monitoring: shadow`, which sends every query to {reference}", *error.conflict]
+            raise Infeasible(conflict, [*error.nearest, "`monitoring: audits`"]) from None
+
+        costs = PlanCosts(**{field: getattr(plan, field) for field in PlanCosts.model_fields})
+        return shadow.model_copy(update={"after_shadow": costs, "saving_steps": (), "unproven": None})
+
+    def _place(self, cascade: Cascade, conditions: Conditions) -> Plan:
+        return self.with_month(self._solve_with_pins([cascade], conditions), [cascade], conditions)
 
     # --- Solving ------------------------------------------------------------------------------------------------------
 

@@ -6,8 +6,9 @@ from functools import cached_property
 
 from coe.data.dataset import DataSet
 from coe.project.classifiers.check import Check
+from coe.project.classifiers.monitoring import audits_of
 from coe.project.classifiers.stages import Stages
-from coe.project.classifiers.verdict import audits_of, check_project
+from coe.project.classifiers.verdict import check_project
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.types import Audits, Cascade, Front, IntArray, Plan, Pool, Prices, Profiles, Workload
@@ -103,5 +104,5 @@ class ClassifierProject(ProjectFolder):
         return check_project(self, self.stages, load, what_if)
 
     def audits(self) -> Audits | None:
-        """Return `service.audits` if it is set, or else the plan's default. None means that audits are off."""
-        return audits_of(self, self.plan())
+        """Return the plan's audits, from `monitoring` and `service.audits`. None means that there are none."""
+        return audits_of(self.file, self.plan(), self.predictions())

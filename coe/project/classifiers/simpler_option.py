@@ -49,7 +49,7 @@ def find_simpler_option(stages: Stages, plan: Plan, conditions: Conditions) -> S
         return None
 
     for models in dict.fromkeys(_candidates(plan)):
-        if len(models) >= len(plan.cascade.members):
+        if len(models) >= len(plan.cascade.unmonitored.members):
             continue
 
         cascades = stages.cascades.preview(models)

@@ -12,7 +12,6 @@ from coe.cascade.counts import reference_answers
 from coe.cascade.evaluate import recall_by_class, route
 from coe.cascade.search import SPLIT as SEARCHED
 from coe.cascade.thresholds import cost_with_more_rows
-from coe.cost.model import HOURS_PER_MONTH
 from coe.errors import Infeasible
 from coe.planner.cpu_time import planned_cpu_time
 from coe.project.classifiers import hub_models
@@ -20,6 +19,7 @@ from coe.project.classifiers.bottlenecks import bottleneck_notes
 from coe.project.classifiers.cheaper_model import CheaperModel
 from coe.project.classifiers.check import Check, LabeledAccuracy
 from coe.project.classifiers.instance_notes import find_cheaper_types, int8_notes
+from coe.project.classifiers.monitoring import audit_forecast, audits_of, monitoring_line
 from coe.project.classifiers.not_certified import NotCertified
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.project.classifiers.plans import Conditions, Plans
@@ -31,8 +31,7 @@ from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.project.offers import offer_warnings
 from coe.report.money import against_cheapest_single, against_single, dollars, monthly
-from coe.router.audits import default_audits
-from coe.types import Audits, Plan
+from coe.types import Plan
 
 MIN_GAIN_FROM_ROWS = 0.02
 """More rows are recommended if they would lower the cost by this fraction of the reference model's."""
@@ -58,7 +57,10 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
     pool = stages.students.pool
     table = stages.predictions.table()
     sample = table.split(CERTIFICATION_SPLIT)
-    recalls = recall_by_class(route(plan.cascade, sample).answer, sample, plan.workload.reference)
+    recalls = recall_by_class(route(plan.cascade.unmonitored, sample).answer, sample, plan.workload.reference)
+
+    audits = audits_of(file, plan, table)
+    forecast = audit_forecast(plan, audits, table)
 
     return Check(
         project.name,
@@ -69,25 +71,24 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, cascades, conditions),
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
-        notes=(*_notes(project, stages, plan), *bottleneck_notes(stages.plans, plan, conditions)),
+        notes=(
+            *_notes(project, stages, plan, has_audits=forecast is not None),
+            *bottleneck_notes(stages.plans, plan, conditions),
+        ),
         is_written=bool(file.cascade),
         refusal=refusal,
         cheapest=stages.plans.unpinned_plan(cascades, conditions),
         cheaper_model=_cheaper_model(stages, plan, conditions),
         on_labels=_true_accuracy(stages, plan) if file.is_label_free else None,
         simpler_option=None if file.cascade or file.placement else find_simpler_option(stages, plan, conditions),
-        cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits_of(project, plan)),
+        cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits),
+        audits=forecast,
+        monitoring=monitoring_line(file, plan, forecast),
         daily_cycle=None if refusal else stages.plans.with_daily_cycle(plan, cascades, conditions),
     )
 
 
-def audits_of(project: ProjectFolder, plan: Plan) -> Audits | None:
-    """Return `service.audits` if it is set, or else the plan's default. None means that audits are off."""
-    settings = project.file.service
-    return settings.audits if "audits" in settings.model_fields_set else default_audits(plan)
-
-
-def _notes(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
+def _notes(project: ProjectFolder, stages: Stages, plan: Plan, *, has_audits: bool) -> Iterator[Note]:
     """Yield the notes on what the plan rests on, in the order of the stages."""
     file = project.file
     unused = [model for model in file.placement if model not in plan.cascade.members]
@@ -107,19 +108,10 @@ def _notes(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]
     if file.is_label_free and file.trains_students and not file.cascade:
         yield from _more_rows_note(stages, plan)
 
-    audits = None if "audits" in file.service.model_fields_set else default_audits(plan)
     if (scaling := file.service.scaling) is not None:
-        has_audits = (audits or file.service.audits) is not None
         yield Remark(ceiling_line(plan, scaling))
         yield from ceiling_notes(plan, scaling)
         yield from cold_start_notes(plan, scaling, stages.timings.profiles(), has_audits=has_audits)
-
-    if audits is not None:
-        yield Remark(
-            f"To detect drift, {audits.share:.0%} of the early answers are audited by {plan.workload.reference}, "
-            f"at a usage cost of at most {dollars(HOURS_PER_MONTH * audits.usd_per_hour)} a month. See "
-            "`service.audits`."
-        )
 
 
 def _more_rows_note(stages: Stages, plan: Plan) -> Iterator[Tip]:
@@ -150,7 +142,7 @@ def _true_accuracy(stages: Stages, plan: Plan) -> LabeledAccuracy | None:
     if not is_scored.any():
         return None
 
-    cascade_is_right = route(plan.cascade, table).answer == labels
+    cascade_is_right = route(plan.cascade.unmonitored, table).answer == labels
     reference_is_right = reference_answers(table, plan.workload.reference) == labels
     return LabeledAccuracy(
         rows=int(is_scored.sum()),
@@ -165,7 +157,7 @@ def _cheaper_model(stages: Stages, plan: Plan, conditions: Conditions) -> Cheape
     month = monthly(compared)
     saves_nothing = month.saved is not None and not month.is_single and (month.saved < 0 or month.is_same)
     single = plan.unproven or (compared.baseline if saves_nothing else None)
-    if single is None:
+    if single is None or month.is_shadow or (single.member,) == plan.cascade.unmonitored.members:
         return None
 
     # A model that is cheaper at the peak need not be so over the month.

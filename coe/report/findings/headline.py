@@ -36,6 +36,8 @@ def headline(plan: Plan, month: Monthly, rate_per_s: float, *, has_failures: boo
         return Headline("No answers" if has_failures else "No traffic", f", but the nodes cost {paid}.")
 
     month = downsized_month(plan, month, rate_per_s)
+    if month.is_shadow:
+        return _in_two_parts(month)
     if month.single_usd is None:
         return Headline(f"{paid} paid", ". The cost of a single model at this load is unknown.")
     if month.is_same:
@@ -54,7 +56,7 @@ def headline(plan: Plan, month: Monthly, rate_per_s: float, *, has_failures: boo
 def below_headline(plan: Plan, month: Monthly, rate_per_s: float) -> tuple[str, ...]:
     """Return the basis of the dollars. At a low load, the planned saving and a cheaper plan come first."""
     sentences = []
-    if is_underused(plan, rate_per_s):
+    if is_underused(plan, rate_per_s) and not month.is_shadow:
         if not month.is_single:
             answer = _in_two_parts(monthly(plan)).answer.rstrip(".")
             sentences.append(f"At the planned load: {_lower_first(answer)}.")

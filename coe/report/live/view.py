@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from coe.report import formatting
 from coe.report.findings.against_plan import rule_in_words
 from coe.report.findings.headline import below_headline, headline
+from coe.report.findings.monitoring import NOT_MONITORED, needs_monitoring, shadow_findings
 from coe.report.findings.notes import hourly_load_notes
 from coe.report.findings.quality import claimed
 from coe.report.live.alerts import alerts
@@ -61,6 +62,11 @@ def live_view(
     total = running.total()
     in_time = total.answers_within()[plan.workload.latency_s]
 
+    audits = audits or audits_so_far(running)
+    accuracy = _accuracy_in_words(plan)
+    if audits is None and needs_monitoring(plan):
+        accuracy += f". {NOT_MONITORED}"
+
     view = LiveView(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
@@ -75,9 +81,9 @@ def live_view(
         planned_rate_per_s=plan.workload.rate_per_s / running.routers,
         windows=windows,
         waiting=tuple(waiting) or (0,) * len(plan.cascade.tiers),
-        audits=audits or audits_so_far(running),
+        audits=audits,
         certificate=certificate,
-        accuracy=_accuracy_in_words(plan),
+        accuracy=accuracy,
         measure=plan.workload.measure,
         is_certified=plan.cascade.certificate is not None,
         tried=plan.tried,
@@ -138,7 +144,7 @@ def _window(running: RunningTotals, name: WindowName, now_s: float) -> LiveWindo
         is_saving=sums.answers > 0 and _is_saving(comparison),
         saving=verdict.sentence,
         headline=verdict,
-        notes=tuple(_notes(comparison, usage, name)),
+        notes=(*_shadow_notes(running, now_s), *_notes(comparison, usage, name)),
     )
 
 
@@ -147,6 +153,12 @@ def _is_saving(comparison: Comparison) -> bool:
     if baseline is None or baseline.usd is None or baseline.saved_usd is None:
         return False
     return baseline.saved_usd > SAME * baseline.usd
+
+
+def _shadow_notes(running: RunningTotals, now_s: float) -> Iterator[str]:
+    """Yield the results of shadow mode since startup, whatever the window."""
+    if running.plan.cascade.shadow_of is not None:
+        yield from shadow_findings(running.plan, running.usage(now_s), audits_so_far(running))
 
 
 def _notes(comparison: Comparison, usage: Usage, name: WindowName) -> Iterator[str]:

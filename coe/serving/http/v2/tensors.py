@@ -63,7 +63,6 @@ OUTPUT_PARAMETERS = ObjectKeys(optional=frozenset({"binary_data", "content_type"
 CONTENT_TYPES = ("np", "pd", "str", "datetime")
 """MLServer's names for tensors whose values are the items themselves; in `base64`, for one, they are encoded once more."""
 NUMBERS = ("FP32", *(datatype for datatype in DTYPES if datatype not in ("FP32", "BOOL")))
-VERSION_CHARS = 12
 
 Column = Callable[[Answer, Sequence[str]], object]
 
@@ -117,7 +116,7 @@ class ServedModel:
         """The model of a plan, named after the service; its version is the start of the plan's fingerprint."""
         pool = plan.pool
         records = RecordReader(pool.columns, pool.ignored_columns) if pool.columns else None
-        version = plan.fingerprint()[:VERSION_CHARS]
+        version = plan.short_fingerprint
         scored_pool = pool if has_scores(pool) else None
         return cls(
             plan.name, version, pool.input_shape, pool.classes, pool.is_text, records, pool.is_picture, scored_pool

@@ -1,0 +1,119 @@
+"""The share and budget of audits that suit a plan's load, and a forecast of their cost and detection delay."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from coe.cascade.change_detection import audits_to_detect
+from coe.cost.capacity import AUDIT_WAIT_S
+from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, usd_per_busy_s
+from coe.planner.columns import call_fee_usd
+from coe.router.audits import alert_threshold, usd_per_audit
+from coe.types import Audits, Placement, Plan
+
+TARGET_DELAY_S = 1800.0
+"""The time in which audits should detect twice the alert threshold, at the mean load."""
+MAX_SHARE = 0.05
+"""The largest share that is chosen automatically. Below the load at which it suffices, detection takes longer."""
+MAX_REPLICA_LOAD = 0.3
+"""The fraction of one replica's time that audits may take at the peak load, since no capacity is planned for them."""
+BUDGET_MARGIN = 2.0
+"""The budget, as a multiple of the planned cost at the peak load."""
+MIN_USD_PER_HOUR = 0.0001
+"""The budget on hardware without a price."""
+
+
+@dataclass(frozen=True)
+class AuditForecast:
+    """The audits of a plan at its mean load.
+
+    Attributes:
+        share: The share of the early answers that are audited, as far as the budget and the capacity allow.
+        usage_usd_per_month: The value of their time on nodes that are rented anyway.
+        fees_usd_per_month: Their API and network fees, which add to the plan's cost.
+        threshold: The alert threshold.
+        delay_s: The mean time until the alert if twice that share of queries differ; None if there would be none.
+    """
+
+    share: float
+    usage_usd_per_month: float
+    fees_usd_per_month: float
+    threshold: float
+    delay_s: float | None
+
+
+def sized_share(plan: Plan, threshold: float) -> float:
+    """Return the share of early answers to audit, for a given alert threshold."""
+    early = _early_share(plan)
+    needed_per_s = audits_to_detect(2 * threshold, threshold, early) / TARGET_DELAY_S
+
+    for_delay = needed_per_s / (early * plan.mean_rate_per_s)
+    for_capacity = MAX_REPLICA_LOAD * _replica_per_s(plan) / (early * plan.workload.rate_per_s)
+    return _two_digits(min(MAX_SHARE, for_delay, for_capacity))
+
+
+def sized_usd_per_hour(plan: Plan, share: float) -> float:
+    """Return a budget that covers this share at the peak load, and at least one audit per router and hour."""
+    peak_per_s = share * _early_share(plan) * plan.workload.rate_per_s
+    audits_per_hour = max(plan.router.replicas, SECONDS_PER_HOUR * peak_per_s)
+    audit_usd = max(usd_per_audit(plan), _usage_usd(plan, peak_per_s) + audit_fees_usd(plan))
+    return _two_digits(max(MIN_USD_PER_HOUR, BUDGET_MARGIN * audits_per_hour * audit_usd))
+
+
+def forecast_audits(plan: Plan, audits: Audits) -> AuditForecast:
+    """Forecast audits whose alert threshold is known."""
+    early = _early_share(plan)
+    early_per_s = early * plan.mean_rate_per_s
+    audits_per_s = min(audits.share * early_per_s, plan.router.replicas * _replica_per_s(plan))
+
+    usage_usd = _usage_usd(plan, audits_per_s)
+    fees_usd = audit_fees_usd(plan)
+    if usage_usd + fees_usd:
+        audits_per_s = min(audits_per_s, audits.usd_per_hour / SECONDS_PER_HOUR / (usage_usd + fees_usd))
+
+    threshold = alert_threshold(audits, plan.cascade)
+    delay_s = audits_to_detect(2 * threshold, threshold, early) / audits_per_s
+    audits_per_month = HOURS_PER_MONTH * SECONDS_PER_HOUR * audits_per_s
+    return AuditForecast(
+        share=audits_per_s / early_per_s,
+        usage_usd_per_month=audits_per_month * usage_usd,
+        fees_usd_per_month=audits_per_month * fees_usd,
+        threshold=threshold,
+        delay_s=delay_s if math.isfinite(delay_s) else None,
+    )
+
+
+def audit_fees_usd(plan: Plan) -> float:
+    """Return the API and network fees of one query in the last tier."""
+    return sum(placement.traffic * call_fee_usd(plan, placement) for placement in _last_tier(plan))
+
+
+def _usage_usd(plan: Plan, audits_per_s: float) -> float:
+    """Return the usage cost of one audit. Audits form their own batches, which are small at a low rate."""
+    formed_size = 1 + int(audits_per_s / plan.router.replicas * AUDIT_WAIT_S)
+
+    usd = 0.0
+    for placement in _last_tier(plan):
+        size = min(formed_size, placement.batch_size)
+        item_s = placement.expected_busy_s if placement.full_batch_s is None else placement.batch_s(size) / size
+        usd += placement.traffic * item_s * usd_per_busy_s(plan.offer(placement.node_type), placement.billed_share)
+    return usd
+
+
+def _replica_per_s(plan: Plan) -> float:
+    """Return the throughput of the last tier's slowest replica. It is infinite for hosted models."""
+    item_s = max(placement.expected_busy_s for placement in _last_tier(plan))
+    return 1 / item_s if item_s else math.inf
+
+
+def _last_tier(plan: Plan) -> list[Placement]:
+    return [p for p in plan.placements if p.member in plan.cascade.tiers[-1].members and p.traffic]
+
+
+def _early_share(plan: Plan) -> float:
+    return max(1 - plan.stats.reach[-1], 1 / plan.stats.items)
+
+
+def _two_digits(value: float) -> float:
+    return float(f"{value:.2g}")

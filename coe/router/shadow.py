@@ -1,0 +1,74 @@
+"""Shadow mode: clients get the reference model's answers, and the cascade's answers are only compared with them.
+
+A query passes through the tiers until the cascade has decided it and the reference model has voted on it. Each answer
+that the cascade would have given without that model, or against it, is recorded as an audit.
+
+If the reference model fails, the cascade's answer is a fallback like any other.
+"""
+
+from __future__ import annotations
+
+from coe.router.context import RouterContext
+from coe.router.queries import Query, VoteRow
+from coe.types import MISSING_VOTE, Cascade
+from coe.types.records import Answer, Audit
+
+
+class ShadowMode:
+    """Replaces the answers of a cascade whose `shadow_of` is set."""
+
+    def __init__(self, cascade: Cascade, context: RouterContext) -> None:
+        assert cascade.shadow_of is not None
+        self._context = context
+        self._reference = cascade.shadow_of
+        self._tier = cascade.tier_of(self._reference)
+        self._voter = cascade.voters(self._tier).index(self._reference)
+
+    def on_decision(self, query: Query, answer: Answer, *, is_accepted: bool) -> bool:
+        """Note a tier's decision on a query, and return whether the query needs no further tier."""
+        if is_accepted and query.shadow_answer is None:
+            query.shadow_answer = answer
+
+        if answer.tier == self._tier:
+            query.reference_vote = self._reference_vote(query)
+        return answer.tier >= self._tier and query.shadow_answer is not None
+
+    def client_answer(self, query: Query) -> Answer | None:
+        """Return the answer for a query that has left the tiers, or None if there is none."""
+        shadow = query.shadow_answer
+        vote = query.reference_vote
+        if vote is None:
+            if shadow is not None and not self._context.rejects_degraded:
+                query.fallback = shadow
+            return query.fallback
+
+        now_s = self._context.clock()
+        label = int(vote.answers[vote.row, 0])
+        query.deciding_votes = vote
+        tier = self._tier if shadow is None else max(self._tier, shadow.tier)
+        votes = int(label >= 0)
+        return Answer(
+            query.query_id, query.arrival_s, now_s, tier, label, float(votes), False, agreed=votes, voted=votes
+        )
+
+    def record_comparison(self, query: Query, served: Answer) -> None:
+        """Record an audit if the cascade would have answered without the reference model, or differently."""
+        shadow = query.shadow_answer
+        if shadow is None or served.status != "ok":
+            return
+
+        outcome = "same" if shadow.answer == served.answer else "differs"
+        if shadow.tier < self._tier or outcome == "differs":
+            now_s = served.done_s
+            self._context.record(
+                Audit(query.query_id, shadow.tier, shadow.answer, served.answer, now_s, now_s, outcome)
+            )
+
+    def _reference_vote(self, query: Query) -> VoteRow | None:
+        """Return the reference model's column of the deciding votes, or None if that model has failed."""
+        votes = query.deciding_votes
+        if votes is None or votes.answers[votes.row, self._voter] == MISSING_VOTE:
+            return None
+
+        column = slice(self._voter, self._voter + 1)
+        return VoteRow(votes.answers[:, column], votes.probs[:, column], votes.row, (self._reference,))
