@@ -1,31 +1,41 @@
-"""Pictures, from a folder of labelled data or from a request: as files that each model decodes, or as pixels of one size."""
+"""Image files from data sets and requests: validation, and decoding in bounded memory."""
 
 from __future__ import annotations
 
 import io
 import re
+import threading
 import warnings
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem, Unavailable
 
-FORMATS = ("JPEG", "PNG", "WEBP")
-"""Formats of items. Requests are kept from Pillow's other decoders, some of which start programs."""
+FORMATS = ("JPEG", "PNG", "WEBP", "AVIF", "GIF", "BMP", "TIFF", "PPM", "JPEG2000")
+"""The formats of items. Requests are kept from Pillow's other decoders, some of which start programs."""
+KEPT_FORMATS = ("JPEG", "MPO", "PNG", "WEBP")
+"""The formats that a data set keeps as they are. It holds others as PNG, and its splits depend on those bytes."""
 ENDINGS = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".ppm", ".pgm", ".jfif", ".avif", ".jp2")
 """The usual endings of image files, by which they are recognised without Pillow."""
 MAX_PIXELS = 120_000_000
+MAX_DECODED_PIXELS = 52_000_000
+"""The limit after scaled decoding, and for formats outside `KEPT_FORMATS`. It admits a 50-megapixel camera."""
+MAX_SIDE = 65_535
+"""The limit of JPEG. A resize needs memory in proportion to the longer side, however few pixels there are."""
+LARGE_PIXELS = 16_000_000
+"""A process decodes only one image above this size at a time."""
 MAX_FILE_BYTES = 32 * 2**20
 LARGEST_BYTES = 8 * 2**30
 """The most memory for all pictures of a folder."""
 _SIGNATURE = re.compile(rb"\xff\xd8\xff|\x89PNG|RIFF....WEBP", re.DOTALL)
 _END_OF_JPEG = b"\xff\xd9"
+_large_image_lock = threading.Lock()
 
 
 @dataclass(frozen=True)
@@ -46,8 +56,20 @@ class BadPicture(ValueError):
     """A file is no picture, is damaged, or is too large."""
 
 
+class DecodedImage(NamedTuple):
+    """An upright image.
+
+    Attributes:
+        image: A Pillow image in RGB, or in 16-bit grayscale.
+        original_size: Its height and width at full scale.
+    """
+
+    image: Any
+    original_size: tuple[int, int]
+
+
 def is_picture(content: bytes) -> bool:
-    """True for bytes that begin as one of `FORMATS` does."""
+    """Return whether the bytes begin like a file in one of `KEPT_FORMATS`."""
     return _SIGNATURE.match(content) is not None
 
 
@@ -57,18 +79,107 @@ def as_item(content: bytes) -> bytes:
         raise BadPicture(f"{len(content):,} bytes, more than {MAX_FILE_BYTES:,}")
     with _opened(content) as picture:
         if picture.format in ("JPEG", "MPO") and content.rfind(_END_OF_JPEG) < picture.fp.tell():
-            raise BadPicture("a truncated file")
-        picture.verify()
+            _check_complete(picture)
+        else:
+            picture.verify()
     return content + b"\1" if content.endswith(b"\0") else content  # arrays of bytes drop NULs at the end
 
 
-def decoded(content: bytes, *, keep_depth: bool = False) -> Any:
-    """The picture of an item in RGB, turned as the camera was held. Raises `BadPicture`.
+def _check_complete(jpeg: Any) -> None:
+    """Raise `BadPicture` if a JPEG file without an end marker lacks pixels. Some phones write a trailer instead."""
+    if jpeg.info.get("progressive"):  # only the marker shows that no scan is missing
+        raise BadPicture("a truncated file")
 
-    keep_depth: 16-bit grayscale stays so. Otherwise Pillow clips it at 255, as it does in the pipelines of transformers.
+    jpeg.draft("L", (1, 1))
+    try:
+        jpeg.load()
+    except OSError:
+        raise BadPicture("a truncated file") from None
+
+
+def decode(content: bytes, min_side: int | None = None) -> DecodedImage:
+    """Decode an item, and apply its EXIF orientation.
+
+    Args:
+        content: The file.
+        min_side: If given, a large image is reduced by a whole factor, down to at least this length on each side.
+            A JPEG file is decoded directly at 1/2, 1/4 or 1/8 of its size, which saves most of the time and memory.
+
+    Raises:
+        BadPicture: The file is damaged or too large.
     """
     with _opened(content) as picture:
-        return _with_its_depth(picture) if keep_depth else _upright(picture).convert("RGB")
+        width, height = picture.size
+        buffered_pixels = _prepare_decoder(picture, min_side)
+        stored_size = picture.size
+
+        with _large_image_lock if buffered_pixels > LARGE_PIXELS else nullcontext():
+            image = _with_its_depth(picture)
+            is_turned = image.size != stored_size
+
+            factor = min(image.size) // min_side if min_side else 1
+            if factor > 1 and image.mode == "RGB":
+                image = image.reduce(factor)
+
+    return DecodedImage(image, (width, height) if is_turned else (height, width))
+
+
+def decoded_pixels(content: bytes, min_side: int | None = None) -> int:
+    """Return an upper bound on the pixels that `decode` returns, from the header alone.
+
+    Raises:
+        BadPicture: The image is too large to be decoded.
+    """
+    with _opened(content) as picture:
+        _prepare_decoder(picture, min_side)
+        return int(picture.width * picture.height)
+
+
+def _prepare_decoder(picture: Any, min_side: int | None) -> int:
+    """Select the scale, and return the number of pixels that the decoder will hold. Raise `BadPicture` if too many."""
+    width, height = picture.size
+    if max(width, height) > MAX_SIDE:
+        raise BadPicture(f"{width} x {height} pixels, more than {MAX_SIDE:,} on one side")
+
+    if min_side is not None:
+        picture.draft(None, (min_side, min_side))
+
+    # A progressive JPEG keeps all its coefficients at any scale.
+    pixels = width * height if picture.info.get("progressive") else picture.width * picture.height
+    if pixels > MAX_DECODED_PIXELS and (min_side is not None or picture.format not in KEPT_FORMATS):
+        raise BadPicture(f"{width} x {height} pixels, more than {MAX_DECODED_PIXELS:,}")
+    return int(pixels)
+
+
+def decoded(content: bytes, *, keep_depth: bool = False) -> Any:
+    """Return an item as an upright Pillow image in RGB, or raise `BadPicture`.
+
+    Args:
+        content: The file.
+        keep_depth: Whether 16-bit grayscale stays so. Otherwise it is clipped at 255, as in transformers pipelines.
+    """
+    image = decode(content).image
+    return image if keep_depth else to_8_bits(image, clip=True)
+
+
+def to_8_bits(image: Any, *, clip: bool) -> Any:
+    """Return a decoded image in RGB. Values of 16 bits are clipped at 255, or else scaled."""
+    if image.mode == "RGB":
+        return image
+    if not clip:
+        image = image.point(lambda value: value / 257 + 0.5).convert("L")
+    return image.convert("RGB")
+
+
+def from_array(pixels: NDArray[np.uint8]) -> Any:
+    """Return an array of shape (height, width, 3) as a Pillow image."""
+    return _pillow().fromarray(pixels)
+
+
+def image_size(content: bytes) -> tuple[int, int]:
+    """Return the height and width in an item's header."""
+    with _opened(content) as picture:
+        return picture.height, picture.width
 
 
 def has_16_bits(content: bytes) -> bool:
@@ -87,7 +198,7 @@ def is_intact(content: bytes) -> bool:
 
 
 def as_pixels(content: bytes, shape: tuple[int, ...]) -> NDArray[np.float32]:
-    """(3, height, width) in 0..1. Raises `BadPicture` for a picture of another shape: models differ in how they scale and cut."""
+    """Return an array of shape (3, height, width) in 0..1, or raise `BadPicture` if the image has another size."""
     with _opened(content) as picture:
         if sorted(picture.size) != sorted(shape[1:]) or (pixels := _pixels(picture)).shape != shape:
             raise BadPicture(f"{picture.width} x {picture.height} pixels, but the models take {shape[2]} x {shape[1]}")
@@ -116,7 +227,7 @@ def image_files(folder: Path) -> list[Path]:
 
 
 def files_by_class(folder: Path) -> dict[str, list[Path]]:
-    """Name of a class -> the pictures in its folder. Raises `InvalidInput` for fewer than two classes, and for an empty one."""
+    """Return the images of each class, or raise `InvalidInput` if a class is empty or there are fewer than two."""
     files = {
         kind.name: image_files(kind)
         for kind in sorted(folder.iterdir())
@@ -144,7 +255,7 @@ def read_pixels(paths: Sequence[Path | Embedded]) -> NDArray[np.float32] | None:
 
 
 def read_files(folder: Path, paths: Sequence[Path | Embedded]) -> NDArray[Any]:
-    """(n, 1) items: files of `FORMATS` as they are, others as PNG."""
+    """(n, 1) items: files of `KEPT_FORMATS` as they are, others as PNG."""
     if (size := sum(path.stat().st_size for path in paths if isinstance(path, Path) and path.exists())) > LARGEST_BYTES:
         rule, found = (
             f"must fit in {LARGEST_BYTES / 2**30:.0f} GiB",
@@ -157,7 +268,7 @@ def read_files(folder: Path, paths: Sequence[Path | Embedded]) -> NDArray[Any]:
             content = path.read_bytes()
             if not is_picture(content):
                 with _opened(content, None) as picture:
-                    content = as_png(_with_its_depth(picture))
+                    content = as_png(_with_its_depth(picture).copy())  # without the attributes of its format
             x[row, 0] = as_item(content)
     return x
 
@@ -174,12 +285,18 @@ def _reading(path: Path | Embedded) -> Iterator[None]:
 def _opened(content: bytes, formats: Sequence[str] | None = FORMATS) -> Iterator[Any]:
     """A picture of which only the header has been read. Errors while it is open become `BadPicture`."""
     pillow = _pillow()
+    if formats is not None:
+        pillow.init()
+        formats = [name for name in formats if name in pillow.OPEN]  # AVIF needs Pillow 11.3
+
     try:
         with warnings.catch_warnings(action="ignore"), pillow.open(io.BytesIO(content), formats=formats) as picture:
             if picture.width * picture.height > MAX_PIXELS:
                 raise BadPicture(f"{picture.width} x {picture.height} pixels, more than {MAX_PIXELS:,}")
             yield picture
     except pillow.UnidentifiedImageError:
+        if content[4:12] in (b"ftypheic", b"ftypheix"):
+            raise BadPicture("a HEIC file; convert it to JPEG") from None
         raise BadPicture(f"a file that begins with {content[:12]!r}") from None
     except Exception as error:  # Pillow raises many kinds, one for each way to damage a picture
         raise BadPicture(str(error)) from None
@@ -188,6 +305,7 @@ def _opened(content: bytes, formats: Sequence[str] | None = FORMATS) -> Iterator
 def _upright(picture: Any) -> Any:
     from PIL import ImageOps
 
+    picture.load()
     ImageOps.exif_transpose(picture, in_place=True)
     return picture
 
@@ -198,7 +316,7 @@ def _with_its_depth(picture: Any) -> Any:
     if upright.mode == "F":
         raise BadPicture("its pixels are floating point numbers; save the images as arrays in an NPZ file")
     if not upright.mode.startswith("I"):
-        return upright.convert("RGB")
+        return upright if upright.mode == "RGB" else upright.convert("RGB")
     shades = np.asarray(upright)
     if shades.min() < 0 or shades.max() >= 2**16:
         raise BadPicture(

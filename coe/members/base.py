@@ -23,12 +23,12 @@ from coe.data.records import are_records, as_numbers, blank_record, columns_call
 from coe.data.rounding import WHOLE_BELOW
 from coe.errors import InvalidInput, Problem, Remedy
 from coe.members.code import check_unchanged, make_importable
-from coe.members.preprocessing import Step, with_path_keys
+from coe.members.preprocessing import Step, apply_steps, with_path_keys
 from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import Threshold, threshold_of
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Member, Pool, Probabilities, Tokens
-from coe.types.pool import Column
+from coe.types.pool import IMAGE_FILE_RUNNERS, Column
 from coe.types.variants import Variant
 from coe.utils.plugins import import_path, resolve
 
@@ -286,8 +286,6 @@ RUNNERS: dict[str, str | Factory] = {
 
 READ_RECORDS = frozenset({"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "callable", "overlap"})
 """Runners that get rows of a table as records (`coe.data.records`), as those by dotted path do."""
-READ_PICTURES = frozenset({"transformers", "callable"})
-"""Runners that get pictures as files, as those by dotted path do."""
 
 
 def blank_batch(pool: Pool, size: int) -> Batch:
@@ -381,7 +379,7 @@ def seen_by(member: Member, pool: Pool) -> Pool:
 
     Raises `InvalidInput` where they cannot be.
     """
-    if pool.is_picture and member.runner not in READ_PICTURES and ":" not in member.runner:
+    if pool.is_picture and member.runner not in IMAGE_FILE_RUNNERS and ":" not in member.runner:
         rule = f"runner '{member.runner}' needs images of one size, but the images vary in size or have too many pixels"
         remedy = (
             "call the model from a function, which receives a list of Pillow images to resize and crop as in training"
@@ -505,11 +503,28 @@ class Checked:
 
     def _ask_intact(self, batch: Batch) -> BatchReply:
         """Abstentions for pictures whose damage only decoding shows: a client's file must not count as a failure of the model."""
-        intact = np.array([is_intact(content) for content in batch[:, 0]])
+        intact = np.array([self._is_readable(row) for row in batch])
         probs = np.zeros((len(batch), len(self._pool.classes)), dtype=np.float32)
-        if intact.any():
-            probs[intact] = self.inner.classify(batch[intact]).probs
-        return BatchReply(probs)
+        if not intact.any():
+            return BatchReply(probs)
+
+        reply = self.inner.classify(batch[intact])
+        probs[intact] = reply.probs
+        answers = probs.argmax(axis=1)
+        if reply.answers is not None:
+            answers[intact] = reply.answers
+        return BatchReply(probs, answers=answers)
+
+    def _is_readable(self, row: Batch) -> bool:
+        steps = self.inner.preprocessing()
+        if not steps:
+            return is_intact(row[0])
+
+        try:
+            apply_steps(steps, row)
+        except BadPicture:
+            return False
+        return True
 
     def close(self) -> None:
         self.inner.close()

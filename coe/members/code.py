@@ -126,7 +126,9 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     """
     make_importable(base_dir)
     threshold = [] if member.threshold is None else [member.threshold]
-    variant = [{key: value} for key in ("precision", "engine", "score") if (value := getattr(member, key))]
+    variant = [{key: value} for key in ("precision", "engine", "score", "image") if (value := getattr(member, key))]
+    if member.preprocessing != "standard":
+        variant.append({"preprocessing": member.preprocessing})
     columns = [member.columns] if member.columns else []
     facts = json.dumps(
         [member.runner, member.model, member.options, *threshold, *columns, *variant], sort_keys=True, default=str

@@ -20,10 +20,10 @@ from coe.data.dataset import DataSet
 from coe.errors import InvalidInput, Problem
 from coe.members.base import make_runner
 from coe.members.class_order import in_likely_order, line_with
+from coe.members.image_options import PIXEL_OPTIONS
 from coe.members.inferred_options import InferredOptions
 from coe.members.predict import PICTURES, answered
 from coe.members.runners.onnx_inputs import GraphInputs
-from coe.members.runners.onnx_pixels import PIXEL_OPTIONS
 from coe.types import ABSTAINED, BoolArray, FloatArray, IntArray, Member, Pool
 
 MAX_LABELED_IMAGES = 128
@@ -120,8 +120,8 @@ class ImageSample:
 
 
 def is_image_graph(member: Member, pool: Pool) -> bool:
-    """Return whether a model is an ONNX graph that receives decoded images."""
-    return member.runner == "onnx" and pool.is_pixels
+    """Return whether a model is an ONNX graph that receives images."""
+    return member.runner == "onnx" and (pool.is_pixels or pool.is_picture)
 
 
 def infer_pixel_options(member: Member, pool: Pool, folder: Path, sample: ImageSample) -> InferredOptions:

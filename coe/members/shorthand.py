@@ -38,6 +38,7 @@ from coe.errors import InvalidInput, Problem, similar_names
 from coe.members import pickles
 from coe.members.discovery import is_whole_module, kind_of_file
 from coe.members.hub.source import HubOptions, is_export
+from coe.members.image_options import IMAGE_OPTIONS
 from coe.members.packaged.forms import KINDS, inner_form, packaged_kind
 from coe.members.remote import check_scheme, is_uri
 from coe.members.threshold import read_threshold
@@ -55,7 +56,7 @@ OPTIONS = {
     "lightgbm": ("classes", "categories"),
     "xgboost": ("classes", "categories", "gaps", "trees"),
     "catboost": ("classes", "gaps", "leading_zeros"),
-    "onnx": ("output", "output_name", "classes", "gaps", "leading_zeros", "white", "channels", "mean", "std"),
+    "onnx": ("output", "output_name", "classes", "gaps", "leading_zeros", *IMAGE_OPTIONS),
     "table": ("member",),
     "torch": (),
     "callable": (),
@@ -275,6 +276,8 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
     fields["runner"], known = runner, OPTIONS[runner]
     variant = ("precision",) if runner == "transformers" else ("precision", "engine")  # there `engine` is an option
     fields |= {key: rest.pop(key) for key in variant if key in rest}
+    if runner == "torch" and (image := {key: rest.pop(key) for key in IMAGE_OPTIONS if key in rest}):
+        fields["image"] = image
     if runner == "sklearn" or (runner == "torch" and rest.get("pickle")):
         fields["weights"], known = value, known or pickles.OPTIONS
         rest |= _saved_objects(at, value, rest | options, folder)

@@ -43,7 +43,7 @@ from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, Pos
 from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
-from coe.types.pool import STUDENT
+from coe.types.pool import STUDENT, Preprocessing
 from coe.types.redis_address import RedisAddress
 from coe.types.scenarios import ScalingSettings, with_ceiling
 from coe.types.variants import with_variants
@@ -369,6 +369,8 @@ class ProjectFile(FrozenModel):
     """Models by name."""
     data: Annotated[Data, BeforeValidator(_data)] | None = None
     """Held-out data; not needed for a gateway or `coe score --differs`."""
+    preprocessing: Preprocessing = "standard"
+    """`fast` speeds up the decoding and resizing of image files for all models. A few answers may change."""
     machines: Annotated[tuple[str | dict[str, Any], ...], BeforeValidator(as_tuple)] = ()
     """A cloud (`aws`, `gcp`), patterns (`aws/g6.*`) or instance types (`aws/g6.xlarge`) from the bundled price list;
     `laptop` or `here`; or `cluster` for the
@@ -467,7 +469,10 @@ class ProjectFile(FrozenModel):
         if self.routes and (self.prevalence or self.mistakes):
             raise ValueError("prevalence and mistakes apply to classifiers, not to an LLM gateway")
         if self.routes and (
-            keys := sorted({"cascade", "escalate_on", "monitoring", "placement", "students"} & self.model_fields_set)
+            keys := sorted(
+                {"cascade", "escalate_on", "monitoring", "placement", "preprocessing", "students"}
+                & self.model_fields_set
+            )
         ):
             raise ValueError(f"{keys[0]}: applies to classifiers, not to an LLM gateway; remove it")
         if self.is_label_free and (self.prevalence or self.mistakes):

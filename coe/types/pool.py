@@ -20,6 +20,10 @@ QUANTIZED_STUDENTS = (QUANTIZED_STUDENT, f"{STUDENT}exits")
 STUDENTS = "coe-students"
 """The folder of these models in a project."""
 
+Preprocessing = Literal["standard", "fast"]
+IMAGE_FILE_RUNNERS = ("transformers", "callable", "onnx", "torch")
+"""The built-in runners that decode image files."""
+
 ScoreScale = Literal["raw", "sigmoid"]
 SCORING_RUNNERS = ("sklearn", "lightgbm", "xgboost", "catboost", "onnx", "torch", "callable", "transformers")
 """Runners whose models may return one score per item."""
@@ -78,6 +82,9 @@ class Member(ExtendedModel):
         precision: The floating-point type of a torch or transformers model, on every device and for certification.
             Defaults to float32.
         engine: The inference engine of a torch module or ONNX graph. Defaults to eager torch or ONNX Runtime.
+        image: How image files are preprocessed for a torch module: `resize`, `crop`, `interpolation`, `white`,
+            `channels`, `mean` and `std`. An ONNX graph has these keys in `options`.
+        preprocessing: `fast` decodes large images at a reduced scale, and resizes them with faster kernels.
 
     >>> coe.Member(name="trees", runner="onnx", weights="trees.onnx").weights
     'trees.onnx'
@@ -95,8 +102,18 @@ class Member(ExtendedModel):
     columns: tuple[str, ...] = ()
     precision: Precision | None = None
     engine: Engine | None = None
+    image: dict[str, Any] | None = None
+    preprocessing: Preprocessing = "standard"
 
-    added: ClassVar[tuple[str, ...]] = ("threshold", "score", "columns", "precision", "engine")
+    added: ClassVar[tuple[str, ...]] = (
+        "threshold",
+        "score",
+        "columns",
+        "precision",
+        "engine",
+        "image",
+        "preprocessing",
+    )
 
     @property
     def computes_in(self) -> Precision:
@@ -116,6 +133,8 @@ class Member(ExtendedModel):
             raise ValueError(f"engine: must be {' or '.join(engines) or 'omitted'} for runner {self.runner}")
         if self.precision == "bfloat16" and (self.engine or self.options.get("engine")) in ("onnxruntime", "tensorrt"):
             raise ValueError("precision: ONNX Runtime does not accept bfloat16 inputs; use float16")
+        if self.image is not None and self.runner != "torch":
+            raise ValueError("image: applies only to torch; an ONNX graph has these keys in `options`")
         return self
 
     @model_validator(mode="after")

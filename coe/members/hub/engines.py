@@ -92,12 +92,13 @@ def in_torch(network: Any, *, compiled: bool = False) -> Engine:
     weight = next(network.parameters())
     call = torch.compile(network, dynamic=True) if compiled else network
 
+    def to_device(values: Any) -> Any:
+        tensor = torch.from_numpy(values) if isinstance(values, np.ndarray) else values
+        return tensor.to(weight.device, weight.dtype if tensor.is_floating_point() else None)
+
     def run(inputs: Inputs) -> NDArray[np.float32]:
         with torch.inference_mode():
-            tensors = {
-                name: torch.from_numpy(array).to(weight.device, weight.dtype if array.dtype.kind == "f" else None)
-                for name, array in inputs.items()
-            }
+            tensors = {name: to_device(values) for name, values in inputs.items()}
             return np.asarray(call(tensors).float().cpu().numpy())
 
     return Engine("compile" if compiled else "torch", run)

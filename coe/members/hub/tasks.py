@@ -8,7 +8,6 @@ import itertools
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
@@ -22,12 +21,14 @@ from coe.data import images
 from coe.data.labels import listed, softmax, spelled
 from coe.members import torch_work
 from coe.members.code import fingerprint
-from coe.members.devices import placed
 from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs, Network
+from coe.members.hub.image_processor import ImageProcessor, is_oversized
 from coe.members.hub.lengths import groups
 from coe.members.hub.source import Source
+from coe.members.image_steps import ImagePipeline
+from coe.members.preprocessing import Step
 from coe.members.scores import score_cut
 from coe.types import Pool, Probabilities
 
@@ -156,6 +157,10 @@ class Task(ABC):
         self.network_s += time.process_time() - started
         return outputs
 
+    def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:
+        """Return this task's probabilities and those of `reference`, which must be equal."""
+        return self.scores(items), self.expected(items)
+
     def _fit(self, model: Any) -> None:  # noqa: B027
         """Find out which inputs the loaded network takes. model: None for a graph."""
 
@@ -180,36 +185,64 @@ class Pictures(Task):
     """A classifier of pictures. Items are files, or arrays (height, width, 3) of bytes."""
 
     kind = "ImageClassification"
+    images: ImagePipeline
 
     def __init__(self, source: Source, pool: Pool, device: str) -> None:
         super().__init__(source, pool, device)
-        self._processor = checkpoint.read_processor(source, self.config)
-        threads = 1 if (own := placed()) is None else own.threads
-        self._decoders = ThreadPoolExecutor(threads, "decode") if threads > 1 else None
+        self._processor = ImageProcessor(checkpoint.read_processor(source, self.config))
+        self.is_fast = pool.is_picture and source.member.preprocessing == "fast"
+
+    def load(self) -> None:
+        super().load()
+        if self.pool.is_picture:
+            steps = self._processor.steps(is_fast=self.is_fast)
+        else:
+            steps = (Step("process an array", lambda row: self._pixel_values(row[0])),)
+        self.images = ImagePipeline(steps)
 
     def made_up(self) -> list[Any]:
         return [images.made_up(number) for number in range(2)]
 
     def _trials(self) -> list[Inputs]:
-        return [{"pixel_values": self._pixels(item)} for item in self.made_up()]
+        return [{"pixel_values": self._pixel_values(item)} for item in self.made_up()]
 
-    def _pixels(self, item: Any) -> NDArray[Any]:
-        """(1, 3, height, width). A thread decodes one photo at a time: each may take a hundred megabytes."""
-        picture = images.decoded(item) if isinstance(item, bytes) else _opened(item)
-        return np.ascontiguousarray(self._processor(picture, return_tensors="pt")["pixel_values"].numpy())
+    def _pixel_values(self, item: Any) -> NDArray[Any]:
+        """Return the output of the model's own processor, of shape (1, 3, height, width)."""
+        return self._processor.pixel_values(images.decoded(item) if isinstance(item, bytes) else _opened(item))
 
     def scores(self, items: Sequence[Any]) -> Probabilities:
+        return self.scores_preprocessed(self.images.preprocess([item] for item in items))
+
+    def scores_preprocessed(self, inputs: Sequence[NDArray[Any]]) -> Probabilities:
+        """Return the probabilities for outputs of the processor, or for uint8 crops."""
         logits = []
-        pixels = map(self._pixels, items) if self._decoders is None else self._decoders.map(self._pixels, items)
-        for _, alike in itertools.groupby(pixels, key=np.shape):
+        for shape, alike in itertools.groupby(inputs, key=np.shape):
             while part := list(itertools.islice(alike, MAX_PICTURES[self.device])):
-                logits.append(self._run({"pixel_values": np.concatenate(part)}))
+                pixel_values = self._normalize(part) if len(shape) == 3 else np.concatenate(part)
+                logits.append(self._run({"pixel_values": pixel_values}))
         return self._from_logits(np.concatenate(logits))
+
+    def _normalize(self, crops: Sequence[NDArray[np.uint8]]) -> Any:
+        """Return the network's input: a tensor on its device, or an array for an engine that runs a graph."""
+        assert self._processor.transform is not None
+        normalization = self._processor.transform.normalization
+        if self.engine.name in engines.OF_GRAPHS:
+            return normalization.apply(crops).numpy()
+        return normalization.apply(crops, self.device)
+
+    def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:
+        """Compare with the model's own processor on both sides. `ImageProcessor` verifies the fast equivalent."""
+        # The pipeline does not bound its memory, so a synthetic image stands in for an oversized one.
+        items = [
+            images.made_up(0) if isinstance(item, bytes) and is_oversized(images.image_size(item)) else item
+            for item in items
+        ]
+        return self.scores_preprocessed([self._pixel_values(item) for item in items]), self.expected(items)
 
     def expected(self, items: Sequence[Any]) -> Probabilities:
         if self.source.graph is not None:
-            return np.concatenate([self.scores([item]) for item in items])
-        pipeline = self._pipeline("image-classification", image_processor=self._processor)
+            return np.concatenate([self.scores_preprocessed([self._pixel_values(item)]) for item in items])
+        pipeline = self._pipeline("image-classification", image_processor=self._processor.inner)
         return self._in_columns(pipeline, map(_opened, items))
 
 

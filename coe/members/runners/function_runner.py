@@ -5,25 +5,32 @@ For two classes it may return n probabilities of the second. With the member's k
 Where items are rows of a table, the batch is a list of dicts: ``{"age": 41, "city": "Rome", "income": None}``.
 With the member's key `columns` it is always that, and has only those columns.
 Where they are files of pictures, it is a list of Pillow's images, upright and in RGB; 16-bit grayscale keeps its mode, I;16.
+A batch of large images is divided among several calls, which bounds its memory.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from coe.data.images import decoded
+from coe.data.images import MAX_PIXELS, BadPicture, decode, decoded_pixels
 from coe.data.labels import both_classes, is_one_output, named
 from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Remedy
-from coe.members.base import Batch, Runner
+from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
+from coe.members.image_steps import MIN_DECODED_SIDE
+from coe.members.preprocessing import Step
 from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool, Probabilities
+
+MAX_SHARED_PIXELS = 4_000_000
+"""A larger image is not decoded ahead of its call, because a whole batch of them could take gigabytes."""
 
 _ONE_OUTPUT_REMEDY = Remedy(
     "if it is a logit, return scipy.special.expit(logits); if it is a score with a cut, add ",
@@ -45,6 +52,7 @@ class CallableRunner(Runner):
         self._function: Callable[..., Any] | None = None
         self._cut = score_cut(member, pool)
         self.in_order = pool.classes if self._cut is None else ()
+        self._min_side = MIN_DECODED_SIDE if member.preprocessing == "fast" else None
 
     def load(self) -> None:
         """Import the function."""
@@ -52,13 +60,62 @@ class CallableRunner(Runner):
 
     def predict(self, batch: Batch) -> Probabilities:
         """The function's answers; names of classes, or their numbers, as certainties."""
-        assert self._function is not None, "call load() first"
+        if self._pool.is_picture:
+            return self.classify_preprocessed(batch[:, 0].tolist()).probs
+
         items = as_dicts(batch) if self._pool.is_record else batch
-        if (names := self._member.columns) and not self._pool.is_picture:
+        if names := self._member.columns:
             rows = [row.values() for row in items] if self._pool.is_record else batch.tolist()
             items = [dict(zip(names, row if len(row) == len(names) else [row], strict=True)) for row in rows]
-        if self._pool.is_picture:
-            items = [decoded(content, keep_depth=True) for content in batch[:, 0]]
+        return self._call(items)
+
+    def preprocessing(self) -> tuple[Step, ...]:
+        """Return the step that decodes an image file. Other items have none."""
+        if not self._pool.is_picture:
+            return ()
+        return (Step(f"decode for functions, {self._member.preprocessing}", self._decode_if_small),)
+
+    def _decode_if_small(self, row: Batch) -> Any:
+        content = row[0]
+        is_small = decoded_pixels(content, self._min_side) <= MAX_SHARED_PIXELS
+        return decode(content, self._min_side).image if is_small else content
+
+    def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
+        """Predict decoded images or files, in calls of at most `MAX_PIXELS`. It abstains on unreadable files."""
+        calls: list[list[int]] = [[]]
+        call_pixels = 0
+        for row, item in enumerate(inputs):
+            with suppress(BadPicture):
+                pixels = decoded_pixels(item, self._min_side) if isinstance(item, bytes) else item.width * item.height
+                if call_pixels + pixels > MAX_PIXELS:
+                    calls.append([])
+                    call_pixels = 0
+                calls[-1].append(row)
+                call_pixels += pixels
+
+        probs = np.zeros((len(inputs), len(self._pool.classes)), dtype=np.float32)
+        for rows in calls:
+            images = {}
+            for row in rows:
+                with suppress(BadPicture):
+                    images[row] = self._own_image(inputs[row])
+            if not images:
+                continue
+
+            outputs = self._call(list(images.values()))
+            if outputs.shape != (len(images), probs.shape[1]) or outputs.dtype.kind != "f":
+                return BatchReply(outputs)  # `Checked` explains what is wrong with them
+            probs[list(images)] = outputs
+        return BatchReply(probs)
+
+    def _own_image(self, item: Any) -> Any:
+        """Return a plain Pillow image that the function may modify."""
+        image = decode(item, self._min_side).image if isinstance(item, bytes) else item
+        return image.copy()
+
+    def _call(self, items: Any) -> Probabilities:
+        assert self._function is not None, "call load() first"
+        count = len(items)
         found = np.asarray(self._function(items, **self._member.options))
         where = f"model '{self._member.name}'"
         if self._cut is not None:
@@ -68,7 +125,7 @@ class CallableRunner(Runner):
                 return both_classes(found, where, _ONE_OUTPUT_REMEDY)
             except InvalidInput as error:
                 raise UnexpectedScore(error.problems) from None
-        if found.shape != (len(batch),) or found.dtype.kind not in "UOiu":
+        if found.shape != (count,) or found.dtype.kind not in "UOiu":
             return found
         self.in_order = ()
         return named(found, self._pool, where)

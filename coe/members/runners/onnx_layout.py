@@ -37,6 +37,17 @@ def layout_for(declared: Sequence[Any], pool: Pool) -> Layout | None:
     return None
 
 
+def declared_image_size(declared: Sequence[Any]) -> tuple[int, int] | None:
+    """Return the height and width in the shape of an image, or None if they are not fixed."""
+    sides = list(declared)
+    if len(sides) == 3:
+        is_channels_last = sides[0] not in (1, 3) and sides[2] in (1, 3)
+        sides = sides[:2] if is_channels_last else sides[1:]
+    if len(sides) != 2 or not all(isinstance(side, int) for side in sides):
+        return None
+    return sides[0], sides[1]
+
+
 def _gray(x: NDArray[Any]) -> NDArray[Any]:
     """(n, height, width) from (n, 3, height, width); a pixel that is gray already keeps its exact value."""
     is_gray = (x[:, 0] == x[:, 1]) & (x[:, 0] == x[:, 2])

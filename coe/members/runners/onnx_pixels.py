@@ -1,4 +1,4 @@
-"""The preprocessing of images for an ONNX graph: channel order, pixel range and normalization."""
+"""The pixel format of an ONNX graph or a torch module: channel order, pixel range and normalization."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem
+from coe.members.image_options import PIXEL_OPTIONS
 from coe.members.runners.onnx_layout import Layout
 from coe.types import Pool
-
-PIXEL_OPTIONS = ("white", "channels", "mean", "std")
 
 
 class PixelFormat:
@@ -38,7 +37,7 @@ class PixelFormat:
         channels = str(options.get("channels", "rgb"))
         if channels.lower() not in ("rgb", "bgr"):
             raise InvalidInput(Problem(where, "option channels must be rgb or bgr", channels))
-        self._is_bgr = channels.lower() == "bgr"
+        self.is_bgr = channels.lower() == "bgr"
 
         self._is_normalized = "mean" in options or "std" in options
         self._mean = _per_channel(options.get("mean", 0), "mean", where)
@@ -48,7 +47,7 @@ class PixelFormat:
 
     def convert(self, batch: NDArray[Any], layout: Layout) -> NDArray[Any]:
         """Return a batch in the graph's layout. Without any option, only the layout changes."""
-        items = layout(batch[:, ::-1] if self._is_bgr else batch)
+        items = layout(batch[:, ::-1] if self.is_bgr else batch)
         if self._white != 1:
             items = np.rint(items * self._white)
         if self._is_normalized:

@@ -11,6 +11,7 @@
       white: 255                 # the graph takes images in 0..255, not 0..1
       channels: bgr              # its channel order, if not rgb
       mean: [104, 117, 124]      # subtracted from the pixels, which are then divided by `std`
+      resize: 256                # for image files, with `crop` and `interpolation`: see `coe.members.image_options`
 
 For two classes one output is enough: the logit or the probability of the second.
 
@@ -23,7 +24,7 @@ graph is checked against the pool when it is loaded, before the first item.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -45,20 +46,23 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
 from coe.members.devices import CPU, placed_on
+from coe.members.image_geometry import Geometry, Pixels, stack_channels_first
+from coe.members.image_options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
+from coe.members.image_steps import ImagePipeline, crop_steps
 from coe.members.onnx_session import counted, session_of
+from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
 from coe.members.runners.onnx_activation import Activation, final_activation, read_nodes, to_probabilities
 from coe.members.runners.onnx_inputs import GraphInputs
-from coe.members.runners.onnx_layout import agrees
-from coe.members.runners.onnx_pixels import PIXEL_OPTIONS
+from coe.members.runners.onnx_layout import agrees, declared_image_size
 from coe.members.scores import not_a_score, placeholder_pool, score_cut
 from coe.types import IntArray, Member, Pool, Probabilities
 from coe.types.variants import Variant
 
 GIB = 2**30
 OUTPUTS = ("logits", "probabilities")
-OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros", *PIXEL_OPTIONS)
+OPTIONS = ("output", "output_name", "classes", "gaps", "leading_zeros", *IMAGE_OPTIONS)
 LABELS = ("tensor(int64)", "tensor(string)")
 REGRESSED = "variable"
 """The name that skl2onnx and onnxmltools give to the output of a regressor."""
@@ -97,6 +101,10 @@ class OnnxRunner(Runner):
         self._path = resolved(member.weights, base_dir)
         self._session: Any = None
         self._inputs: GraphInputs | None = None
+        self._images: ImagePipeline | None = None
+        self.geometry: Geometry | None = None
+        """The resize and crop of the loaded graph, if its items are image files."""
+        self.decodes_in_threads = pool.is_picture
         self.features: tuple[str, ...] = ()
         """Names of the inputs, of a graph with one for each column."""
 
@@ -126,8 +134,11 @@ class OnnxRunner(Runner):
                 f"{{onnx: {self._member.weights}}}"
             )
             raise self._invalid(f"{self._path} takes token ids, so it needs its tokenizer and config", remedy=remedy)
-        self._inputs = GraphInputs(session.get_inputs(), self._pool, self._where, self._member)
-        self.features = self._inputs.names
+        if self._pool.is_picture or states_geometry(self._member):
+            self._prepare_for_image_files(session.get_inputs())
+        else:
+            self._inputs = GraphInputs(session.get_inputs(), self._pool, self._where, self._member)
+        self.features = self.graph_inputs.names
         self._columns, self.in_order = None, self._pool.classes
         if (named := self._member.options.get("classes")) is not None:
             self._columns = pool_classes(range(len(self._pool.classes)), self._pool, self._where, named)
@@ -144,6 +155,35 @@ class OnnxRunner(Runner):
         is_half = any(one.type == "tensor(float16)" for one in session.get_inputs())
         self.variant = Variant("float16" if is_half else "float32", self._member.engine or "onnxruntime")
 
+    def _prepare_for_image_files(self, declared: Sequence[Any]) -> None:
+        """Set up the steps from a file to the graph's input."""
+        if len(declared) != 1:
+            names = ", ".join(graph_input.name for graph_input in declared)
+            raise self._invalid("the graph must have exactly one input to take images", names)
+
+        shape = list(declared[0].shape or ())[1:]
+        self.geometry = read_geometry(self._member, self._pool, declared_image_size(shape))
+        self._inputs = GraphInputs(declared, cropped_pool(self._pool, self.geometry), self._where, self._member)
+
+        def normalize(crop: Pixels) -> dict[str, NDArray[Any]]:
+            return self.graph_inputs.of(stack_channels_first([crop]) / np.float32(255))
+
+        key = f"normalize for {declared[0].name} {declared[0].type} {shape}: {image_options(self._member)}"
+        steps = crop_steps(self.geometry, "window" if self._member.preprocessing == "fast" else "pillow")
+        self._images = ImagePipeline((*steps, Step(key, normalize)))
+
+    def preprocessing(self) -> tuple[Step, ...]:
+        """Return the steps for image files. Other items have none."""
+        return () if self._images is None else self._images.steps
+
+    def time_shares(self) -> tuple[float, float]:
+        """Return the shares of preprocessing and of the graph in the CPU time so far."""
+        return super().time_shares() if self._images is None else self._images.time_shares()
+
+    def input_arrays(self, batch: Batch) -> dict[str, NDArray[Any]]:
+        """Return the loaded graph's inputs for a batch, by name."""
+        return self.graph_inputs.of(batch) if self._images is None else _concatenate(self._images.preprocess(batch))
+
     @property
     def graph_inputs(self) -> GraphInputs:
         """The inputs of the loaded graph."""
@@ -152,8 +192,7 @@ class OnnxRunner(Runner):
 
     def work(self, batch: Batch) -> Work:
         """The operations of the graph."""
-        assert self._inputs is not None, "call load() first"
-        inputs = self._inputs.of(batch)
+        inputs = self.input_arrays(batch)
         return counted(self._path, lambda session: session.run(None, inputs), len(batch))
 
     def _opened(self) -> Any:
@@ -216,18 +255,27 @@ class OnnxRunner(Runner):
 
     def classify(self, batch: Batch) -> BatchReply:
         """The probabilities of a batch, with the graph's labels where it has them."""
+        if self._images is not None:
+            return self._images.classify(batch, self.classify_preprocessed)
+        return self._run(lambda: self.graph_inputs.of(batch), len(batch))
+
+    def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
+        """Predict images that have passed through `preprocessing`."""
+        return self._run(lambda: _concatenate(inputs), len(inputs))
+
+    def _run(self, make_inputs: Callable[[], dict[str, NDArray[Any]]], items: int) -> BatchReply:
         assert self._session is not None, "call load() first"
         assert self._inputs is not None
         names = [self._output_name, *([self._label_name] if self._label_name else [])]
         try:
-            found, *labels = self._inputs.run(self._session, names, self._inputs.of(batch))
+            found, *labels = self._inputs.run(self._session, names, make_inputs())
         except InvalidInput:
             raise
         except Exception as error:
             raise self._invalid("the graph failed", _line(error)) from error
         if self._cut is not None:
             return BatchReply(self._cut.probabilities(found))
-        if labels and np.size(labels[0]) > len(batch):
+        if labels and np.size(labels[0]) > items:
             raise no_classifier(self._where, is_multi_label=True, found=f"labels of shape {np.shape(labels[0])}")
         if isinstance(found, list):  # a map from class to probability for each item
             if self._columns is None:
@@ -307,6 +355,11 @@ class OnnxRunner(Runner):
     def memory_gib(self) -> float:
         """Size of the graph's files: the weights, without activations."""
         return sum(path.stat().st_size for path in weight_files(self._member, self._base_dir)) / GIB
+
+
+def _concatenate(items: Sequence[dict[str, NDArray[Any]]]) -> dict[str, NDArray[Any]]:
+    """Join the inputs for single items into those for a batch."""
+    return {name: np.concatenate([item[name] for item in items]) for name in items[0]}
 
 
 def _contradict(probs: Probabilities, answers: IntArray) -> bool:

@@ -3,10 +3,13 @@
 Without a factory, `weights` holds the whole module (`coe.members.runners.torch_files`). It maps a batch (n, *input_shape) to
 logits (n, classes); for two classes one logit or one sigmoid is enough. It runs on the device that it is placed on
 (`coe.members.devices`), in the member's precision and engine. On a CPU it has one thread.
+
+Image files are preprocessed as the member's `image` describes (`coe.members.image_options`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +18,14 @@ import numpy as np
 from coe.cost.gpu_time import Work
 from coe.data.labels import Logits, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import Batch, Runner, blank_batch
+from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
 from coe.members.devices import compute_threads
+from coe.members.image_options import cropped_pool, image_options, read_geometry
+from coe.members.image_steps import ImagePipeline, crop_steps
+from coe.members.preprocessing import Step
 from coe.members.remote import resolved
+from coe.members.runners.onnx_pixels import PixelFormat
 from coe.members.scores import score_cut
 from coe.types import Member, Pool, Probabilities
 from coe.types.variants import Variant
@@ -31,6 +38,7 @@ try:
     from coe.members import torch_device, torch_work
     from coe.members.hub import engines
     from coe.members.runners import torch_files
+    from coe.members.torch_images import Normalization
 except ImportError as error:
     raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
 
@@ -55,6 +63,31 @@ class TorchRunner(Runner):
         self._module: Any = None
         self._call: Any = None
         self._logits = Logits()
+
+        self._images: ImagePipeline | None = None
+        if pool.is_picture or member.image:
+            self._prepare_for_image_files()
+
+    def _prepare_for_image_files(self) -> None:
+        """Set up the steps from a file to a uint8 crop, and its normalization."""
+        geometry = read_geometry(self._member, self._pool)
+        self._pool = cropped_pool(self._pool, geometry)
+        self._images = ImagePipeline(
+            crop_steps(geometry, "torch" if self._member.preprocessing == "fast" else "pillow")
+        )
+        self.decodes_in_threads = True
+
+        pixels = PixelFormat(image_options(self._member), self._pool, self._where)
+        black, white = (pixels.convert(np.full((1, 3, 1, 1), shade, np.float32), np.array) for shade in (0, 1))
+        self._normalization = Normalization(black, white, pixels.is_bgr)
+
+    def preprocessing(self) -> tuple[Step, ...]:
+        """Return the steps for image files. Other items have none."""
+        return () if self._images is None else self._images.steps
+
+    def time_shares(self) -> tuple[float, float]:
+        """Return the shares of preprocessing and of the module in the CPU time so far."""
+        return super().time_shares() if self._images is None else self._images.time_shares()
 
     def load(self) -> None:
         """Build the module and load its weights; `InvalidInput` where the two do not fit."""
@@ -93,13 +126,20 @@ class TorchRunner(Runner):
             raise self._invalid(f"cannot run with `engine: {engine}`", str(error), "write `engine: torch`") from error
         return lambda inputs: torch.from_numpy(run({"items": inputs.numpy()}))
 
-    def _tensor(self, batch: Batch) -> Any:
+    def _normalize(self, crops: Sequence[Any]) -> Any:
+        return self._normalization.apply(crops, self._device).to(self._dtype)
+
+    def input_tensor(self, batch: Batch) -> Any:
+        """Return the module's input for a batch, on its device."""
+        if self._images is not None:
+            return self._normalize(self._images.preprocess(batch))
+
         inputs = torch.tensor(np.asarray(batch))  # a copy, since torch does not take read-only arrays
         return inputs.to(self._device, self._dtype if inputs.is_floating_point() else None)
 
     def work(self, batch: Batch) -> Work:
         """The operations of the module in eager mode."""
-        inputs = self._tensor(batch)
+        inputs = self.input_tensor(batch)
         with torch.inference_mode():
             return torch_work.counted(self._module, lambda: self._module(inputs), len(batch))
 
@@ -108,7 +148,7 @@ class TorchRunner(Runner):
         if self.variant.engine in engines.IN_ONNXRUNTIME:  # the export has it as a constant
             return ""
         return torch_device.left_on_cpu(
-            torch_files.for_inference(self.module(), self._where), self._tensor(batch).float()
+            torch_files.for_inference(self.module(), self._where), self.input_tensor(batch).float()
         )
 
     def _built(self) -> Any:
@@ -142,12 +182,21 @@ class TorchRunner(Runner):
 
     def predict(self, batch: Batch) -> Probabilities:
         """Softmax over the logits."""
+        if self._images is not None:
+            return self._images.classify(batch, self.classify_preprocessed).probs
+        return self._run(self.input_tensor(batch))
+
+    def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
+        """Predict images that have passed through `preprocessing`."""
+        return BatchReply(self._run(self._normalize(inputs)))
+
+    def _run(self, inputs: Any) -> Probabilities:
         assert self._module is not None, "call load() first"
         with torch.inference_mode():
-            logits = self._call(inputs := self._tensor(batch))
+            logits = self._call(inputs)
             if self._cut is not None:
                 return self._cut.probabilities(torch.atleast_1d(logits).float().cpu().numpy())
-            if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == len(batch):
+            if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == len(inputs):
                 return self._of_one_output(logits.float().cpu().numpy(), inputs)
             if logits.ndim != 2:
                 raise self._invalid("must return logits of shape (items, classes)", str(tuple(logits.shape)))

@@ -24,9 +24,10 @@ from coe.cost.gpu_time import Work
 from coe.data.labels import listed
 from coe.data.records import as_dicts
 from coe.errors import Remedy, Unavailable
-from coe.members.base import Batch, Runner
+from coe.members.base import Batch, BatchReply, Runner
 from coe.members.devices import compute_threads, placed
 from coe.members.hub.source import Source
+from coe.members.preprocessing import Step
 from coe.members.scores import not_a_score
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool, Probabilities
@@ -111,12 +112,24 @@ class TransformersRunner(Runner):
         self._busy_s += time.process_time() - started
         return probs
 
+    def preprocessing(self) -> tuple[Step, ...]:
+        """Return the steps for image files. Texts and arrays have none."""
+        return self._task.images.steps if isinstance(self._task, Pictures) and self._pool.is_picture else ()
+
+    def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
+        """Predict images that have passed through `preprocessing`."""
+        assert isinstance(self._task, Pictures), "call load() first"
+        started = time.process_time()
+        probs = self._task.classes.probabilities(self._task.scores_preprocessed(inputs))
+        self._busy_s += time.process_time() - started
+        return BatchReply(probs)
+
     def compare_with_pipeline(self, batch: Batch | None, names: Sequence[str]) -> str:
         """Ask the model's own pipeline about the same items, or made-up ones; `InvalidInput` where a probability differs."""
         task = self._inspected()
         items = task.made_up() if batch is None else self._items(batch)
         with reading(self._source):
-            found, expected = task.scores(items), task.expected(items)
+            found, expected = task.compare(items)
         apart, engine = np.abs(found - expected), NAMES[task.engine.name]
         if not apart.max() <= TOLERANCE[self.variant.precision]:
             row, output = np.unravel_index(apart.argmax(), apart.shape)
@@ -132,7 +145,8 @@ class TransformersRunner(Runner):
             )
         speed = f", {task.engine.speedup:.1f} times as fast as torch" if task.engine.speedup != 1 else ""
         others = f"; it abstains when the top label is {listed(task.classes.others)}" if task.classes.others else ""
-        return f"matches {task.reference} on {len(items)} rows (in {engine}{speed}){others}"
+        processor = " with standard preprocessing" if isinstance(task, Pictures) and task.is_fast else ""
+        return f"matches {task.reference} on {len(items)} rows{processor} (in {engine}{speed}){others}"
 
     def time_shares(self) -> tuple[float, float]:
         """See `coe.members.base.Checked.time_shares`."""

@@ -15,8 +15,10 @@ from coe.data.labels import spelled
 from coe.data.table_files import is_table, parts_by_content
 from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
 from coe.members.code import fingerprint
+from coe.members.image_options import states_geometry
 from coe.members.inferred_options import InferredOptions
 from coe.members.own_classes import own_classes
+from coe.members.pixel_conventions import is_image_graph
 from coe.members.score_scale import infer_score_scale, is_scale_open, score_scale_note
 from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
@@ -29,6 +31,7 @@ from coe.project.folder import ProjectFolder, location
 from coe.storage import files
 from coe.storage.proposed_keys import DataKeys
 from coe.types import BEST, Member, Pool
+from coe.types.pool import IMAGE_FILE_RUNNERS
 
 REFERENCE_CLASSES_FILE = "reference-classes.json"
 TRIAL_ROWS = 64
@@ -72,7 +75,8 @@ class Inputs:
     @cached_property
     def _input_options(self) -> dict[str, InferredOptions]:
         pool = self._configured_pool
-        if self._labeled is not None and pool.is_pixels:
+        has_image_graph = any(is_image_graph(member, pool) for member in pool.members)
+        if self._labeled is not None and (pool.is_pixels or has_image_graph):
             return self._labeled._input_options
         return infer_input_options(self._project, pool, self.rows)
 
@@ -88,6 +92,8 @@ class Inputs:
         ]
         rows, *members = gathered(lambda: self.rows, *parse_models)
         assert rows.found is not None
+        if rows.is_picture and project.file.preprocessing == "fast":
+            members = [with_fast_preprocessing(member) for member in members]
 
         settings = data_settings(project)
         pool = Pool(
@@ -221,11 +227,16 @@ def read_rows(project: ProjectFolder) -> DataSet:
 
 
 def models_read_image_files(project: ProjectFolder) -> bool:
-    """Return whether every model decodes image files itself, instead of getting arrays of pixels."""
+    """Return whether the models get image files, even if all images have one size."""
     with suppress(CoeError):  # `Inputs.pool` reports invalid models
         members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
-        return hub_models.all_read_image_files(members)
+        return hub_models.all_read_image_files(members) or any(map(states_geometry, members))
     return False
+
+
+def with_fast_preprocessing(member: Member) -> Member:
+    """Return a model with fast preprocessing, if coe decodes its images."""
+    return member.model_copy(update={"preprocessing": "fast"}) if member.runner in IMAGE_FILE_RUNNERS else member
 
 
 def data_settings(project: ProjectFolder) -> Data:
