@@ -41,7 +41,10 @@ class Tally:
     def merge(self, hours: Iterable[HourSums], spans: Iterable[NodeSpan] = ()) -> None:
         """Add other sums."""
         for hour in hours:
-            self._hour(hour.start_s, hour.auditing).merge(hour)
+            merged = self._hour(hour.start_s, hour.auditing)
+            if hour.last_s >= merged.last_s:
+                merged.auditing = hour.auditing
+            merged.merge(hour)
         for span in spans:
             self.spans.add(span)
 

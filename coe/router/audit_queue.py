@@ -4,6 +4,8 @@ Audits are sent in their own batches, one batch at a time. A batch is sent only 
 either a replica stays idle or no other batch is in flight. An arriving query can therefore be delayed only in a tier
 with a single replica, and only by one batch, which is planned to take at most half the latency SLO.
 
+With `tighten`, a batch is also sent while the last tier is at most half full, since the limit depends on the audits.
+
 Audits are skipped while the last tier is scaled to zero, since they are not worth a node of their own.
 
 An audit calls only the last tier's own members. It has no carried votes, since an early answer did not wait for them.
@@ -16,19 +18,25 @@ Audits in flight still count.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from contextvars import ContextVar
 
 from coe.cost.capacity import AUDIT_WAIT_S
-from coe.router.audits import AuditSampler
+from coe.router.audits import HALVING_AUDITS, AuditSampler
 from coe.router.context import RouterContext
 from coe.router.queries import Query, item_bytes
 from coe.router.tier import TierQueue
+from coe.router.tightening import GateController, Score
 from coe.types import MISSING_VOTE
 from coe.types.records import Answer, Audit
 
 MAX_QUEUED_BATCHES = 2
 """The capacity of the queue, in full batches of the last tier. Further audits are skipped."""
+MIN_ORDINARY_AUDITS = 32
+"""With `tighten`, unfinished audits count as a backlog only beyond this number and the queue's capacity."""
+MAX_BACKLOG = 10 * HALVING_AUDITS
+"""The backlog at which `tighten` withholds all early answers, because it cannot audit them."""
 
 is_audit_call: ContextVar[bool] = ContextVar("is_audit_call", default=False)
 """True inside member calls that are made for audits."""
@@ -42,6 +50,7 @@ class AuditQueue:
         self._last_tier = last_tier
         self._context = context
         self._batch_size = min(last_tier.batch_size, sampler.batch_size(context.latency_s))
+        self._capacity = MAX_QUEUED_BATCHES * last_tier.batch_size
 
         self._waiting: deque[Query] = deque()
         self._in_flight: dict[int, Query] = {}
@@ -49,25 +58,84 @@ class AuditQueue:
         self._batch_timer: asyncio.TimerHandle | None = None
         self._is_closed = False
 
+        self.controller: GateController | None = None
+        """None unless `tighten` is on."""
+        if sampler.audits.tighten:
+            self.controller = GateController(sampler.alarm_above, sampler.rng, self._record_withheld_percent)
+
+    def withholds(self, query: Query, answer: Answer) -> bool:
+        """Return whether `tighten` leaves a query to the last tier, although its tier has accepted this answer."""
+        controller = self.controller
+        if controller is None or answer.tier == self._last_tier.number:
+            return False
+        if self._backlog >= MAX_BACKLOG:
+            return True
+        return controller.withheld_percent > 0 and controller.withholds(answer.tier, _confidence(query, answer))
+
     def sample(self, query: Query, answer: Answer) -> None:
-        """Queue an audit of an early answer if the sampler selects it and there is room and budget for it."""
-        is_early_answer = answer.tier < self._last_tier.number and answer.status == "ok"
-        if not is_early_answer or not self.sampler.draw():
+        """Count an answer that a client has received, and audit it if it is early and the sampler selects it."""
+        if answer.status != "ok":
+            return
+        if self.controller is not None:
+            self.controller.count_answer()
+
+        early_answer = query.withheld_answer or answer
+        if early_answer.tier == self._last_tier.number or not self.sampler.draw():
             return
 
         now_s = self._context.clock()
-        audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=answer)
-        is_queue_full = len(self._waiting) >= MAX_QUEUED_BATCHES * self._last_tier.batch_size
+        audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=early_answer)
 
-        if self._is_closed:
-            self._record_outcome(audit, "dropped")
-        elif self._last_tier.waiting or is_queue_full or self._is_last_tier_cold():
-            self._record_outcome(audit, "busy")
-        elif not self.sampler.try_reserve(now_s):
-            self._record_outcome(audit, "unpaid")
+        if query.withheld_answer is not None:
+            self._compare_withheld(audit, query.withheld_answer.answer, answer.answer)
+        elif skip_reason := self._admit(audit):
+            self._record_outcome(audit, skip_reason)
         else:
             self._waiting.append(audit)
             self.send_if_due()
+
+    def _admit(self, audit: Query) -> str | None:
+        """Reserve the cost of an audit, or return the reason for skipping it."""
+        if self._is_closed:
+            return "dropped"
+        if self._is_last_tier_cold():
+            return "busy"
+
+        if self.controller is not None:
+            skip_reason = self._thin_out(audit)
+            if skip_reason is None:
+                self.sampler.reserve_on_credit()
+            return skip_reason
+
+        if self._last_tier.waiting or len(self._waiting) >= self._capacity:
+            return "busy"
+        return None if self.sampler.try_reserve(audit.arrival_s) else "unpaid"
+
+    def _thin_out(self, audit: Query) -> str | None:
+        """Draw again to fit the budget and the backlog. Set the audit's probability, or return why it is skipped."""
+        by_budget = self.sampler.affordable_fraction(audit.arrival_s)
+        by_backlog = math.exp2(-self._backlog / HALVING_AUDITS)
+        kept_fraction = min(by_budget, by_backlog)
+
+        if self.sampler.rng.random() >= kept_fraction:
+            return "unpaid" if by_budget < by_backlog else "busy"
+
+        audit.audit_probability = self.sampler.audits.share * kept_fraction
+        return None
+
+    def _compare_withheld(self, audit: Query, early_label: int, last_tier_label: int) -> None:
+        """Record how the planned gates would have done, so that withholding cannot silence the drift alert."""
+        # The comparison is free, but the detector needs withheld and served answers at the same probability.
+        if self._thin_out(audit):
+            self._record_outcome(audit, "withheld_skipped")
+        else:
+            outcome = "withheld_same" if early_label == last_tier_label else "withheld_differs"
+            self._record_outcome(audit, outcome, last_tier_label)
+
+    @property
+    def _backlog(self) -> int:
+        unfinished = len(self._waiting) + len(self._in_flight)
+        return max(0, unfinished - max(self._capacity, MIN_ORDINARY_AUDITS))
 
     def send_if_due(self) -> None:
         """Send a batch if one is due and the last tier has spare capacity. Call this whenever either may change."""
@@ -81,7 +149,7 @@ class AuditQueue:
                     self._batch_timer = asyncio.get_running_loop().call_later(delay_s, self._on_batch_timer)
                 return
 
-        if self._last_tier.has_spare_capacity:
+        if self._last_tier.has_spare_capacity or (self.controller is not None and self._last_tier.has_headroom):
             audits = self._pop_batch()
             self._in_flight = {id(audit): audit for audit in audits}
             self._context.tasks.start(self._run_batch(audits))
@@ -152,3 +220,19 @@ class AuditQueue:
         now_s = self._context.clock()
         record = Audit(audit.query_id, early.tier, early.answer, last_tier_label, audit.arrival_s, now_s, outcome)
         self._context.record(record)
+
+        # The last tier may fail on just those queries that differ.
+        if self.controller is not None and outcome in ("differs", "failed"):
+            self.controller.count_difference(audit.audit_probability)
+
+    def _record_withheld_percent(self, percent: int) -> None:
+        self._context.record(self.sampler.settings_record(self._context.clock(), percent))
+
+
+def _confidence(query: Query, answer: Answer) -> Score:
+    """Return the tier's score, and the voters' mean probability of the answer, which breaks ties between votes."""
+    votes = query.deciding_votes
+    assert votes is not None
+
+    summed_probability = float(votes.probs[votes.row, :, answer.answer].sum())
+    return answer.score, summed_probability / max(1, answer.voted)

@@ -4,11 +4,15 @@ Every early answer is sampled with the same probability, whatever the client sen
 early answers. A sampled audit is skipped if the budget is spent or the last tier is busy. Neither reason depends on its
 answer.
 
+`tighten` must see every audit that is drawn. Instead of skipping any, it lowers the probability before the draw while
+the budget is overdrawn or audits pile up, and weights each result accordingly.
+
 This module is pure: the time and the random generator are arguments.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 
 import numpy as np
@@ -17,6 +21,7 @@ from coe.cascade.audit_forecast import disagreement_bound
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import call_fee_usd
+from coe.router.tightening import TARGET_FRACTION
 from coe.types import Audits, Cascade, Placement, Plan
 from coe.types.records import Auditing, BatchRun
 from coe.types.tables import PredictionTable
@@ -32,6 +37,8 @@ DEFAULT_SHARE = 0.02
 """The share of early answers that are audited by default."""
 DEFAULT_BUDGET_FRACTION = 0.02
 """The default audit budget, as a fraction of the plan's cost."""
+HALVING_AUDITS = 10
+"""With `tighten`, the audit probability halves for each this many audits of backlog or of overdraft."""
 ROUNDING_TOLERANCE = 1e-9
 """The floating-point error that a reservation tolerates, as a fraction of the budget's capacity."""
 
@@ -72,6 +79,11 @@ class AuditBudget:
         self._balance_usd -= usd
         return True
 
+    def overdraft_usd(self, now_s: float) -> float:
+        """Return the amount that was spent in advance."""
+        self._refill(now_s)
+        return max(0.0, -self._balance_usd)
+
     def settle(self, reserved_usd: float, spent_usd: float) -> None:
         """Refund a reservation and subtract the real cost."""
         self._balance_usd = min(self.capacity_usd, self._balance_usd + reserved_usd - spent_usd)
@@ -105,7 +117,8 @@ class AuditSampler:
                 Problem("audits: usd_per_hour", "must cover at least one audit per hour", value, "increase it")
             )
 
-        self._rng = rng
+        self.rng = rng
+        self._max_call_usd = 0.0
         self._budget = AuditBudget(usd_per_hour, self.usd_per_audit, now_s)
         self._last_tier_placements = _last_tier_placements(plan)
         self._usd_per_busy_s: Mapping[str, float] = {
@@ -121,14 +134,26 @@ class AuditSampler:
         max_batch_s = MAX_SLO_FRACTION * latency_s
         return max(1, min(_max_batch_size(placement, max_batch_s) for placement in self._last_tier_placements))
 
-    def settings_record(self, now_s: float, strictness: int = 0) -> Auditing:
+    def settings_record(self, now_s: float, withheld_percent: int = 0) -> Auditing:
         """Return the ledger record of the audit settings that apply from `now_s` on."""
         audits = self.audits
-        return Auditing(now_s, audits.share, audits.usd_per_hour, audits.delta, self.alarm_above, strictness)
+        return Auditing(
+            now_s, audits.share, audits.usd_per_hour, audits.delta, self.alarm_above, withheld_percent=withheld_percent
+        )
 
     def draw(self) -> bool:
         """Decide at random whether to audit the next early answer."""
-        return bool(self._rng.random() < self.audits.share)
+        return bool(self.rng.random() < self.audits.share)
+
+    def affordable_fraction(self, now_s: float) -> float:
+        """Return the factor on the audit probability that brings the spending back to the budget, for `tighten`."""
+        # The last two terms keep a short burst or a single call from lowering the probability abruptly.
+        halving_usd = max(HALVING_AUDITS * self.usd_per_audit, self._budget.capacity_usd, 2 * self._max_call_usd)
+        return math.exp2(-self._budget.overdraft_usd(now_s) / halving_usd)
+
+    def reserve_on_credit(self) -> None:
+        """Reserve the planned cost of one audit, even if that overdraws the budget."""
+        self._budget.settle(reserved_usd=0.0, spent_usd=self.usd_per_audit)
 
     def try_reserve(self, now_s: float) -> bool:
         """Reserve the planned cost of one audit, and return whether the budget allowed it."""
@@ -142,6 +167,7 @@ class AuditSampler:
         """Subtract the real cost of an audit's call from the budget."""
         busy_usd = run.busy_s * run.share * self._usd_per_busy_s[run.node_type]
         self._budget.settle(reserved_usd=0.0, spent_usd=busy_usd + run.fee_usd)
+        self._max_call_usd = max(self._max_call_usd, busy_usd + run.fee_usd)
 
 
 def usd_per_audit(plan: Plan) -> float:
@@ -217,7 +243,8 @@ def with_alert_threshold(audits: Audits, plan: Plan, predictions: PredictionTabl
     """Return the settings with `alarm_above` filled in, unless they or the certificate already give a threshold.
 
     The new threshold is an upper confidence bound on the share of answers that differ from the last tier's, measured on
-    the rows that the cascade was certified on.
+    the rows that the cascade was certified on. With `tighten`, that bound becomes the controller's target instead, so
+    that traffic like those rows keeps the planned gates.
     """
     cascade = plan.cascade
     if audits.alarm_above is not None or audits_can_refute(cascade):
@@ -225,6 +252,8 @@ def with_alert_threshold(audits: Audits, plan: Plan, predictions: PredictionTabl
 
     split = "certification" if cascade.certificate is None else cascade.certificate.split
     _, _, upper_bound = disagreement_bound(cascade, predictions.split(split), audits.delta)
+    if audits.tighten and upper_bound < TARGET_FRACTION:
+        upper_bound /= TARGET_FRACTION
     return audits.model_copy(update={"alarm_above": upper_bound})
 
 

@@ -35,7 +35,6 @@ from coe.router.cold_start import ColdStart
 from coe.router.context import RouterContext
 from coe.router.queries import Answers, AnswersCallback, Item, Overloaded, Query, Unanswered
 from coe.router.tier import TierQueue
-from coe.router.tightening import Gates
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Placement
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import Decision
@@ -300,7 +299,9 @@ class RouterCore:
                 voted=len(query_votes) - query_votes.count(MISSING_VOTE) - query_votes.count(ABSTAINED),
             )
 
-            if accepted[row]:
+            if accepted[row] and self.audits is not None and self.audits.withholds(query, answer):
+                self._withhold(query, answer)
+            elif accepted[row]:
                 self._finish(query, answer)
             elif is_last_tier:
                 self._finish(query, query.fallback)
@@ -312,6 +313,29 @@ class RouterCore:
 
         if escalated:
             self._escalate(tier, escalated)
+
+    def _withhold(self, query: Query, answer: Answer) -> None:
+        """Leave a query to the last tier, for `tighten`. If that has no room, the early answer becomes a fallback."""
+        last_tier = self.tiers[-1]
+        if not self._context.rejects_degraded:
+            query.fallback = answer
+
+        if self._start_if_cold(last_tier.number, 1) or last_tier.retry_in_s():
+            self._finish(query, query.fallback)
+            return
+        if not last_tier.has_headroom:
+            if self._context.demand is not None:
+                self._context.demand.on_cold_tier(last_tier.number, 1)
+            self._finish(query, query.fallback)
+            return
+
+        query.withheld_answer = answer
+        query.queued_s = answer.done_s
+        query.carried_votes.clear()  # As in an audit, only the last tier's own members vote.
+        if self._context.listener is not None:
+            for tier in range(answer.tier, last_tier.number):
+                self._context.listener.on_escalation(tier, [query])
+        last_tier.put([query])
 
     def _escalate(self, tier: int, queries: Sequence[Query]) -> None:
         """Move queries from `tier` to the next tier's queue, or reject them if that tier is full or scaled to zero."""
@@ -389,11 +413,6 @@ class RouterCore:
             tier.set_router_count(routers)
         if self.audits is not None:
             self.audits.sampler.set_router_count(routers, self._context.clock())
-
-    def set_gates(self, gates: Gates) -> None:
-        """Replace the quorums and thresholds of the tiers. This also affects queries in progress."""
-        for tier in self.tiers:
-            tier.set_gate(gates.tiers[tier.number], is_closed=tier.number in gates.closed)
 
     # --- Life cycle ---------------------------------------------------------------------------------------------------
 

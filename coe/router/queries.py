@@ -211,6 +211,10 @@ class Query:
     """Reserved for the router's `QueryListener`."""
     audited_answer: Answer | None = None
     """Set only if the query is an audit: the answer that the client has already received."""
+    audit_probability: float = 1.0
+    """For an audit, the probability with which it was drawn."""
+    withheld_answer: Answer | None = None
+    """The early answer that `tighten` withheld, if it did."""
     deciding_votes: VoteRow | None = None
     """The votes behind the latest tier's decision."""
     admissions: dict[int, Overloaded | None] | None = None

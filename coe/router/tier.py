@@ -22,7 +22,7 @@ from coe.router.capacity import ArrivalGaps, ThroughputEstimate, TierCapacity
 from coe.router.context import RouterContext
 from coe.router.pending_batch import PendingBatch
 from coe.router.queries import Query, VoteRow, holds_files, item_bytes
-from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, IntArray, Placement, Probabilities, Tier
+from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, IntArray, Placement, Probabilities
 from coe.types.records import BatchRun
 from coe.types.tables import Decision, ItemDecision, Outputs
 
@@ -93,7 +93,6 @@ class TierQueue:
         """The tier's members, followed by the earlier members whose votes it carries."""
         self._tiers_left = len(cascade.tiers) - number
         self._later_tier_carries = any(later.carry for later in cascade.tiers[number + 1 :])
-        self._is_gate_closed = False
         self._decision_cache: dict[tuple[int, ...], ItemDecision] = {}
 
         # Capacity
@@ -139,6 +138,11 @@ class TierQueue:
         """Whether the queue is empty and the replicas have room for a batch of audits."""
         return not self.waiting and self._capacity.has_spare_replica
 
+    @property
+    def has_headroom(self) -> bool:
+        """Whether the tier is at most half full, so that optional work does not make it reject queries."""
+        return self.admission.excess(2 * self.queries_held) <= 0
+
     def retry_in_s(self) -> float | None:
         """Return the time until the next trial call to a member, or None if a member is healthy."""
         return self._caller.retry_in_s()
@@ -152,17 +156,6 @@ class TierQueue:
         """Adjust the limits to the current number of routers."""
         self._capacity.set_router_count(routers)
         self._schedule_check()
-
-    def set_gate(self, tier: Tier, *, is_closed: bool) -> None:
-        """Change the condition under which the tier answers.
-
-        Args:
-            tier: The same tier with another quorum or threshold.
-            is_closed: Whether to escalate every query instead.
-        """
-        self.tier = tier
-        self._is_gate_closed = is_closed
-        self._decision_cache.clear()
 
     # --- Batching -----------------------------------------------------------------------------------------------------
 
@@ -396,8 +389,6 @@ class TierQueue:
             probs = probs[rows]
 
         decision = self._decide_with_cache(answers, probs)
-        if self._is_gate_closed:
-            decision = replace(decision, accepted=np.zeros_like(decision.accepted))
 
         # Keep only the queries that outstanding votes cannot affect. (On a few rows, lists beat `any` and `all`.)
         if not is_final:

@@ -1,132 +1,181 @@
-"""The reaction to drift: stricter gates for a cascade whose audits show too many differing answers.
+"""The controller behind `tighten`, which keeps the disagreement with the last tier below a limit ε under drift.
 
-A *gate* is the quorum or threshold at which an early tier answers. Each step of strictness accepts a subset of what the
-previous step accepted:
+It tracks one number, the *debt*. A differing or failed audit that was drawn with probability p adds 1 / p, and every
+regular answer repays c ε. As the debt grows, the early tiers *withhold* a growing share of the answers that their gates
+accept, the least confident first, and the last tier answers those queries. At a debt of 30 / p they withhold all.
 
-- A quorum rises by one vote per step, up to all voters.
-- A threshold on a score whose maximum is 1 moves halfway to 1, once.
-- After that, the gate is closed and the tier escalates every query. If the range of a rule's scores is unknown, its
-  gate closes at the first step.
+**The bound.** Fix a start, a probability p and an error rate δ in advance. Suppose that no audit probability falls
+below p, and that a router never lacks the results of more than m differing audits: those in flight, dropped at a
+restart, or not yet reported by another router. Then for any traffic, with probability 1 - δ and for all n at once, the
+next n regular answers include at most
 
-Once all gates are closed, the last tier answers every query, so no accuracy can be lost.
+    ε n + (30 + m + ln(1 / δ) / λ) / (c p)
+
+that differ, where c = (1 - exp(-λ)) / λ. Fallback answers are not covered.
+
+**Proof.** Let D count the differing answers, and X the weights of those that were drawn. An early answer requires a
+debt below 30 / p, and the debt is at least the known part of X minus c ε n, so X <= c ε n + (30 + m) / p. A differing
+answer that is drawn with probability q >= p multiplies exp(-λ p X) by 1 - q (1 - exp(-λ p / q)) on average. By
+concavity, that is at most exp(-λ p c). So exp(λ p (c D - X)) is a supermartingale, and Ville's inequality gives
+c D <= X + ln(1 / δ) / (λ p).
+
+This module is pure: the random generator is an argument.
 """
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_left, bisect_right, insort
+from collections import defaultdict, deque
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Protocol
+from dataclasses import dataclass, replace
 
-from coe.router.audits import AuditSampler
-from coe.types import FRACTION_RULES, Cascade, Tier
-from coe.types.records import Auditing, Record
+import numpy as np
 
+TILT = 0.45
+"""λ in the bound. A larger value lowers both the bound's constant and the disagreement that the controller aims at."""
+TARGET_FRACTION = -math.expm1(-TILT) / TILT
+"""c in the bound: the controller aims at 81% of the limit, which leaves room for the audits' sampling error."""
+MAX_DEBT_AUDITS = 30
+"""The debt, in differing audits, at which all early answers are withheld."""
+START_LEVEL = 1 / 3
+"""The level of debt up to which the planned gates apply."""
+RELEASE_LEVEL = 1 / 6
+"""Once answers are withheld, the planned gates return only below this level, so that the alert does not flap."""
+UNIT_DECAY = 0.98
+"""The factor by which each differing audit lowers the debt's unit after the audit probability has recovered."""
+RANKED_SCORES = 1000
+"""The number of a tier's recent answers among which a new one is ranked."""
 
-@dataclass(frozen=True)
-class Gates:
-    """The gates of a cascade at some strictness."""
-
-    tiers: tuple[Tier, ...]
-    """All tiers, with their current quorums and thresholds."""
-    closed: frozenset[int]
-    """The numbers of the tiers that escalate every query."""
-    description: str
-    """The changes from the plan in words, with the reason for each closed gate."""
-
-
-def stricter_gates(cascade: Cascade, strictness: int) -> Gates:
-    """Return the gates that are `strictness` steps stricter than the cascade's. Strictness 0 changes nothing."""
-    tiers = list(cascade.tiers)
-    closed = set()
-    changes = []
-
-    for number, tier in enumerate(cascade.tiers[:-1]):
-        stricter, explanation = _stricter_tier(tier, len(cascade.voters(number)), strictness)
-        if stricter is None:
-            closed.add(number)
-            changes.append(f"tier {number + 1} escalates all queries ({explanation})")
-        elif stricter != tier:
-            tiers[number] = stricter
-            changes.append(f"tier {number + 1} {explanation}")
-
-    return Gates(tuple(tiers), frozenset(closed), "; ".join(changes))
+Score = tuple[float, ...]
+"""The confidence in an answer. Later entries break ties."""
 
 
-def _stricter_tier(tier: Tier, voters: int, steps: int) -> tuple[Tier | None, str]:
-    """Return the tier after `steps` steps and the change in words, or None and the reason if its gate is closed."""
-    if steps == 0:
-        return tier, ""
-
-    if tier.rule == "vote" and tier.quorum is not None:
-        quorum = tier.quorum + steps
-        if quorum > voters:
-            return None, f"its {voters} models cannot give more than {voters} votes"
-        return tier.model_copy(update={"quorum": quorum}), f"answers at {quorum} votes instead of {tier.quorum}"
-
-    if tier.rule_in_words in FRACTION_RULES and tier.threshold is not None and tier.threshold < 1:
-        if steps > 1:
-            return None, "raising the threshold halfway to 1 was not enough"
-        threshold = (1 + tier.threshold) / 2
-        change = f"answers at {tier.rule_in_words} {threshold:.4g} instead of {tier.threshold:.4g}"
-        return tier.model_copy(update={"threshold": threshold}), change
-
-    if tier.threshold == 1:
-        return None, f"{tier.rule_in_words} cannot exceed 1"
-    return None, f"the range of {tier.rule} is unknown"
+def excess_bound(probability: float, unknown_audits: int, delta: float) -> float:
+    """Return the most differing answers beyond the limit, for the p, m and δ of the module's docstring."""
+    audits = MAX_DEBT_AUDITS + unknown_audits + math.log(1 / delta) / TILT
+    return audits / (TARGET_FRACTION * probability)
 
 
-class AuditEvidence(Protocol):
-    """The results of the audits since the gates last changed."""
+@dataclass(slots=True)
+class DebtChange:
+    """What a router has added to the debt and repaid in some period."""
 
-    settings: Auditing | None
-    drift_since_s: float | None
-    """When the audits first showed drift, or None if they have not."""
+    answers: float = 0.0
+    """The net change, which may be negative."""
+    audits: int = 0
+    """The number of differing audits."""
+    max_weight: float = 0.0
+    """The largest 1 / p among them."""
 
 
-class GateTightener:
-    """Makes a plan's gates one step stricter whenever audits detect drift, if the `tighten` setting is on.
+@dataclass(slots=True)
+class Debt:
+    """An estimate of the differing answers beyond the controller's target, since there last were none."""
 
-    It never loosens the gates. That takes a new plan or new routers.
+    answers: float = 0.0
+    unit: float = 1.0
+    """The answers that one differing audit stands for: the largest recent 1 / p."""
+
+    @property
+    def level(self) -> float:
+        """The debt, as a fraction of that at which all early answers are withheld."""
+        return self.answers / (MAX_DEBT_AUDITS * self.unit)
+
+    def apply(self, change: DebtChange) -> None:
+        """Add a change. Healthy traffic builds up no credit."""
+        remaining_unit = self.unit * UNIT_DECAY**change.audits if self.answers else 1.0
+        self.unit = max(remaining_unit, change.max_weight)
+        self.answers = max(0.0, self.answers + change.answers)
+
+
+class GateController:
+    """Decides which of a router's early answers to withhold.
 
     Args:
-        sampler: The router's audit sampler, which has the settings.
-        cascade: The cascade as planned.
-        evidence: The audit results. They must include an audit before `on_audit_end` is called for it.
-        set_gates: Puts new gates into service.
-        record: Writes a record to the ledger.
+        limit: The share of all answers that may differ from the last tier's.
+        rng: Breaks ties between equal scores.
+        on_change: Receives each new value of `withheld_percent`.
+
+    Attributes:
+        debt: The debt of the whole service, as far as this router knows it.
+        withheld_percent: The percentage of early answers that are withheld.
     """
 
-    def __init__(
-        self,
-        sampler: AuditSampler,
-        cascade: Cascade,
-        evidence: AuditEvidence,
-        set_gates: Callable[[Gates], None],
-        record: Callable[[Record], None],
-    ) -> None:
-        self._sampler = sampler
-        self._cascade = cascade
-        self._evidence = evidence
-        self._set_gates = set_gates
-        self._record = record
+    def __init__(self, limit: float, rng: np.random.Generator, on_change: Callable[[int], None]) -> None:
+        self.debt = Debt()
+        self.withheld_percent = 0
+        self._repayment = TARGET_FRACTION * limit
+        self._rng = rng
+        self._on_change = on_change
+        self._unshared = DebtChange()
+        self._scores: defaultdict[int, _RecentScores] = defaultdict(_RecentScores)
 
-    def on_audit_end(self, now_s: float) -> Gates | None:
-        """Tighten the gates by one step if the audits show drift. Return the new gates, or None if unchanged."""
-        settings = self._evidence.settings
-        if settings is None or self._evidence.drift_since_s is None:
-            return None
-        return self.tighten(settings.strictness + 1, now_s)
+    def withholds(self, tier: int, score: Score) -> bool:
+        """Return whether to withhold an answer that the planned gate of `tier` has accepted."""
+        if not self.withheld_percent:
+            return False
 
-    def tighten(self, strictness: int, now_s: float) -> Gates | None:
-        """Raise the strictness to at least `strictness`. Return the new gates, or None if unchanged.
+        quantile = self._scores[tier].add(score, self._rng.random())
+        return quantile < self.withheld_percent / 100
 
-        With several routers, the strictness comes from the audits of all of them.
-        """
-        settings = self._evidence.settings
-        if not self._sampler.audits.tighten or settings is None or strictness <= settings.strictness:
-            return None
+    def count_answer(self) -> None:
+        """Repay debt for a regular answer of any tier."""
+        self._unshared.answers -= self._repayment
+        self.debt.answers = max(0.0, self.debt.answers - self._repayment)
+        self._adjust()
 
-        gates = stricter_gates(self._cascade, strictness)
-        self._set_gates(gates)
-        self._record(self._sampler.settings_record(now_s, strictness))
-        return gates
+    def count_difference(self, probability: float) -> None:
+        """Add debt for a differing or failed audit that was drawn with this probability."""
+        weight = 1 / probability
+        self._unshared.answers += weight
+        self._unshared.audits += 1
+        self._unshared.max_weight = max(self._unshared.max_weight, weight)
+
+        self.debt.apply(DebtChange(answers=weight, audits=1, max_weight=weight))
+        self._adjust()
+
+    def take_change(self) -> DebtChange:
+        """Return this router's change of the debt since the previous call, for the other routers."""
+        change = self._unshared
+        self._unshared = DebtChange()
+        return change
+
+    def adopt(self, debt: Debt) -> None:
+        """Continue from a stored or shared debt, which includes all that `take_change` has returned."""
+        self.debt = replace(debt)
+        self.debt.apply(self._unshared)
+        self._adjust()
+
+    def _adjust(self) -> None:
+        level = self.debt.level
+        percent = 0
+        if level > START_LEVEL:
+            # The least confident answers differ most often, so the first steps are small.
+            progress = min(1.0, (level - START_LEVEL) / (1 - START_LEVEL))
+            percent = int(100 * progress**2)
+        if self.withheld_percent and level > RELEASE_LEVEL:
+            percent = max(1, percent)
+
+        if percent != self.withheld_percent:
+            self.withheld_percent = percent
+            self._on_change(percent)
+
+
+class _RecentScores:
+    """A tier's latest scores. Ranking among live scores works for any rule, and follows them when they drift."""
+
+    def __init__(self) -> None:
+        self._by_age: deque[Score] = deque()
+        self._sorted: list[Score] = []
+
+    def add(self, score: Score, tie_breaker: float) -> float:
+        """Add a score and return its quantile, which is uniform in [0, 1) if `tie_breaker` is."""
+        if len(self._by_age) == RANKED_SCORES:
+            del self._sorted[bisect_left(self._sorted, self._by_age.popleft())]
+        self._by_age.append(score)
+        insort(self._sorted, score)
+
+        lower = bisect_left(self._sorted, score)
+        ties = bisect_right(self._sorted, score) - lower
+        return (lower + tie_breaker * ties) / len(self._sorted)

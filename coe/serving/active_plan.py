@@ -26,9 +26,9 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.demand import DemandMeter
 from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, ModelFailed, Unanswered
-from coe.router.tightening import Gates, GateTightener
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
+from coe.serving.drift_state import DriftMemory, DriftStore, FolderStore
 from coe.serving.ledgers import open_ledger
 from coe.serving.live_totals import AskRouter, LiveTotals
 from coe.serving.readiness import Readiness
@@ -36,7 +36,7 @@ from coe.serving.recorder import Recorder, drop_dead_nodes
 from coe.serving.replica_discovery import EVERY_S, follow
 from coe.serving.shared_totals import SharedTotals
 from coe.types import Plan, Scaling
-from coe.types.records import Answer, Audit, Record
+from coe.types.records import Answer
 from coe.types.sums import HOUR_S
 from coe.web.clock import now_s
 
@@ -95,6 +95,7 @@ class ActivePlan:
         cold_tiers: Detects models at zero replicas; None for a fixed fleet.
         cluster: The source of the nodes' lifetimes and of pending replicas; None outside of Ray.
         scaling: The autoscaling settings; None for a fixed fleet.
+        drift_store: Keeps the audits' state in the cluster, in addition to the ledger's directory.
     """
 
     def __init__(
@@ -116,6 +117,7 @@ class ActivePlan:
         cold_tiers: ColdTiers | None = None,
         cluster: Cluster | None = None,
         scaling: Scaling | None = None,
+        drift_store: DriftStore | None = None,
     ) -> None:
         self.plan = plan
         self.demand = demand
@@ -158,18 +160,16 @@ class ActivePlan:
         self.readiness = Readiness(plan.cascade, member_deployments, time.monotonic)
         self._core = RouterCore(plan.cascade, plan.placements, self._router_context(call, tracing), sampler)
 
-        self._tightener = None
-        if sampler is not None:
-            audits = self.totals.running.audits
-            self._tightener = GateTightener(sampler, plan.cascade, audits, self._core.set_gates, self._recorder.record)
-            self._recorder.record(sampler.settings_record(clock()))
+        self._drift = None
+        if self._core.audits is not None:
+            self._recorder.record(self._core.audits.sampler.settings_record(clock()))
+            folder_store = None if ledger_dir is None else FolderStore(ledger_dir)
+            stores = [store for store in (folder_store, drift_store) if store is not None]
+            self._drift = DriftMemory(self.totals, self._core.audits.controller, stores, clock)
 
     def _router_context(self, call: Call, tracing: QueryTracing | None) -> RouterContext:
         plan = self.plan
-
-        # A single router checks for drift after each audit. Several check after they have exchanged their totals.
-        checks_each_audit = self._sampler is not None and self._peers is None
-        record = self._record_and_check_drift if checks_each_audit else self._recorder.record
+        record = self._recorder.record
 
         prices = {p.deployment: usd_per_busy_s(plan.offer(p.node_type), p.billed_share) for p in plan.placements}
         free_deployments = [p.deployment for p in plan.placements if p.api is not None and plan.api(p.api).is_free]
@@ -211,6 +211,8 @@ class ActivePlan:
             loops.append(drop_dead_nodes(self._recorder, self._list_alive_nodes))
         if self._watch is not None:
             loops.append(self._watch.run())
+        if self._drift is not None:
+            loops.append(self._drift.save_periodically())
         if self._peers:
             loops.append(self._track_peers(self._peers))
             loops.append(self._exchange_totals_periodically(self._peers))
@@ -247,11 +249,14 @@ class ActivePlan:
         """Add queries to a team's share of the bill."""
         self._recorder.count_queries(team, queries)
 
-    def hand_over(self, at_s: float) -> None:
+    def hand_over(self, at_s: float, successor: ActivePlan | None = None) -> None:
         """Stop auditing, and stop billing nodes at `at_s`, when the next plan takes them over."""
         if self._core.audits is not None:
             self._core.audits.close()
         self._recorder.stop_billing_nodes(at_s)
+
+        if self._drift is not None:
+            self._drift.hand_over(None if successor is None else successor._drift)
 
     async def retire(self) -> None:
         """Answer the remaining queries, then close. Call `hand_over` first."""
@@ -265,6 +270,8 @@ class ActivePlan:
             task.cancel()
         await self._core.close()
         self._recorder.close()
+        if self._drift is not None:
+            self._drift.close()
         if self._watch is not None:
             await self._watch.close()
 
@@ -303,8 +310,8 @@ class ActivePlan:
             await asyncio.sleep(max(EVERY_S, EXCHANGE_INTERVAL_PER_PEER_S * len(self._peer_ids)))
             await self.totals.exchange(self._peer_ids, peers.fetch_totals)
 
-            if self._tightener is not None:
-                _log_drift(self._tightener.tighten(self.totals.shared.strictness, self._clock()))
+            if self._drift is not None:
+                self._drift.adopt_shared_debt()
 
     async def _flush_periodically(self) -> None:
         while True:
@@ -318,13 +325,7 @@ class ActivePlan:
             return
 
         if self._clock() - settings.at_s >= AUDIT_SETTINGS_INTERVAL_S:
-            self._recorder.record(self._sampler.settings_record(self._clock(), settings.strictness))
-
-    def _record_and_check_drift(self, record: Record) -> None:
-        """Store a record. The first audit that shows drift tightens the gates by one step, if the settings allow it."""
-        self._recorder.record(record)
-        if isinstance(record, Audit) and self._tightener is not None:
-            _log_drift(self._tightener.on_audit_end(self._clock()))
+            self._recorder.record(self._sampler.settings_record(self._clock(), settings.withheld_percent))
 
     def _on_call_failure(self, deployment: str, error: Exception) -> None:
         """Count a failed call, and log each deployment's first failure and every hundredth."""
@@ -350,11 +351,6 @@ class ActivePlan:
 
     def _queue_lengths(self) -> list[int]:
         return [len(tier.waiting) for tier in self._core.tiers]
-
-
-def _log_drift(gates: Gates | None) -> None:
-    if gates is not None:
-        log.warning("drift: %s", gates.description)
 
 
 def _max_batch_bytes() -> float:

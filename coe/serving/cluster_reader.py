@@ -1,4 +1,4 @@
-"""Reads a router's `ClusterSnapshot` from Ray, and stores the state of its node meter there. All calls block."""
+"""Reads a router's `ClusterSnapshot` from Ray, and stores its checkpoints there. All calls block."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ SETTLING_S = 5.0
 """The time after a node joins or leaves during which every snapshot reads the replicas."""
 
 _NAMESPACE = b"coe-node-meter"
+_DRIFT_NAMESPACE = b"coe-drift"
 
 
 class ClusterReader:
@@ -89,6 +90,17 @@ class ClusterReader:
         key = self._application.encode()
         value = json.dumps(checkpoint._asdict()).encode()
         internal_kv_get_gcs_client().internal_kv_put(key, value, True, _NAMESPACE, timeout=TIMEOUT_S)
+
+    def load_drift_state(self, key: str) -> bytes | None:
+        """Return the drift state that a router of this application last stored under a key, if any."""
+        name = f"{self._application}/{key}".encode()
+        stored = internal_kv_get_gcs_client().internal_kv_multi_get([name], _DRIFT_NAMESPACE, timeout=TIMEOUT_S)
+        return bytes(stored[name]) if name in stored else None
+
+    def store_drift_state(self, key: str, content: bytes) -> None:
+        """Store a drift state in Ray, where it outlives this router's node."""
+        name = f"{self._application}/{key}".encode()
+        internal_kv_get_gcs_client().internal_kv_put(name, content, True, _DRIFT_NAMESPACE, timeout=TIMEOUT_S)
 
 
 def _lifetime(info: Any) -> NodeLifetime:

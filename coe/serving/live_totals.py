@@ -28,7 +28,18 @@ FRESH_S = 0.5
 """Seconds for which the figures are cached, so that many open pages cost no more than one."""
 SILENT_S = 15.0
 """Seconds without a reply after which an alarm says that a router's figures are missing."""
-POOLED = ("low", "high", "rate", "verdict", "is_broken", "drift_since_s", "says")
+POOLED = (
+    "low",
+    "high",
+    "rate",
+    "verdict",
+    "is_broken",
+    "drift_since_s",
+    "window_start_s",
+    "window_end_s",
+    "window_observed",
+    "says",
+)
 """The figures of audits that a router has from all of them; its counts stay its own."""
 
 
@@ -81,7 +92,7 @@ class LiveTotals:
         """Count a record."""
         self.running.add(record, self._clock())
         if self.shared is not None and type(record) is not Answer:
-            self.shared.record(record, self._clock())
+            self.shared.record(record)
 
     def share_with(self, routers: int) -> None:
         """Divide the rent among this many routers from now on."""

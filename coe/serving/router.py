@@ -154,6 +154,7 @@ class Router(V2Methods):
             demand = DemandMeter(plan, self._scaling)
             cold_tiers = ColdTiers(plan, self._scaling, self._has_replica, self._request_start)
 
+        cluster = ClusterReader(self._app_name)
         active = ActivePlan(
             plan,
             ledger_dir=self._ledger_dir,
@@ -167,7 +168,8 @@ class Router(V2Methods):
             running=self._discovery.running,
             peers=self._peers,
             node=ray.get_runtime_context().get_node_id(),
-            cluster=ClusterReader(self._app_name),
+            cluster=cluster,
+            drift_store=cluster,
             scaling=self._scaling,
             demand=demand,
             cold_tiers=cold_tiers,
@@ -370,7 +372,7 @@ class Router(V2Methods):
         """Send new queries to `new`, and retire the old plan in the background."""
         old = self._active
         self._active = new
-        old.hand_over(new.started_s)
+        old.hand_over(new.started_s, new)
         if self._peers is not None or self._scaling is not None:
             new.start()
 

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import pickle
 from collections import Counter, deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coe.report.sums.running_totals import RunningTotals, Sums
+from coe.router.tightening import Debt, DebtChange
 from coe.types.records import Audit, Auditing, NodeSpan, Record
 from coe.utils.release import release_id
 
@@ -26,9 +28,9 @@ class Update:
 
     number: int
     sums: Sums
-    settings: Auditing | None
     audits: Counter[tuple[str, int]] = field(default_factory=Counter)
-    """(outcome, the last tier's answer) -> audits under these settings."""
+    """(outcome, the last tier's answer) -> audits."""
+    debt_change: DebtChange = field(default_factory=DebtChange)
 
 
 class TotalsRequest(NamedTuple):
@@ -60,29 +62,31 @@ class SharedTotals:
         self._numbers: dict[str, int] = {}
         """Router -> the last of its updates that the totals have."""
         self._updates: deque[Update] = deque(maxlen=KEPT)
-        self._next = Update(1, own.no_sums(), None)
-        self._gates_since_s = 0.0
+        self._next = Update(1, own.no_sums())
+        self.debt = Debt()
+        """The debt of `tighten`, from the updates of all routers."""
+        self.take_debt_change: Callable[[], DebtChange] = DebtChange
+        """Returns this router's change of the debt since the previous update."""
         self.has_gaps = False
         """True where updates were lost."""
         own.on_sums = lambda sums: self._next.sums.merge(sums)
 
-    def record(self, record: Record, now_s: float) -> None:
+    def record(self, record: Record) -> None:
         """Count a record of this router that is no answer and no call."""
         if isinstance(record, NodeSpan):  # every router knows all nodes
             self.totals.add_rest_of(record)
-        elif isinstance(record, Audit) and record.asked_s >= self._gates_since_s:
+        elif isinstance(record, Audit):
             self._next.audits[record.outcome, record.last] += 1
         elif isinstance(record, Auditing):
-            before = self._next.settings
-            if before is None or before.strictness != record.strictness:
-                self.publish(now_s)
-                self._next.settings, self._gates_since_s = record, record.at_s
-                self.publish(now_s)
+            self.totals.audits.add(record)
 
     def publish(self, now_s: float) -> None:
         """Close the update that is being filled."""
         self._own.flush()
-        update, self._next = self._next, Update(self._next.number + 1, self._own.no_sums(), self._next.settings)
+        update = self._next
+        update.debt_change = self.take_debt_change()
+        self._next = Update(update.number + 1, self._own.no_sums())
+
         self._updates.append(update)
         self._add(self._router, update, now_s)
 
@@ -95,7 +99,7 @@ class SharedTotals:
         if known.terms != self._terms:
             return None
         if self.totals.started_s < known.since_s:
-            return TotalsUpdate([], pickle.dumps((self.totals, self._numbers, self.has_gaps)))
+            return TotalsUpdate([], pickle.dumps((self.totals, self.debt, self._numbers, self.has_gaps)))
         return TotalsUpdate([update for update in self._updates if update.number > known.number], None)
 
     def take(self, router: str, known: TotalsRequest, news: TotalsUpdate, now_s: float) -> None:
@@ -103,7 +107,8 @@ class SharedTotals:
         if known != self.known_of(router):
             return
         if news.older is not None:
-            self.totals, self._numbers, self.has_gaps = pickle.loads(news.older)
+            self.totals, self.debt, self._numbers, self.has_gaps = pickle.loads(news.older)
+            self.totals.audits.settings = self._own.audits.settings
             for update in self._updates:
                 self._add(self._router, update, now_s)
         for update in news.updates:
@@ -116,17 +121,9 @@ class SharedTotals:
         self.has_gaps |= update.number > last + 1
         self._numbers[router] = update.number
         self.totals.add_sums(update.sums, now_s)
-        audits, settings = self.totals.audits, update.settings
-        # audits of looser gates say nothing about the strictest, which all routers are about to follow
-        if settings is not None and (audits.settings is None or audits.settings.strictness <= settings.strictness):
-            period = update.sums
-            sound = [answered - fallback for answered, fallback in zip(period.answered, period.fallback, strict=True)]
-            audits.add(settings)
-            audits.add_answers(sum(sound), sum(sound[:-1]))
-            audits.add_outcomes(update.audits, now_s)
 
-    @property
-    def strictness(self) -> int:
-        """The steps by which gates should be stricter than planned, by the audits of all routers."""
-        audits = self.totals.audits
-        return 0 if audits.settings is None else audits.settings.strictness + (audits.drift_since_s is not None)
+        period = update.sums
+        regular = [answered - fallback for answered, fallback in zip(period.answered, period.fallback, strict=True)]
+        self.totals.audits.add_answers(sum(regular), sum(regular[:-1]))
+        self.totals.audits.add_outcomes(update.audits, now_s)
+        self.debt.apply(update.debt_change)

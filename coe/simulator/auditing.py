@@ -6,12 +6,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
-from coe.report.sums.audits import AuditSums, audited
+from coe.report.sums.audits import WITHHELD_OUTCOMES, AuditSums, audited
 from coe.router.audits import AuditSampler, alert_threshold, usd_per_audit
-from coe.router.core import RouterCore
-from coe.router.tightening import Gates, GateTightener
 from coe.types import Audits, Plan
-from coe.types.records import Audit, BatchRun, Record
+from coe.types.records import Audit, Auditing, BatchRun, Record
 
 Write = Callable[[Record], None]
 
@@ -23,26 +21,24 @@ class Account:
         self, sampler: AuditSampler, plan: Plan, write: Write, clock: Callable[[], float], tell: Callable[[str], None]
     ) -> None:
         """write: adds a record to the ledger.   tell: reports an event in words."""
-        self._sampler, self._plan, self._write, self._clock, self._tell = sampler, plan, write, clock, tell
+        self._write = write
+        self._tell = tell
         self._sums = AuditSums(plan.cascade)
-        self._tightening: GateTightener | None = None
-
-    def watch(self, core: RouterCore) -> None:
-        """Follow the audits of this core from now on, and record their settings in the ledger."""
-        self._tightening = GateTightener(self._sampler, self._plan.cascade, self._sums, core.set_gates, self.record)
-        self.record(self._sampler.settings_record(self._clock()))
+        self._is_withholding = False
+        self.record(sampler.settings_record(clock()))
 
     def record(self, record: Record) -> None:
-        """Write and count a record. The first that shows drift makes the gates stricter, if the settings say so."""
+        """Write and count a record, and report when drift or withholding starts or ends."""
         self._write(record)
-        drifted = self._sums.drift_since_s is not None
+
+        previous_since_s = self._sums.drift_since_s
         self._sums.add(record)
-        if not drifted and self._sums.drift_since_s is not None:
-            self._tell("drift detected")
-        if isinstance(record, Audit) and self._tightening is not None:
-            gates: Gates | None = self._tightening.on_audit_end(self._clock())
-            if gates is not None:
-                self._tell(gates.description)
+        if self._sums.drift_since_s != previous_since_s:
+            self._tell("drift detected" if previous_since_s is None else "drift ended")
+
+        if isinstance(record, Auditing) and bool(record.withheld_percent) != self._is_withholding:
+            self._is_withholding = not self._is_withholding
+            self._tell("gates tightened" if self._is_withholding else "gates back as planned")
 
 
 @dataclass(frozen=True)
@@ -52,7 +48,7 @@ class SimulatedAudits:
     chosen: early answers whose audit has ended: they were compared (`observed`), the last tier did not answer (`failed`), or they
     were left out for lack of money (`unpaid`) or of time (`busy`), or at the end (`dropped`).    planned, planned_usd: expected
     from the plan's early answers and its price of an audit, within the budget.    busy_s: of replicas.    low, high, verdict,
-    drift_since_s: as in `coe.report.sums.audits`, since the gates last changed.
+    drift_since_s: as in `coe.report.sums.audits`, at the end of the run.
     """
 
     share: float
@@ -93,7 +89,7 @@ def simulated_audits(
     runs = [r for r in records if isinstance(r, BatchRun) and r.audit]
     own = [r for r in runs if (r.member, r.node_type) not in hosted]
     usd = sum(r.busy_s * r.share * price[r.node_type] for r in own) + sum(r.fee_usd for r in runs)
-    ended = [r.outcome for r in records if isinstance(r, Audit)]
+    ended = [r.outcome for r in records if isinstance(r, Audit) and r.outcome not in WITHHELD_OUTCOMES]
     seen = audited(plan.cascade, records, usd)
     assert seen is not None
     return SimulatedAudits(

@@ -14,6 +14,7 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.demand import DemandMeter
 from coe.router.queries import MemberReply, Overloaded
+from coe.router.tightening import Debt
 from coe.simulator.auditing import Account
 from coe.simulator.inputs import SimulationInputs
 from coe.simulator.journal import Journal
@@ -40,8 +41,8 @@ class SimulatedRouter:
         self.cold_starts: set[str] = set()
         """The deployments at zero that queries have needed since the last scaling decision."""
 
-    def start(self, sampler: AuditSampler | None) -> None:
-        """Serve with empty queues, and keep these moving. sampler: for audits; None for none."""
+    def start(self, sampler: AuditSampler | None, debt: Debt) -> None:
+        """Serve with empty queues, and with audits if there is a `sampler`. All routers share the `debt`."""
         plan, journal, clock = self._setting.plan, self._journal, asyncio.get_running_loop().time
         failures = self._failures
 
@@ -72,8 +73,8 @@ class SimulatedRouter:
             cold_tiers=cold_tiers,
         )
         self.core = RouterCore(plan.cascade, plan.placements, context, sampler)
-        if account is not None:
-            account.watch(self.core)
+        if self.core.audits is not None and self.core.audits.controller is not None:
+            self.core.audits.controller.debt = debt
         self._running = asyncio.ensure_future(self.core.run())
         self.is_up = True
 

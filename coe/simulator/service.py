@@ -8,6 +8,7 @@ from collections import deque
 
 from coe.router.audits import AuditSampler
 from coe.router.scaling import ScalingDelay, replicas_for
+from coe.router.tightening import Debt
 from coe.simulator.arrivals import stream
 from coe.simulator.initial_fleet import initial_fleet
 from coe.simulator.inputs import SimulationInputs
@@ -30,6 +31,7 @@ class SimulatedService:
             SimulatedRouter(setting, self.members, self.journal) for _ in range(setting.plan.router.replicas)
         ]
         self._starts = itertools.count()
+        self._debt = Debt()
 
     async def open(self) -> None:
         """Rent the machines and start the routers."""
@@ -39,7 +41,7 @@ class SimulatedService:
         await asyncio.sleep(0)  # replicas that are already running must be ready before the first query
         router_nodes = [node for node in self.machines.nodes if node.is_router]
         for router in self.routers:
-            router.start(self._new_sampler())
+            router.start(self._new_sampler(), self._debt)
 
         if setting.scenario.scaling is not None and not setting.scenario.is_cold:
             await asyncio.sleep(0)  # lets the first replicas start, so that the routers count them
@@ -67,7 +69,7 @@ class SimulatedService:
         """Start a router with the replicas that there are now, unless it is running."""
         if router.is_up:
             return
-        router.start(self._new_sampler())
+        router.start(self._new_sampler(), self._debt)
         self._resize(router)
 
     def resize_routers(self) -> None:

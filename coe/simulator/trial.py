@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from statistics import NormalDist
 from typing import Literal
 
 import numpy as np
 
+from coe.cascade.change_detection import audits_to_detect
 from coe.errors import InvalidInput, Problem
 from coe.simulator import compiled_run as compiled
 from coe.simulator.arrivals import poisson, stream
@@ -276,20 +278,22 @@ def _counts(left_out: dict[str, int]) -> str:
 
 def _shown(first: SimulatedAudits, runs: Sequence[SimulatedAudits], breach: float | None, per_hour: float) -> str:
     """The time until audits would show a share of differing answers."""
-    from coe.cascade.audit_forecast import MAX_FORECAST_AUDITS, audits_until_detection
-
     early = float(np.mean([a.early or 0.0 for a in runs]))
     share = min(2 * first.alarm_above, early) if breach is None else breach
     if share <= first.alarm_above:
         return f"a breach of {share:.2%} is not above the alert threshold, so it would not be detected"
-    chosen = sum(a.chosen for a in runs)
-    audited = first.share * (sum(a.observed for a in runs) / chosen if chosen else 1.0)
-    if not audited:
+    if not per_hour:
         return f"a breach of {share:.2%} would not be detected: no audits were run"
-    found = audits_until_detection(share, first.alarm_above, first.delta, early=early, audited=audited)
-    if found.median is None:
-        return f"a breach of {share:.2%} would take more than {MAX_FORECAST_AUDITS:,} audits to detect"
-    mean = "" if found.mean is None else f"{found.mean:,.0f} audits on average, "
-    most = f"more than {MAX_FORECAST_AUDITS:,}" if found.p90 is None else f"{found.p90:,}"
-    took = f" ({found.median / per_hour:.3g} hours)" if per_hour else ""
-    return f"a breach of {share:.2%} is detected after {mean}{found.median:,}{took} at the median, {most} at the 90th percentile"
+    if share > early:
+        rule = f"must be above 0 and at most the fraction of queries that are answered early, {early:.4g}"
+        raise InvalidInput(Problem("breach", rule, f"{share:g}", "use a smaller value"))
+
+    mean = audits_to_detect(share, first.alarm_above, early)
+    if np.isinf(mean):
+        return f"a breach of {share:.2%} is too close to the alert threshold to be detected reliably"
+
+    p90 = audits_to_detect(share, first.alarm_above, early, z_score=NormalDist().inv_cdf(0.9))
+    return (
+        f"a breach of {share:.2%} is detected after about {mean:,.0f} audits ({mean / per_hour:.3g} hours), "
+        f"{p90:,.0f} at the 90th percentile"
+    )

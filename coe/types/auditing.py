@@ -21,10 +21,10 @@ class Audits(FrozenModel):
     usd_per_hour: Positive
     """Budget for compute time and API fees. Audits beyond it are skipped and counted."""
     delta: OpenFraction = 0.05
-    """Maximum probability that a bound is ever wrong during the service's lifetime."""
+    """Error probability of each bound, and the risk of one false alert soon after new models or gates start."""
     alarm_above: OpenFraction | None = None
     """Disagreement rate, over all queries, above which drift is reported. Defaults to the certified limit if the
     certificate bounds disagreement.
     """
     tighten: bool = False
-    """During drift, raise the early tiers' thresholds by one step each time it is detected."""
+    """Keep disagreement below `alarm_above` by escalating the least confident early answers while necessary."""

@@ -65,7 +65,8 @@ class Answer(NamedTuple):
 class Auditing(NamedTuple):
     """The settings of a router's shadow audits from `at_s` on: `coe.types.Audits` with its defaults resolved.
 
-    strictness: how many steps the early tiers' gates are stricter than the plan's; 0 is the plan.
+    strictness: the steps by which `tighten` had raised the gates, in ledgers up to release 0.5.0.
+    withheld_percent: the percentage of early answers that `tighten` leaves to the last tier.
     """
 
     at_s: float
@@ -74,6 +75,7 @@ class Auditing(NamedTuple):
     delta: float
     alarm_above: float
     strictness: int = 0
+    withheld_percent: int = 0
 
 
 class Audit(NamedTuple):
@@ -82,6 +84,9 @@ class Audit(NamedTuple):
 
     outcome: same · differs · failed (the last tier did not answer) · unpaid (the budget was used up) · busy (the last tier had no
     capacity to spare) · dropped (the router closed or changed its plan).
+
+    Answers that `tighten` withheld are sampled too, at no cost. Their outcome is withheld_same, withheld_differs or
+    withheld_skipped.
     """
 
     query_id: str

@@ -14,7 +14,6 @@ from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply
-from coe.router.tightening import stricter_gates
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Placement, Plan, Tier
 from coe.types.records import Answer, Audit, BatchRun, Record
@@ -49,15 +48,12 @@ class Router:
         self.asked: list[tuple[str, int]] = []
         self.faults: dict[str, Member] = {}
 
-    def serve(
-        self, arrivals_s: Sequence[float], *, linger_s: float = 5.0, step: int = 0, is_idle: bool = True
-    ) -> dict[str, Answer]:
+    def serve(self, arrivals_s: Sequence[float], *, linger_s: float = 5.0, is_idle: bool = True) -> dict[str, Answer]:
         """Send one row at each arrival time, wait for `linger_s`, and close.
 
         Args:
             arrivals_s: The arrival time of each row.
             linger_s: How long to keep running after the last answer.
-            step: The strictness of the gates.
             is_idle: Whether all calls are expected to have ended by then.
         """
 
@@ -75,7 +71,6 @@ class Router:
                 record=self.records.append,
             )
             self.core = RouterCore(self.plan.cascade, self.plan.placements, context, sampler)
-            self.core.set_gates(stricter_gates(self.plan.cascade, step))
             queues = asyncio.ensure_future(self.core.run())
             answers = await asyncio.gather(*(self._one(row, at) for row, at in enumerate(arrivals_s)))
             await asyncio.sleep(linger_s)
@@ -265,24 +260,6 @@ def test_auditing_resumes_after_a_call_hangs() -> None:
     router.serve([0.0] * 11 + [30.0] * 5, linger_s=60.0, is_idle=False)
     assert [a.outcome == "failed" for a in router.audits] == [True] * 11 + [False] * 5
     assert "dropped" not in router.outcomes()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("step", [0, 1, 2])
-def test_stricter_gates_match_offline_evaluation(step: int) -> None:
-    cascade = Cascade(tiers=(Tier(members=("small", "other"), rule="mean", threshold=0.6), Tier(members=("large",))))
-    gates = stricter_gates(cascade, step)
-    router = Router(plan(cascade=cascade), ALL)
-    answers = router.serve(SPARSE, step=step)
-    if gates.closed == {0}:
-        assert {a.tier for a in answers.values()} == {1}
-        assert not router.audits
-        large = TABLE.answers[:, TABLE.members.index("large")]
-        assert [answers[f"q{row}"].answer for row in range(len(TABLE))] == large.tolist()
-        return
-    routing = route(cascade.model_copy(update={"tiers": gates.tiers}), TABLE)
-    assert [answers[f"q{row}"].tier for row in range(len(TABLE))] == routing.tier.tolist()
-    assert [answers[f"q{row}"].answer for row in range(len(TABLE))] == routing.answer.tolist()
 
 
 def test_audit_ignores_carried_votes() -> None:

@@ -1,8 +1,7 @@
-"""Audits without a router: the budget, the alert threshold, stricter gates, and bounds computed from a ledger."""
+"""Audits without a router: the budget, the alert threshold, and bounds computed from a ledger."""
 
 from __future__ import annotations
 
-import itertools
 import math
 
 import numpy as np
@@ -10,15 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coe.cascade.decide import decide
-from coe.cascade.evaluate import route, tier_outputs
 from coe.errors import InvalidInput
 from coe.report.sums.audits import Audited, AuditSums, audited
 from coe.router.audits import AuditBudget, AuditSampler, alert_threshold, certified_rate, usd_per_audit
-from coe.router.tightening import stricter_gates
 from coe.types import Audits, Cascade, Claim, Tier
 from coe.types.records import Answer, Audit, Auditing, BatchRun, Record
-from tests import factories
 from tests import report_case as case
 
 AUDITS = Audits(share=0.5, usd_per_hour=1.0, alarm_above=0.05)
@@ -130,55 +125,6 @@ def test_impossible_audit_settings_are_rejected() -> None:
         AuditSampler(AUDITS, alone, rng, 0.0)
 
 
-# --- Stricter gates ---------------------------------------------------------------------------------------------------
-
-TABLE = factories.table(400)
-CASCADES = [
-    factories.cascade(rule="vote", quorum=2),
-    factories.cascade(threshold=0.6),
-    Cascade(tiers=(Tier(members=("small", "other"), rule="both", quorum=2, threshold=0.7), Tier(members=("large",)))),
-    Cascade(tiers=(Tier(members=("small",), rule="margin", threshold=1.0), Tier(members=("large",)))),
-    Cascade(
-        tiers=(
-            Tier(members=("small", "other"), quorum=2),
-            Tier(members=("middle",), quorum=2, carry=1),
-            Tier(members=("large",)),
-        )
-    ),
-]
-
-
-@pytest.mark.parametrize("cascade", CASCADES, ids=["vote", "score", "both", "nothing above", "carried"])
-def test_each_stricter_gate_accepts_a_subset_until_it_closes(cascade: Cascade) -> None:
-    assert stricter_gates(cascade, 0).tiers == cascade.tiers
-    assert stricter_gates(cascade, 0).description == ""
-    steps = [stricter_gates(cascade, n) for n in range(5)]
-    assert steps[-1].closed == set(range(len(cascade.tiers) - 1))
-    for before, after in itertools.pairwise(steps):
-        assert before.closed <= after.closed
-        for number in range(len(cascade.tiers) - 1):
-            outputs = tier_outputs(cascade, number, TABLE)
-            was = decide(before.tiers[number], outputs).accepted & (number not in before.closed)
-            now = decide(after.tiers[number], outputs).accepted & (number not in after.closed)
-            assert not (now & ~was).any()
-            assert now.sum() < was.sum() or number in after.closed
-        assert after.description
-        assert after.tiers[-1] == cascade.tiers[-1]
-
-
-def test_rule_with_unknown_range_closes_at_the_first_step() -> None:
-    cascade = Cascade(tiers=(Tier(members=("small",), rule="gate:a.npz#0", threshold=3.5), Tier(members=("large",))))
-    gates = stricter_gates(cascade, 1)
-    assert gates.closed == {0}
-    assert gates.description == "tier 1 escalates all queries (the range of gate:a.npz#0 is unknown)"
-
-
-def test_last_tier_answers_everything_if_gates_are_closed() -> None:
-    cascade = CASCADES[0]
-    stricter = cascade.model_copy(update={"tiers": stricter_gates(cascade, 1).tiers})
-    assert route(stricter, TABLE).tier.mean() > route(cascade, TABLE).tier.mean()
-
-
 # --- Counted from records ---------------------------------------------------------------------------------------------
 
 
@@ -264,25 +210,18 @@ def test_drift_does_not_refute_a_loss_claim() -> None:
 
 
 @pytest.mark.slow
-def test_drift_keeps_the_time_of_its_first_detection() -> None:
+def test_drift_keeps_the_time_of_its_detection_until_it_ends() -> None:
     rng = np.random.default_rng(5)
     bad = stream(rng, 400, 0.8, 0.3)
-    good = stream(rng, 400, 0.8, 0.0, start_s=400.0)
-    sums = AuditSums(CASCADE)
-    sums.add(SETTINGS)
-    first = None
-    for record in bad:
-        sums.add(record)
-        if first is None and sums.low > SETTINGS.alarm_above and isinstance(record, Audit):
-            first = record.done_s
-    assert first is not None
-    assert first < 200
-    found = counted([SETTINGS, *bad, *good])
-    assert found.drift_since_s == first
-    assert found.verdict == "drift"
+    good = stream(rng, 1000, 0.8, 0.0, start_s=400.0)
+
+    first_s = counted([SETTINGS, *bad[:200]]).drift_since_s
+    assert first_s is not None
+    assert counted([SETTINGS, *bad, *good[:100]]).drift_since_s == first_s
+    assert counted([SETTINGS, *bad, *good]).drift_since_s is None
 
 
-def test_tightening_resets_the_audit_evidence() -> None:
+def test_a_step_in_an_older_ledger_resets_the_audit_evidence() -> None:
     rng = np.random.default_rng(6)
     before = stream(rng, 300, 0.8, 0.3)
     stricter = Auditing(300.0, 1.0, 1.0, 0.05, 0.05, strictness=1)
@@ -293,7 +232,7 @@ def test_tightening_resets_the_audit_evidence() -> None:
     assert found.drift_since_s is None
     assert found.strictness == 1
     assert found.differing == 0
-    assert "tier 1 escalates all queries" in found.says
+    assert "tightened the gates to step 1" in found.says
 
 
 @pytest.mark.slow
@@ -304,7 +243,10 @@ def test_lower_bound_ever_exceeds_the_truth_in_at_most_delta_of_streams(early: f
     for run in range(runs):
         sums = AuditSums(CASCADE)
         sums.add(Auditing(0.0, 1.0, 1.0, delta, 0.9))
-        for record in stream(np.random.default_rng(run), 250, early, differs, share=0.5):
+        lows = []
+        for number, record in enumerate(stream(np.random.default_rng(run), 250, early, differs, share=0.5)):
             sums.add(record)
-        wrong += sums.low > truth  # the tightest bound so far, so wrong once is wrong
+            if number % 50 == 0 and (figures := sums.figures(0.0)):
+                lows.append(figures.low)
+        wrong += max(lows) > truth
     assert wrong <= runs * delta + 3 * math.sqrt(runs * delta * (1 - delta))

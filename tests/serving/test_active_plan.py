@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import logging
 from pathlib import Path
 
 import numpy as np
@@ -57,34 +56,18 @@ def test_drift_only_raises_an_alert_by_default(tmp_path: Path) -> None:
     assert view.audits.verdict == "drift"
     assert view.audits.observed == view.audits.differing == 160
     assert view.audits.usd == pytest.approx(view.window("all").calls[-1].usd)
-    assert view.alarms[0].startswith("Drift: The last tier disagrees on at least")
+    assert view.alarms[0].startswith("Drift: The last tier now disagrees")
     assert view.window("all").tiers[1].answers == 0
     metrics = service.totals.metrics().decode()
     assert 'coe_certificate_drift{router="replica-1"} 1.0' in metrics
     assert 'coe_audit_strictness{router="replica-1"} 0.0' in metrics
 
 
-def test_tightened_gates_never_loosen(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with caplog.at_level(logging.WARNING, "coe.router"):
-        service = served(AUDITS.model_copy(update={"tighten": True}), tmp_path)
-    view = service.totals.view()
-    assert view.audits is not None
-    assert view.audits.strictness == 1
-    assert "tier 1 escalates all queries" in view.audits.says
-    answers = [t.answers for t in view.window("all").tiers]
-    assert 4 < answers[0] < 40, "as many early answers as it took to show drift"
-    assert answers[1] == 160 - answers[0]
-    assert 'coe_audit_strictness{router="replica-1"} 1.0' in service.totals.metrics().decode()
-    assert [r.getMessage() for r in caplog.records if "drift" in r.getMessage()] == [
-        "drift: tier 1 escalates all queries (its 2 models cannot give more than 2 votes)"
-    ]
-
-
 @pytest.mark.parametrize("tighten", [False, True])
 def test_ledger_report_matches_the_dashboard(tmp_path: Path, tighten: bool) -> None:
     service = served(AUDITS.model_copy(update={"tighten": tighten}), tmp_path)
     records = read_ledger(tmp_path).records
-    assert sum(isinstance(r, Auditing) for r in records) == 1 + tighten
+    assert any(isinstance(r, Auditing) and r.withheld_percent for r in records) == tighten
     assert sum(isinstance(r, Audit) for r in records) > 4
     report = summarise(quick(case.plan()), records)
     live = service.totals.view().audits

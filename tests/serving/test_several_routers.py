@@ -143,19 +143,16 @@ def test_audits_that_prove_nothing_alone_show_drift_together(tmp_path: Path, tig
     async def story(routers: Routers) -> None:
         for name in "abcdefgh":
             await routers.start(name)
-        await routers.ask(**dict.fromkeys(routers.up, 3))
+        await routers.ask(**dict.fromkeys(routers.up, 2))
         await routers.start("late")
         await routers.ask()
         for router in routers.up.values():
             audits = router.totals.view().audits
             assert audits is not None
             assert router.totals.running.audits.drift_since_s is None
-            assert (audits.verdict, audits.observed, audits.strictness) == (
-                ("open", 0, 1) if tighten else ("drift", 24, 0)
-            )
+            assert (audits.verdict, audits.observed) == ("drift", 16)
+            assert (audits.strictness > 0) == tighten
             assert (router.totals.own_view().audits or audits).verdict == audits.verdict
-        (answer,) = await routers.up["late"].predict({"last": np.zeros(1)}, 20.0)
-        assert getattr(answer, "tier", None) == tighten
 
     with_routers(story, tmp_path, AUDITS.model_copy(update={"tighten": tighten}))
 

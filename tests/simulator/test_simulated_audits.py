@@ -11,13 +11,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.cascade.audit_forecast import audits_until_detection
 from coe.cascade.calibrate import certify_path
 from coe.cascade.evaluate import route
 from coe.errors import InvalidInput
 from coe.ledger import read_ledger
 from coe.report.summarise import summarise
-from coe.report.sums.audits import AuditSums
 from coe.router.audits import AuditSampler, usd_per_audit
 from coe.router.queries import MemberReply, Overloaded
 from coe.serving.active_plan import ActivePlan
@@ -28,8 +26,9 @@ from coe.simulator.router_run import RouterRun, run_routers
 from coe.simulator.stations import SimulatedReplica, station_of
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.virtual_clock import run_virtually
-from coe.types import Audits, Cascade, Failures, Placement, Plan, Profiles, Scaling, Scenario, Tier
+from coe.types import Audits, Cascade, Failures, Placement, Plan, Profiles, Scaling, Scenario
 from coe.types.records import Answer, Audit, Auditing, BatchRun
+from coe.types.tables import PredictionTable
 from tests import factories, plan_case
 
 pytestmark = pytest.mark.slow
@@ -53,6 +52,7 @@ LAST = PLAN.placements[-1].deployment
 ROUTING = route(PLAN.cascade, SAMPLE)
 EARLY = float((ROUTING.tier == 0).mean())
 TRUTH = float((ROUTING.answer != SAMPLE.answers[:, SAMPLE.members.index("large")])[ROUTING.tier == 0].mean() * EARLY)
+DRIFTED = SAMPLE.rows(ROUTING.answer != SAMPLE.answers[:, SAMPLE.members.index("large")])
 
 
 def came(duration_s: float, seed: int = 0, rate: float = RATE_PER_S) -> np.ndarray:
@@ -150,21 +150,13 @@ def test_bounds_hold_for_what_the_table_says() -> None:
     assert wrong <= 1
 
 
-def test_drift_closes_gates_as_in_the_service() -> None:
-    """An alarm below the truth, and votes that cannot be stricter."""
-    cascade = factories.cascade(rule="vote", quorum=3)
-    plan = planned(cascade, 0.1)
+def test_drift_tightens_gates_as_in_the_service() -> None:
     audits = Audits(share=1.0, usd_per_hour=1000.0, alarm_above=0.0001, tighten=True)
-    run = run_routers(plan, PROFILES, SAMPLE, came(20.0), audits=audits)
-    told = [what for _, what in run.events]
-    assert told == [
-        "drift detected",
-        "tier 1 escalates all queries (its 3 models cannot give more than 3 votes)",
-    ]
-    at_s = run.events[0][0]
-    assert figures(run).strictness == 1
-    assert {a.tier for a in of(Answer, run) if a.arrival_s > at_s and a.status != "refused"} == {1}
-    assert [a.strictness for a in of(Auditing, run)] == [0, 1]
+    run = run_routers(PLAN, PROFILES, DRIFTED, came(15.0), audits=audits)
+
+    assert [what for _, what in run.events] == ["drift detected", "gates tightened"]
+    assert figures(run).strictness == of(Auditing, run)[-1].withheld_percent > 90
+    assert sum(answer.tier == 0 and answer.status == "ok" for answer in of(Answer, run)) < 150
 
 
 @pytest.mark.parametrize(
@@ -213,10 +205,16 @@ def exact(profiles: Profiles) -> Profiles:
 
 
 def in_service(
-    plan: Plan, profiles: Profiles, arrival_s: np.ndarray, items: np.ndarray, audits: Audits, folder: Path
+    plan: Plan,
+    profiles: Profiles,
+    sample: PredictionTable,
+    arrival_s: np.ndarray,
+    items: np.ndarray,
+    audits: Audits,
+    folder: Path,
 ) -> None:
     """The service's own plan, queues, sums and ledger on the virtual clock; members are the simulator's stations."""
-    probs = {p.member: replies_of(SAMPLE, p.member) for p in plan.placements}
+    probs = {p.member: replies_of(sample, p.member) for p in plan.placements}
 
     async def work() -> None:
         loop = asyncio.get_running_loop()
@@ -255,8 +253,9 @@ def test_simulator_and_service_write_the_same_ledger(tmp_path: Path, tighten: bo
     profiles = exact(PROFILES)
     plan = planned(CASCADE, 0.2, profiles=profiles, batch_wait_s=0.00437, router_s_per_query=0.0)
     audits = Audits(share=0.6, usd_per_hour=3600 * 4 * usd_per_audit(plan), alarm_above=0.001, tighten=tighten)
-    run = run_routers(plan, profiles, SAMPLE, came(15.0), audits=audits)
-    in_service(plan, profiles, came(15.0), run.item, audits, tmp_path)
+    sample = DRIFTED if tighten else SAMPLE
+    run = run_routers(plan, profiles, sample, came(15.0), audits=audits)
+    in_service(plan, profiles, sample, came(15.0), run.item, audits, tmp_path)
     written = read_ledger(tmp_path).records
     for kind in (Answer, Auditing, Audit, BatchRun):
         ours, theirs = [r for r in run.records if type(r) is kind], [r for r in written if type(r) is kind]
@@ -266,44 +265,8 @@ def test_simulator_and_service_write_the_same_ledger(tmp_path: Path, tighten: bo
                 mine, other = getattr(a, name), getattr(b, name)
                 assert mine == (pytest.approx(other, abs=2e-5) if isinstance(mine, float) else other), (name, a, b)
     outcomes = {a.outcome for a in of(Audit, run)}
-    assert {"same", "differs", "unpaid"} <= outcomes
-    assert len(of(Auditing, run)) == 1 + tighten * figures(run).strictness
+    assert {"differs", "unpaid"} <= outcomes
     assert not tighten or figures(run).strictness >= 1
-
-
-# --- How soon a breach is shown ---------------------------------------------------------------------------------------------
-
-
-def test_audits_until_drift_is_shown_are_those_of_streams() -> None:
-    """Dynamic programming against streams that are counted as the service counts them."""
-    early, audited_share, alarm, share = 0.7, 0.5, 0.05, 0.2
-    expected = audits_until_detection(share, alarm, 0.05, early=early, audited=audited_share)
-    rng, took = np.random.default_rng(3), []
-    for _ in range(80):
-        sums = AuditSums(Cascade(tiers=(Tier(members=("a",), rule="score", threshold=0.5), Tier(members=("b",)))))
-        sums.add(Auditing(0.0, audited_share, 1.0, 0.05, alarm))
-        audits = 0
-        while sums.drift_since_s is None:
-            tier = int(rng.random() >= early)
-            sums.add(Answer("q", 0.0, 0.0, tier, 0, 1.0, False))
-            if tier == 0 and rng.random() < audited_share:
-                audits += 1
-                differs = rng.random() < share / early
-                sums.add(Audit("q", 0, 0, int(differs), 0.0, 0.0, "differs" if differs else "same"))
-        took.append(audits)
-    assert expected.mean == pytest.approx(np.mean(took), abs=4 * np.std(took) / math.sqrt(len(took)) + 2)
-    assert expected.median == pytest.approx(np.median(took), rel=0.25)
-    assert expected.p90 == pytest.approx(np.quantile(took, 0.9), rel=0.3)
-
-
-def test_a_larger_breach_shows_sooner_and_one_at_the_alarm_hardly_ever() -> None:
-    shown = [audits_until_detection(s, 0.05, 0.05, early=0.8, audited=0.5) for s in (0.1, 0.15, 0.3)]
-    means = [s.mean for s in shown if s.mean is not None]
-    assert len(means) == 3
-    assert means == sorted(means, reverse=True)
-    assert all(s.median is not None and s.p90 is not None and s.median <= s.p90 for s in shown)
-    with pytest.raises(InvalidInput, match="at most the fraction of queries that are answered early, 0.8"):
-        audits_until_detection(0.9, 0.05, 0.05, early=0.8, audited=0.5)
 
 
 # --- In words ---------------------------------------------------------------------------------------------------------------

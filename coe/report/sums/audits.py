@@ -1,26 +1,22 @@
-"""The counts of audits, their confidence bounds, and the verdict on the accuracy guarantee.
+"""The counts of audits, and the verdict on the accuracy guarantee.
 
-The bound is on the share of all queries on which the last tier would have answered differently from the cascade:
-
-    share answered early  x  rate of differing answers among those
-
-Both factors have anytime-valid bounds (`coe.cascade.anytime`), the first from every answer and the second from the
-audited ones. They share the error budget, so the product of the bounds holds too. Fallback answers and failed queries
-are outside the certificate's claim, and count in neither.
+Counts cover the whole period. The rate, its bounds and the verdict describe the period's end; see
+`coe.report.sums.drift`. Fallback answers and failed queries are outside the certificate's claim, and are not counted.
 """
 
 from __future__ import annotations
 
 from array import array
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Literal
 
 import numpy as np
 
-from coe.cascade.anytime import ANY, DISAGREEMENT_DELTA_SHARE, Bounds
 from coe.report import formatting
+from coe.report.sums.drift import AuditCounts, AuditWindow, DriftAlert
 from coe.router.audits import audits_can_refute, certified_rate
-from coe.router.tightening import stricter_gates
 from coe.types import (
     MISSING_VOTE,
     Cascade,
@@ -37,12 +33,14 @@ from coe.types.sums import HourSums, audit_terms
 
 Verdict = Literal["kept", "open", "drift"]
 
+WITHHELD_OUTCOMES = ("withheld_same", "withheld_differs", "withheld_skipped")
+
 
 class Audited(FrozenModel):
     """Shadow audits: comparisons of early answers with the last tier's.
 
-    Counts, shares and bounds are those since the gates were last changed. low and high each hold with confidence
-    1-delta at all times at once, for queries like those of that time.
+    Counts cover the whole period. `early`, `rate`, `low` and `high` cover the latest audits, from `window_start_s` to
+    `window_end_s`. Each bound holds with confidence 1 - delta.
     """
 
     share: Fraction
@@ -68,20 +66,30 @@ class Audited(FrozenModel):
     """The most that the certificate allows for the rate, or for a quantity that the rate bounds."""
     alarm_above: Fraction
     verdict: Verdict
-    """kept: at most what is promised, with confidence.   drift: above the alarm, with confidence."""
+    """`drift` while the drift alert fires; otherwise `kept` if the window's upper bound is within the limit."""
     is_broken: bool = False
     """The certificate claims the rate itself, and it is above that with confidence."""
     drift_since_s: float | None
-    """The time at which drift was first shown."""
+    """When the current drift alert fired."""
     by_class: tuple[tuple[int, Count, Count], ...] = ()
     """Class index, the compared queries that the last tier gave it to, and those of them that were answered alike."""
     strictness: Count = 0
-    """Steps by which the early tiers' gates are stricter than planned."""
+    """The percentage of early answers that `tighten` escalates; a number of steps in ledgers up to release 0.5.0."""
+    window_start_s: float | None = None
+    window_end_s: float | None = None
+    window_observed: Count = 0
+    """The completed audits in the window."""
     says: str
 
 
 class AuditSums:
-    """Counts of records, which come in the order of time. Before the first `Auditing` there are no audits."""
+    """Counts records, which must come in time order. Before the first `Auditing` there are no audits.
+
+    Attributes:
+        settings: The latest settings.
+        window: The latest audits of the answers that clients received.
+        alert: The drift alert, which also counts the answers that `tighten` withheld.
+    """
 
     def __init__(self, cascade: Cascade) -> None:
         self._cascade = cascade
@@ -91,66 +99,72 @@ class AuditSums:
 
     def _begin(self, since_s: float, delta: float) -> None:
         self._since_s = since_s
-        self._answers = self._early = 0
-        self._outcomes: dict[str, int] = {}
+        self._outcomes: Counter[str] = Counter()
         self._by_class: dict[int, tuple[int, int]] = {}
-        self._early_share = Bounds((1 - DISAGREEMENT_DELTA_SHARE) * delta, ANY)
-        self._differing = Bounds(DISAGREEMENT_DELTA_SHARE * delta)
-        self.drift_since_s: float | None = None
-        """The time at which drift was first shown, with these gates."""
+        self._since_last_audit = AuditCounts(since_s, since_s)
+        self.window = AuditWindow()
+        self.alert = DriftAlert.with_head_start(delta)
+
+    @property
+    def drift_since_s(self) -> float | None:
+        """When the current drift alert fired, or None if there is none."""
+        return self.alert.since_s
 
     def add(self, record: Record) -> None:
         """Count a record; those that are neither answers nor audits change nothing."""
         if isinstance(record, Auditing):
-            before, self.settings = self.settings, record
-            if before is None or audit_terms(before) != audit_terms(record):
+            if audit_terms(self.settings) != audit_terms(record):
                 self._begin(record.at_s, record.delta)
-        elif self.settings is None:
-            return
+            self.settings = record
         elif isinstance(record, Answer):
             if record.status == "ok" and record.answer != MISSING_VOTE:
-                self._answers += 1
-                self._early += record.tier < self._last
+                self.add_answers(1, record.tier < self._last)
         elif isinstance(record, Audit) and record.asked_s >= self._since_s:  # else it is of an answer by earlier gates
             self.add_outcomes({(record.outcome, record.last): 1}, record.done_s)
 
+    def add_answers(self, answers: int, early: int) -> None:
+        """Count regular answers, of which `early` came from a tier before the last."""
+        self._since_last_audit.answers += answers
+        self._since_last_audit.early += early
+
     def add_outcomes(self, counts: Mapping[tuple[str, int], int], now_s: float) -> None:
-        """Count audits at once. counts: (outcome, the last tier's answer) -> audits."""
-        before = self._observed
+        """Count several audits, which are given by their outcome and the last tier's answer."""
+        if self.settings is None or not counts:
+            return
+
+        outcomes: Counter[str] = Counter()
         for (outcome, last), count in counts.items():
-            self._outcomes[outcome] = self._outcomes.get(outcome, 0) + count
+            outcomes[outcome] += count
+            if outcome not in WITHHELD_OUTCOMES:
+                self._outcomes[outcome] += count
             if outcome in ("same", "differs"):
                 compared, same = self._by_class.get(last, (0, 0))
                 self._by_class[last] = compared + count, same + count * (outcome == "same")
-        if self.settings is not None and self._observed > before:
-            self._look(now_s, self.settings)
 
-    def add_answers(self, answers: int, early: int) -> None:
-        """Count the regular answers since the last `add`, of which `early` came from a tier before the last."""
-        if self.settings is not None:
-            self._answers += answers
-            self._early += early
+        self._update_window_and_alert(outcomes, now_s, self.settings)
 
-    def _look(self, now_s: float, settings: Auditing) -> None:
-        """Update both bounds. They need no update between audits, since they hold at all times."""
-        self._differing = self._differing.after(self._outcomes.get("differs", 0), self._observed)
-        self._early_share = self._early_share.after(self._early, self._answers)
-        if self.drift_since_s is None and self.low > settings.alarm_above:
-            self.drift_since_s = now_s
+    def _update_window_and_alert(self, outcomes: Counter[str], now_s: float, settings: Auditing) -> None:
+        served = self._since_last_audit
+        served.end_s = now_s
+        served.observed = outcomes["same"] + outcomes["differs"]
+        served.differing = outcomes["differs"]
+        self._since_last_audit = AuditCounts(now_s, now_s)
 
-    @property
-    def _observed(self) -> int:
-        return self._outcomes.get("same", 0) + self._outcomes.get("differs", 0)
+        # The planned gates would also have given the withheld answers, of which the outcomes are a sample.
+        planned = served
+        if withheld := sum(outcomes[outcome] for outcome in WITHHELD_OUTCOMES):
+            planned = replace(
+                served,
+                early=served.early + round(withheld / settings.share),
+                observed=served.observed + outcomes["withheld_same"] + outcomes["withheld_differs"],
+                differing=served.differing + outcomes["withheld_differs"],
+            )
 
-    @property
-    def low(self) -> float:
-        """Lower bound of the share of all queries on which the last tier answers differently."""
-        return self._early_share.low * self._differing.low
-
-    @property
-    def high(self) -> float:
-        """Upper bound of that share."""
-        return self._early_share.high * self._differing.high
+        previous_since_s = self.alert.since_s
+        self.alert.add(planned, settings.alarm_above, may_clear=not settings.withheld_percent)
+        self.window.add(served, settings.alarm_above)
+        if self.alert.since_s != previous_since_s:
+            self.window.mark_change()
 
     def figures(self, usd: float, routers: int = 1) -> Audited | None:
         """Return the figures, or None if no audits are made.
@@ -162,13 +176,22 @@ class AuditSums:
         settings = self.settings
         if settings is None:
             return None
-        chosen, observed, failed = sum(self._outcomes.values()), self._observed, self._outcomes.get("failed", 0)
-        differing = self._outcomes.get("differs", 0)
-        early = self._early / self._answers if self._answers else None
+
+        chosen = self._outcomes.total()
+        differing = self._outcomes["differs"]
+        observed = self._outcomes["same"] + differing
+        failed = self._outcomes["failed"]
+
+        window = self.window.total(self._since_last_audit)
+        low, high = window.bounds(settings.delta)
+
         promised = certified_rate(self._cascade)
-        low, high = min(self.low, self.high), self.high
-        kept = high <= (settings.alarm_above if promised is None else promised)
-        verdict: Verdict = "drift" if self.drift_since_s is not None else "kept" if kept else "open"
+        is_drifting = self.drift_since_s is not None
+        is_kept = high <= (settings.alarm_above if promised is None else promised)
+        is_above_promise = promised is not None and (
+            low > promised or (is_drifting and settings.alarm_above >= promised)
+        )
+
         figures = Audited(
             share=settings.share,
             usd_per_hour=settings.usd_per_hour / routers,
@@ -178,21 +201,24 @@ class AuditSums:
             differing=differing,
             failed=failed,
             skipped=chosen - observed - failed,
-            early=early,
-            rate=early * differing / observed if observed and early is not None else None,
+            early=window.early_share,
+            rate=window.disagreement,
             low=low,
             high=high,
             delta=settings.delta,
             promised=promised,
             alarm_above=settings.alarm_above,
-            verdict=verdict,
-            is_broken=promised is not None and audits_can_refute(self._cascade) and self.low > promised,
+            verdict="drift" if is_drifting else "kept" if is_kept else "open",
+            is_broken=is_above_promise and audits_can_refute(self._cascade),
             drift_since_s=self.drift_since_s,
-            strictness=settings.strictness,
+            strictness=settings.withheld_percent or settings.strictness,
+            window_start_s=window.start_s,
+            window_end_s=window.end_s,
+            window_observed=window.observed,
             by_class=tuple((number, *counts) for number, counts in sorted(self._by_class.items())),
             says="",
         )
-        return figures.model_copy(update={"says": ". ".join(_sentences(figures, self._cascade))})
+        return figures.model_copy(update={"says": ". ".join(_sentences(figures, settings))})
 
 
 def audited(cascade: Cascade, records: Iterable[Record], usd: float) -> Audited | None:
@@ -204,10 +230,10 @@ def audited(cascade: Cascade, records: Iterable[Record], usd: float) -> Audited 
 
 
 def audited_by_hour(cascade: Cascade, hours: Iterable[HourSums], usd: float) -> Audited | None:
-    """The same from hourly sums. The bounds are looked at once an hour, so they differ a little, and hold as well."""
+    """Return the figures from hourly sums. The window and the alert then move in whole hours."""
     sums, last = AuditSums(cascade), len(cascade.tiers) - 1
     audited_hours = [(max(h.start_s, h.auditing.at_s), h.auditing, h) for h in hours if h.auditing is not None]
-    for _, settings, hour in sorted(audited_hours, key=lambda each: (each[0], each[2].start_s, each[1].at_s)):
+    for _, settings, hour in sorted(audited_hours, key=lambda each: (each[0], each[2].start_s, each[2].last_s)):
         sums.add(settings)
         answers = sum(hour.faultless.values())
         sums.add_answers(answers, answers - hour.faultless.get(last, 0))
@@ -223,34 +249,38 @@ def _when(record: Auditing | Answer | Audit) -> tuple[float, int]:
     return record.done_s, 1 if isinstance(record, Answer) else 2
 
 
-def _sentences(a: Audited, cascade: Cascade) -> Iterable[str]:
-    sure = f"with {formatting.percent(1 - a.delta, 0)} confidence (anytime-valid)"
-    if not a.observed:
-        yield "No early answers have been audited yet"
-    elif a.verdict == "drift":
-        seen = "" if a.rate is None else f"; the observed rate is {formatting.percent(a.rate, 2)}"
-        yield (
-            f"The last tier disagrees on at least {formatting.percent(a.low, 2)} of all queries, {sure}{seen}; the "
-            f"alert threshold is {formatting.percent(a.alarm_above, 2)}"
-        )
-    elif a.verdict == "kept":
-        yield f"The last tier disagrees on at most {formatting.percent(a.high, 2)} of all queries, {sure}; {_line(a)}"
-    else:
-        yield (
-            f"The last tier disagrees on {formatting.percent(a.low, 2)} to {formatting.percent(a.high, 2)} of all "
-            f"queries, {sure}; {_line(a)}"
-        )
-    if a.is_broken and a.promised is not None and cascade.certificate is not None:
-        yield f"The certified limit of {formatting.percent(a.promised, 2)} does not hold for these queries"
-    if a.strictness:
-        yield f"Tightened because of drift: {stricter_gates(cascade, a.strictness).description}"
+def _sentences(audits: Audited, settings: Auditing) -> Iterator[str]:
+    if audits.verdict == "drift":
+        threshold = formatting.percent(audits.alarm_above, 2)
+        yield f"The last tier now disagrees with the planned cascade on more than {threshold} of all queries"
+
+    yield _describe_window(audits)
+
+    if audits.is_broken and audits.promised is not None:
+        yield f"The certified limit of {formatting.percent(audits.promised, 2)} does not hold for these queries"
+    if settings.withheld_percent:
+        yield f"`tighten` escalates {settings.withheld_percent}% of the early answers"
+    elif settings.strictness:
+        yield f"Drift has tightened the gates to step {settings.strictness}"
 
 
-def _line(a: Audited) -> str:
-    """The limit that the bounds are compared with."""
-    if a.promised is None:
-        return f"the alert threshold is {formatting.percent(a.alarm_above, 2)}"
-    return f"the certificate allows {formatting.percent(a.promised, 2)}"
+def _describe_window(audits: Audited) -> str:
+    if not audits.window_observed or audits.window_start_s is None or audits.window_end_s is None:
+        return f"No early answers have been audited {'recently' if audits.observed else 'yet'}"
+
+    high = formatting.percent(audits.high, 2)
+    bounds = f"at most {high}" if audits.verdict == "kept" else f"{formatting.percent(audits.low, 2)} to {high}"
+
+    limit = f"the alert threshold is {formatting.percent(audits.alarm_above, 2)}"
+    if audits.promised is not None:
+        limit = f"the certificate allows {formatting.percent(audits.promised, 2)}"
+
+    period = formatting.span(audits.window_start_s, audits.window_end_s)
+    confidence = formatting.percent(1 - audits.delta, 0)
+    return (
+        f"In the last {audits.window_observed:,} audits ({period}), the last tier disagreed on {bounds} of all "
+        f"answers, with {confidence} confidence; {limit}"
+    )
 
 
 class AuditTimes:
