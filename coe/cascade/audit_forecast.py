@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 
-from coe.types import BoolArray, Cascade
+from coe.cascade.decide import decide
+from coe.types import ABSTAINED, BoolArray, Cascade
 from coe.types.tables import PredictionTable
 
 
@@ -15,18 +18,21 @@ def disagreement_bound(cascade: Cascade, sample: PredictionTable, delta: float) 
         The number of such items in the sample, the size of the sample, and an exact one-sided upper bound on the share
         with confidence ``1 - delta``.
     """
-    from coe.cascade.evaluate import route
+    from coe.cascade.evaluate import route, tier_outputs
 
+    if cascade.shadow_of is not None:  # every answer is compared with that model's
+        differs = route(cascade.unmonitored, sample).answer != route(cascade, sample).answer
+        return int(differs.sum()), len(sample), _share_upper_bound(differs, sample, delta)
+
+    # As in the router, the voters that the last tier would carry abstain from an audit.
     last_tier = cascade.tiers[-1]
-    last_tier_alone = Cascade(
-        tiers=(last_tier.model_copy(update={"carry": 0}),),
-        top_k=cascade.top_k,
-        temperatures={name: value for name, value in cascade.temperatures.items() if name in last_tier.members},
-    )
+    outputs = tier_outputs(cascade, len(cascade.tiers) - 1, sample)
+    is_carried = np.arange(outputs.answers.shape[1]) >= len(last_tier.members)
+    audited = decide(last_tier, replace(outputs, answers=np.where(is_carried, ABSTAINED, outputs.answers)))
 
     routing = route(cascade, sample)
     is_early = routing.tier < len(cascade.tiers) - 1
-    differs = is_early & (routing.answer != route(last_tier_alone, sample).answer)
+    differs = is_early & (routing.answer != audited.answer)
 
     return int(differs.sum()), len(sample), _share_upper_bound(differs, sample, delta)
 

@@ -103,7 +103,7 @@ class AuditSampler:
     """
 
     def __init__(self, audits: Audits, plan: Plan, rng: np.random.Generator, now_s: float) -> None:
-        if len(plan.cascade.tiers) == 1:
+        if len(plan.cascade.tiers) == 1 and plan.cascade.shadow_of is None:
             raise InvalidInput(Problem("audits", "require at least two tiers, but the cascade has one"))
 
         self.audits = audits

@@ -34,6 +34,7 @@ from coe.router.circuit_breaker import earliest_retry_s
 from coe.router.cold_start import ColdStart
 from coe.router.context import RouterContext
 from coe.router.queries import Answers, AnswersCallback, Item, Overloaded, Query, Unanswered
+from coe.router.shadow import ShadowMode
 from coe.router.tier import TierQueue
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Placement
 from coe.types.records import Answer, BatchRun
@@ -70,6 +71,7 @@ class RouterCore:
 
         self._context = context
         self.tiers = [TierQueue(number, cascade, by_member, context, self) for number in range(len(cascade.tiers))]
+        self._shadow = None if cascade.shadow_of is None else ShadowMode(cascade, context)
         self.audits = None if sampler is None else AuditQueue(sampler, self.tiers[-1], context)
 
         later_tiers_s = 0.0
@@ -252,6 +254,7 @@ class RouterCore:
 
         answers.deciding_votes = deciding_votes
         answers.scales = self._context.scales
+        answers.version = self._context.version
         if self._context.costs is not None:
             answers.spent = tuple(costs)
         return answers
@@ -298,6 +301,9 @@ class RouterCore:
                 agreed=query_votes.count(label) if label >= 0 else 0,
                 voted=len(query_votes) - query_votes.count(MISSING_VOTE) - query_votes.count(ABSTAINED),
             )
+
+            if self._shadow is not None:
+                accepted[row] = self._shadow.on_decision(query, answer, is_accepted=accepted[row])
 
             if accepted[row] and self.audits is not None and self.audits.withholds(query, answer):
                 self._withhold(query, answer)
@@ -372,6 +378,9 @@ class RouterCore:
             if self.audits is not None:
                 self.audits.on_result(query, answer)
             return
+
+        if self._shadow is not None:
+            answer = self._shadow.client_answer(query)
         if answer is None:
             self._end_without_answer(query, "failed", Unanswered(query.query_id))
             return
@@ -386,7 +395,9 @@ class RouterCore:
         if not query.result.done():
             query.result.set_result(answer)
 
-        if self.audits is not None:
+        if self._shadow is not None:
+            self._shadow.record_comparison(query, answer)
+        elif self.audits is not None:
             self.audits.sample(query, answer)
 
     def _end_without_answer(self, query: Query, status: str, error: Exception) -> None:

@@ -217,6 +217,10 @@ class Query:
     """The early answer that `tighten` withheld, if it did."""
     deciding_votes: VoteRow | None = None
     """The votes behind the latest tier's decision."""
+    shadow_answer: Answer | None = None
+    """In shadow mode, the answer that the cascade would have given."""
+    reference_vote: VoteRow | None = None
+    """In shadow mode, the vote that the client gets."""
     admissions: dict[int, Overloaded | None] | None = None
     """Set if the request arrived while a later tier was full: each later tier's rejection of it, or None if that tier
     admitted it. All queries of the request share this dictionary.
@@ -234,6 +238,8 @@ class Answers(list["Answer | Unanswered"]):
     """For each item, the votes of the last tier that it reached."""
     scales: Sequence[ProbabilityScale] = ()
     """The probability calibration of the plan that answered, one per tier."""
+    version: str = ""
+    """The short fingerprint of that plan."""
 
     def probabilities(self) -> list[list[float] | None]:
         """Return each item's calibrated class probabilities, or None for an item that no tier answered as planned."""

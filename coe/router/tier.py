@@ -91,6 +91,8 @@ class TierQueue:
         # Voting
         self._voters = cascade.voters(number)
         """The tier's members, followed by the earlier members whose votes it carries."""
+        self._needs_all_votes = cascade.shadow_of in self.tier.members
+        """Whether clients get the vote of one of the members, which an early decision could skip."""
         self._tiers_left = len(cascade.tiers) - number
         self._later_tier_carries = any(later.carry for later in cascade.tiers[number + 1 :])
         self._decision_cache: dict[tuple[int, ...], ItemDecision] = {}
@@ -379,7 +381,7 @@ class TierQueue:
             mask: The rows to consider, or None for all.
         """
         rows = batch.undecided_rows if mask is None else np.flatnonzero(batch.undecided & mask)
-        if not len(rows):
+        if not len(rows) or (self._needs_all_votes and not is_final):
             return
 
         answers = batch.answers

@@ -181,6 +181,7 @@ class ActivePlan:
             slow_tiers=plan.slow_tiers,
             backlog_s=plan.backlog_s,
             scales=plan.scales,
+            version=plan.short_fingerprint,
             routers=plan.router.replicas,
             hedge_after=plan.workload.hedge_after,
             rejects_degraded=plan.workload.rejects_degraded,

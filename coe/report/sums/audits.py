@@ -148,6 +148,8 @@ class AuditSums:
         served.end_s = now_s
         served.observed = outcomes["same"] + outcomes["differs"]
         served.differing = outcomes["differs"]
+        if self._cascade.shadow_of is not None:  # No answer is early, and each that would have been is audited.
+            served.early = served.observed
         self._since_last_audit = AuditCounts(now_s, now_s)
 
         # The planned gates would also have given the withheld answers, of which the outcomes are a sample.
@@ -183,6 +185,7 @@ class AuditSums:
         failed = self._outcomes["failed"]
 
         window = self.window.total(self._since_last_audit)
+        window.early = min(window.early, window.answers)  # In shadow mode, an answer may precede its audit's window.
         low, high = window.bounds(settings.delta)
 
         promised = certified_rate(self._cascade)
