@@ -40,6 +40,7 @@ def proposal(folder: Path) -> str | None:
     lines += _data_lines(folder, tables)
     lines += [
         "machines: aws  # the planner picks the instance types; or gcp, here, or a list: [aws/c7i.large, aws/g6.*]",
+        "monitoring: audits  # the reference rechecks a sample of answers; with shadow, clients still get its answers",
         "# An example: set your own latency SLO and load. Better still, name an export of it: `load: traffic.csv`.",
         "promise: {accuracy: within 1% of best, p99: 200 ms, load: {mean: 30/s, peak: 100/s}}",
         "# Nodes follow the load, up to the planned replicas (null). Without this line, the fleet is fixed.",
