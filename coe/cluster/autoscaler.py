@@ -25,7 +25,7 @@ class AutoscalerState:
     Attributes:
         infeasible: The label selectors of the requests for which no group can add a node, as values by key.
         starting: The groups of the nodes that have been requested and have not joined yet.
-        failures: The cloud's error for the latest failed launch, by group.
+        failures: The cloud's error for the latest failed launch, by group. Ray often leaves it empty.
     """
 
     infeasible: tuple[Mapping[str, frozenset[str]], ...] = ()
@@ -40,6 +40,10 @@ class AutoscalerState:
         """Return the number of pending requests with this label selector for which no group can add a node."""
         values = {key: frozenset(selected_values(expression)) for key, expression in selector.items()}
         return self.infeasible.count(values)
+
+    def is_blocked(self, selector: Mapping[str, str]) -> bool:
+        """Return whether no node is on its way for these requests, because none can be added or launches fail."""
+        return self.cannot_add(selector) or (bool(self.failures) and not self.starting)
 
 
 def selected_values(expression: str) -> list[str]:

@@ -349,7 +349,8 @@ class Matching:
         if ranges:
             yield (
                 f"Ray's autoscaler rents nodes as the load requires: {', '.join(ranges)}. Each node group must declare "
-                "its label under `labels`."
+                "its label under `labels`, and allow that many nodes. Deploying does not change the groups; the files "
+                "of `coe plan --write cluster` do."
             )
 
     def shortage(self) -> str:

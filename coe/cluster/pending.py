@@ -8,6 +8,12 @@ from typing import Any, NamedTuple
 from coe.cluster.autoscaler import NO_AUTOSCALER, AutoscalerState
 from coe.cluster.nodes import required_labels
 
+UPDATE_NODE_GROUPS = (
+    "run coe plan --write cluster, and update the node groups and the service as the header of your cluster file says "
+    "(ray up --no-restart, or kubectl apply)"
+)
+"""The step after raising a limit. Deploying alone does not change the maximum size of a node group."""
+
 
 class DeploymentState(NamedTuple):
     """The replicas of one deployment.
@@ -44,6 +50,11 @@ def describe_missing_node(node_type: str, selector: Mapping[str, str], autoscale
     return f"{node}: {_likely_cause(selector, autoscaler)}"
 
 
+def next_step(*, is_infeasible: bool) -> str:
+    """Return what to do about pending replicas, by whether the autoscaler has reported that it cannot add a node."""
+    return UPDATE_NODE_GROUPS if is_infeasible else "ray status"
+
+
 def _likely_cause(selector: Mapping[str, str], autoscaler: AutoscalerState | None) -> str:
     if autoscaler is None:
         return NO_AUTOSCALER
@@ -56,5 +67,10 @@ def _likely_cause(selector: Mapping[str, str], autoscaler: AutoscalerState | Non
         )
     elif autoscaler.starting:
         causes.append(f"the autoscaler is starting nodes of {', '.join(sorted(set(autoscaler.starting)))}")
-    causes += [f"the last failed launch of {group} said: {reason.rstrip('.')}" for group, reason in autoscaler.failures]
+
+    for group, reason in autoscaler.failures:
+        if reason:
+            causes.append(f"the last failed launch of {group} said: {reason.rstrip('.')}")
+        else:
+            causes.append(f"a launch of {group} failed, so it may be sold out or over quota (see Ray's monitor.log)")
     return "; ".join(causes) or "the autoscaler has not added one"

@@ -5,13 +5,12 @@ It never changes anything. Without a cluster it reports on this machine alone.
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import platform
 import shlex
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
@@ -22,6 +21,7 @@ from packaging.specifiers import SpecifierSet
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
+from coe.cluster.pending import next_step
 from coe.deploy import gpu_check
 from coe.deploy.applications import applications
 from coe.deploy.connection import connected
@@ -29,7 +29,7 @@ from coe.deploy.gpu_check import GpuReport, tried_gpus
 from coe.deploy.local_cluster import AUTH_ENV
 from coe.deploy.pending_replicas import pending_deployments
 from coe.deploy.proxy_files import proxy_fallback
-from coe.deploy.service import Rollout, ask, head, rollout
+from coe.deploy.service import Rollout, ask, head, json_object, rollout
 from coe.errors import Command, InvalidInput
 from coe.members.local_hardware import cpu_name, listed_gpus
 from coe.storage import files
@@ -49,6 +49,8 @@ WITHOUT = "Ray Serve is much slower, fails on large batches, or loses queries wh
 TASK_TIMEOUT_S = 30.0
 NEAR = 0.8
 """The share of a limit from which a load is a finding."""
+STARTUP_TOLERANCE = 0.2
+"""The relative difference between the observed and the assumed start-up time of nodes that is no finding."""
 
 
 class Finding(FrozenModel):
@@ -163,8 +165,9 @@ def examine(
                 now, served = rollout(name), applications()[name]
                 release, limit = served.release, _limit_in_service(served.plan, nodes)
                 state = f"{url}, {now.failure or now}; deployed by coe {release or '0.2.0 or earlier'}"
-                found = [*_other_release(release), *_findings_of_service(url, now, logs, limit)]
-                found += _pending_replicas(name, found)
+                view = _live_view(url)
+                found = [*_other_release(release), *_findings_of_service(url, now, logs)]
+                found += [*_findings_of_dashboard(view, logs, limit), *_pending_replicas(name, view)]
         found += _findings_there(nodes, versions, is_serving=url is not None)
     gpus = tried_gpus(len(listed_gpus())) if address is None else ()
     found += _gpu_findings("this machine", gpus)
@@ -259,52 +262,59 @@ def _other_release(release: str) -> Iterator[Finding]:
         yield Finding(level="hint", text=text, remedy=f"to deploy it, run: {Command('up')}")
 
 
-def _findings_of_service(url: str, now: Rollout, logs: str, limit: LoadLimit | None = None) -> Iterator[Finding]:
-    """Problems that Serve, the service's readiness and the alarms of its live page report."""
+def _findings_of_service(url: str, now: Rollout, logs: str) -> Iterator[Finding]:
+    """Yield the problems that Ray Serve and the service's readiness report."""
     remedy = f"check {logs}, fix the cause, then run: {Command('up')}"
     for member in now.waiting:
         yield Finding(level="problem", text=f"{member} is missing replicas", remedy=remedy)
-    from_head = head() != ""
-    status, body = ask(f"{url}/readyz", from_head=from_head)
+
+    status, body = ask(f"{url}/readyz", from_head=head() != "")
+    missing = "; ".join(json_object(body).get("missing", ()))
     if status != 200:
-        why = "; ".join(_read(body).get("missing", ())) or body
-        yield Finding(level="problem", text=f"{url} is not ready: {why}", remedy=remedy)
-    status, body = ask(f"{url}/live.json", from_head=from_head)
-    view = _read(body) if status == 200 else {}  # a service with tokens shows it to their owners alone
+        yield Finding(level="problem", text=f"{url} is not ready: {missing or body}", remedy=remedy)
+    elif missing:
+        yield Finding(level="problem", text=f"{url} cannot answer escalated queries: {missing}", remedy=f"check {logs}")
+
+
+def _live_view(url: str) -> dict[str, Any]:
+    """Return the dashboard's data, which may be a gateway's or an older release's; empty if it needs a token."""
+    status, body = ask(f"{url}/live.json", from_head=head() != "")
+    return json_object(body) if status == 200 else {}
+
+
+def _findings_of_dashboard(view: Mapping[str, Any], logs: str, limit: LoadLimit | None) -> Iterator[Finding]:
+    """Yield a load that is near its limit, the dashboard's alerts, and the observed start-up times."""
     minute: dict[str, Any] = next((window for window in view.get("windows", ()) if window.get("name") == "minute"), {})
-    if (
-        limit is not None
-        and (load_per_s := minute.get("rate_per_s", 0.0) * view.get("routers", 1)) >= NEAR * limit.rate_per_s
-    ):
-        text = f"the load is {significant(load_per_s)}/s, {load_per_s / limit.rate_per_s:.0%} of the load at which {limit.what}"
+    load_per_s = minute.get("rate_per_s", 0.0) * view.get("routers", 1)
+    if limit is not None and load_per_s >= NEAR * limit.rate_per_s:
+        share = load_per_s / limit.rate_per_s
+        text = f"the load is {significant(load_per_s)}/s, {share:.0%} of the load at which {limit.what}"
         yield Finding(level="hint", text=text, remedy=limit.remedy)
+
     for alarm in (*view.get("alarms", ()), *filter(None, [view.get("problem")])):
         yield Finding(level="problem", text=alarm.removesuffix("."), remedy=f"for details, check {logs}")
 
+    for startup in view.get("startups", ()):
+        if not math.isclose(startup["median_s"], startup["assumed_s"], rel_tol=STARTUP_TOLERANCE):
+            remedy = f"for better forecasts and alerts, set it to {startup['median_s']:.0f}"
+            yield Finding(level="hint", text=startup["text"].removesuffix("."), remedy=remedy)
 
-def _pending_replicas(application: str, reported: Sequence[Finding]) -> list[Finding]:
-    """Return a finding for each deployment whose replicas have no node, unless the service's alert was already read.
+
+def _pending_replicas(application: str, view: Mapping[str, Any]) -> list[Finding]:
+    """Return a finding for each deployment whose replicas have no node, unless the dashboard has that alert.
 
     This asks Ray directly, so it also works for a service that has tokens or no running router.
     """
+    reported = {alert["subject"] for alert in view.get("alerts", ()) if alert["kind"] == "pending_replicas"}
     return [
         Finding(
             level="problem" if deployment.is_infeasible else "hint",
             text=f"{deployment.model} has pending replicas, which may be waiting for {deployment.need}",
-            remedy="next: ray status",
+            remedy=f"next: {next_step(is_infeasible=deployment.is_infeasible)}",
         )
         for deployment in pending_deployments(application, read_autoscaler())
-        if not any(deployment.need in finding.text for finding in reported)
+        if deployment.name not in reported
     ]
-
-
-def _read(body: str) -> dict[str, Any]:
-    """The JSON object in a response; empty for anything else."""
-    try:
-        found = json.loads(body)
-    except ValueError:
-        return {}
-    return found if isinstance(found, dict) else {}
 
 
 # --- The cluster ------------------------------------------------------------------------------------------------------

@@ -19,12 +19,14 @@ class PendingDeployment(NamedTuple):
     """A deployment with replicas that have no node.
 
     Attributes:
+        name: The deployment's name.
         model: The name of its model, or `router`.
         state: Its replicas.
         need: The node that it needs and the likely cause, in words.
         is_infeasible: Whether the autoscaler has reported that it cannot add such a node.
     """
 
+    name: str
     model: str
     state: DeploymentState
     need: str
@@ -41,7 +43,7 @@ def pending_deployments(application: str, autoscaler: AutoscalerState | None) ->
             model, _, node_type = name.partition("@")
             need = describe_missing_node(node_type, state.selector, autoscaler)
             is_infeasible = autoscaler is not None and autoscaler.cannot_add(state.selector)
-            deployments.append(PendingDeployment(model, state, need, is_infeasible))
+            deployments.append(PendingDeployment(name, model, state, need, is_infeasible))
     return deployments
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import ssl
 import time
@@ -11,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
+from typing import Any
 
 import ray
 from ray import serve
@@ -183,7 +185,7 @@ def wait_until_ready(
             if is_partial or not url:
                 return took_s
             status, why = asked()
-            if status == 200:
+            if status == 200 and not json_object(why).get("missing"):
                 return took_s
         if (hopeless := pending.check()) and not is_working():
             raise given_up(hopeless)
@@ -320,3 +322,12 @@ def _reason(message: str) -> str:
 def _last_lines(message: str, lines: int = 12) -> str:
     """The end of a message, which has the cause, without terminal colours."""
     return "\n".join(_COLORS.sub("", message).strip().splitlines()[-lines:])
+
+
+def json_object(body: str) -> dict[str, Any]:
+    """Return the JSON object in a response, or an empty one for anything else."""
+    try:
+        value = json.loads(body)
+    except ValueError:
+        return {}
+    return value if isinstance(value, dict) else {}

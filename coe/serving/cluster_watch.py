@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from coe.serving.cluster_snapshot import Checkpoint, Cluster
 from coe.serving.node_meter import NodeMeter
+from coe.serving.node_startups import NodeStartups
 from coe.serving.pending_alerts import PendingAlerts
 from coe.serving.recorder import Recorder
 from coe.types import Plan, Scaling
@@ -36,6 +37,7 @@ class ClusterWatch:
 
     Attributes:
         pending: The alerts on pending replicas.
+        startups: The observed start-up times of nodes.
     """
 
     def __init__(
@@ -48,6 +50,7 @@ class ClusterWatch:
         self._clock = clock
 
         self.pending = PendingAlerts(plan, scaling)
+        self.startups = NodeStartups(plan, scaling)
         self._meter: NodeMeter | None = None
         self._checkpoint_s = -math.inf
         self._is_failing = False
@@ -83,6 +86,7 @@ class ClusterWatch:
     async def _update(self) -> None:
         snapshot = await asyncio.to_thread(self._cluster.read_snapshot)
         self.pending.update(snapshot, self._clock())
+        self.startups.update(snapshot, self._clock())
 
         if self._meter is not None:
             self._meter.update(snapshot, self._clock())

@@ -6,12 +6,12 @@ They are sums, so their size does not grow with the number of queries.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from coe.ledger import LedgerState
 from coe.report.findings.quality import claim_in_words
-from coe.report.live.types import LiveView
+from coe.report.live.types import Alert, LiveView
 from coe.report.live.view import audits_so_far, live_view
 from coe.report.pricing.bill import rent_usd
 from coe.report.summarise import report_so_far
@@ -19,6 +19,7 @@ from coe.report.sums.audits import Audited
 from coe.report.sums.running_totals import RunningTotals
 from coe.report.types import Report
 from coe.serving.http.metrics import exposition, fleet_exposition, ledger_exposition, ledger_notes, process_exposition
+from coe.serving.node_startups import NodeStartups
 from coe.serving.pending_alerts import PendingAlerts
 from coe.serving.shared_totals import SharedTotals, TotalsRequest, TotalsUpdate
 from coe.types import Plan
@@ -81,6 +82,7 @@ class LiveTotals:
         """The totals of all routers; None where there is never another."""
         self.pending = PendingAlerts(plan, None)
         """The alerts on replicas without a node, which every router observes for itself."""
+        self.startups = NodeStartups(plan, None)
         self.ceiling_alerts: Sequence[str] = ()
         """The alerts on models that need more replicas than their maximum."""
         self.self_check_alerts: Callable[[], Sequence[str]] = tuple
@@ -122,7 +124,9 @@ class LiveTotals:
     def view(self) -> LiveView:
         """The figures of the service, at most `FRESH_S` old."""
         if self._last is None or not 0 <= self._clock() - self._last.now_s < FRESH_S:
-            self._last = self._seen(*self._of_all(), self._audits())
+            view = self._seen(*self._of_all(), self._audits())
+            on_routers = (Alert(kind="routers", text=note) for note in self._router_notes())
+            self._last = view.with_alerts([*view.alerts, *on_routers])
         return self._last
 
     def own_view(self) -> LiveView:
@@ -139,32 +143,39 @@ class LiveTotals:
     def report(self) -> Report:
         """The report of everything so far. Raises `InvalidInput` where there is none; see `report_so_far`."""
         running, states = self._of_all()
-        return report_so_far(running, _notes(states))
+        return report_so_far(running, [*_notes(states), *self._router_notes()])
 
     def metrics(self, tasks: int = 0, calls: Mapping[str, int] | None = None) -> bytes:
         """The metrics for Prometheus. tasks: number on the event loop.   calls: member calls so far by transport."""
         own = process_exposition(tasks, self._router, calls)
-        own += fleet_exposition(self.running, self.pending.overdue, self._router)
-        return exposition(self.running, self.own_view()) + ledger_exposition(self._ledger(), self._router) + own
+        own += fleet_exposition(self.running, self.pending.overdue, self._router, self.startups.observed())
 
-    def _state(self, *notes: str) -> RouterState:
-        return RouterState(self._waiting(), self._raised(), (*ledger_notes(self._ledger()), *notes))
+        view = self.own_view()
+        if self.shared is not None:  # some alerts show only in the totals of all routers
+            view = view.with_alerts(self.view().alerts)
+        return exposition(self.running, view) + ledger_exposition(self._ledger(), self._router) + own
+
+    def _state(self) -> RouterState:
+        return RouterState(self._waiting(), self._raised(), ledger_notes(self._ledger()))
 
     def _of_all(self) -> tuple[RunningTotals, list[RouterState]]:
         """The totals of the service, and the states of the routers that answer."""
         if self.shared is None:
             return self.running, [self._state()]
-        heard = [state for at_s, state in self._others.values() if self._clock() - at_s < SILENT_S]
-        notes = []
-        if silent := len(self._others) - len(heard):
-            notes += [
-                f"{silent} of {len(self._others) + 1} routers are not reporting, so their queries are missing here."
-            ]
-        if self.shared.has_gaps:
-            notes += [
-                "A router was unreachable for several minutes, so its queries from that time are missing here. Next: coe report"
-            ]
-        return self.shared.totals, [self._state(*notes), *filter(None, heard)]
+        return self.shared.totals, [self._state(), *filter(None, self._recent_states())]
+
+    def _recent_states(self) -> list[RouterState | None]:
+        return [state for at_s, state in self._others.values() if self._clock() - at_s < SILENT_S]
+
+    def _router_notes(self) -> Iterator[str]:
+        """Yield the reasons why the totals lack queries of other routers."""
+        if silent := len(self._others) - len(self._recent_states()):
+            yield f"{silent} of {len(self._others) + 1} routers are not reporting, so their queries are missing here."
+        if self.shared is not None and self.shared.has_gaps:
+            yield (
+                "A router was unreachable for several minutes, so its queries from that time are missing here. "
+                "Next: coe report"
+            )
 
     def _seen(self, running: RunningTotals, states: Sequence[RouterState], audits: Audited | None) -> LiveView:
         view = live_view(
@@ -175,10 +186,19 @@ class LiveTotals:
             audits=audits,
             certificate=self._certificate,
             raised={member: error for state in states for member, error in state.raised.items()},
+            pending=self.pending.waiting,
         )
-        pending_alerts = (overdue.alert for overdue in self.pending.overdue.values())
-        alarms = (*self.self_check_alerts(), *pending_alerts, *self.ceiling_alerts, *view.alarms, *_notes(states))
-        return view.model_copy(update={"alarms": alarms, "routers_covered": len(states)})
+
+        overdue = self.pending.overdue.values()
+        alerts = [
+            *(Alert(kind="self_check", text=text) for text in self.self_check_alerts()),
+            *(Alert(kind="pending_replicas", subject=entry.deployment, text=entry.alert) for entry in overdue),
+            *(Alert(kind="ceiling", text=text) for text in self.ceiling_alerts),
+            *view.alerts,
+            *(Alert(kind="ledger", text=note) for note in _notes(states)),
+        ]
+        view = view.model_copy(update={"routers_covered": len(states), "startups": self.startups.observed()})
+        return view.with_alerts(alerts)
 
 
 def _notes(states: Sequence[RouterState]) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import NamedTuple
 
-from coe.cluster.pending import describe_missing_node
+from coe.cluster.pending import describe_missing_node, next_step
 from coe.report import formatting
 from coe.router.balancing import ROUTER
 from coe.serving.cluster_snapshot import ClusterSnapshot
@@ -34,19 +34,23 @@ class PendingAlerts:
 
     Attributes:
         overdue: The current alerts, by deployment.
+        waiting: The number of pending replicas, overdue or not, for each deployment that has any.
     """
 
     def __init__(self, plan: Plan, scaling: Scaling | None) -> None:
         self._node_type_of = {placement.deployment: placement.node_type for placement in plan.placements}
         self._node_type_of[ROUTER] = plan.router.node_type
-        self._limit_s = max(MIN_WAIT_S, START_MARGIN * (scaling or Scaling()).node_start_s)
+        self._plan = plan
+        self._scaling = scaling or Scaling()
         self._since_s: dict[str, float] = {}  # by replica ID
         self.overdue: dict[str, OverdueReplicas] = {}
+        self.waiting: dict[str, int] = {}
 
     def update(self, snapshot: ClusterSnapshot, now_s: float) -> None:
         """Update the alerts from the cluster's current state."""
         pending = (replica for deployment in snapshot.deployments.values() for replica in deployment.pending)
         self._since_s = {replica: self._since_s.get(replica, now_s) for replica in pending}
+        self.waiting = {name: len(state.pending) for name, state in snapshot.deployments.items() if state.pending}
 
         previous = self.overdue
         alerts = (
@@ -62,19 +66,20 @@ class PendingAlerts:
     def _find_overdue(self, name: str, snapshot: ClusterSnapshot, now_s: float) -> OverdueReplicas | None:
         deployment = snapshot.deployments[name]
         autoscaler = snapshot.autoscaler
+        node_type = self._node_type_of[name]
 
-        limit_s = self._limit_s
-        if autoscaler is not None and autoscaler.cannot_add(deployment.selector):
-            limit_s = MIN_WAIT_S
+        is_infeasible = autoscaler is not None and autoscaler.cannot_add(deployment.selector)
+        start_s = self._scaling.start_s_of(self._plan.offer(node_type))
+        limit_s = MIN_WAIT_S if is_infeasible else max(MIN_WAIT_S, START_MARGIN * start_s)
 
         starts_s = [self._since_s[replica] for replica in deployment.pending]
         overdue = [start_s for start_s in starts_s if now_s - start_s > limit_s]
         if not overdue:
             return None
 
-        node_type = self._node_type_of[name]
         model = name.partition("@")[0]
         replicas = f"1 replica of {model} has" if len(overdue) == 1 else f"{len(overdue)} replicas of {model} have"
         need = describe_missing_node(node_type, deployment.selector, autoscaler)
-        alert = f"{replicas} been waiting since {formatting.moment(min(overdue))} for {need}. Next: ray status"
+        step = next_step(is_infeasible=is_infeasible)
+        alert = f"{replicas} been waiting since {formatting.moment(min(overdue))} for {need}. Next: {step}"
         return OverdueReplicas(name, node_type, len(overdue), alert)

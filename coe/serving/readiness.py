@@ -1,4 +1,6 @@
-"""The readiness of a router: every tier must be able to form its quorum from members that have started and are not failing.
+"""The readiness of a router: every tier has started, and the first one can form its quorum.
+
+A later tier that goes down does not count, or load balancers would also drop the queries that never reach it.
 
 A member is down after `FAILURES` failed calls in a row, until one succeeds or `MEMORY_S` have passed: without traffic its
 recovery would never show.
@@ -31,6 +33,8 @@ class Readiness:
         for member, deployment in deployments:
             self._of.setdefault(member, []).append(deployment)
         self._failed: dict[str, tuple[int, float]] = {}
+        self._has_answered: set[str] = set()
+        self._was_complete = False
 
     def failed(self, deployment: str) -> None:
         """Record that a call of `deployment` failed."""
@@ -40,20 +44,35 @@ class Readiness:
     def answered(self, deployment: str) -> None:
         """Record that a call of `deployment` succeeded."""
         self._failed.pop(deployment, None)
+        self._has_answered.add(deployment)
 
-    def missing(self, starting: Collection[str] = ()) -> list[str]:
-        """The members that each tier needs and lacks; empty when the router is ready.
+    def missing(self, absent: Collection[str] = ()) -> list[str]:
+        """Describe each tier that cannot answer. `absent` has the deployments without a running replica."""
+        shortfalls = (self._shortfall(tier, absent) for tier in range(len(self._cascade.tiers)))
+        return list(filter(None, shortfalls))
 
-        starting: deployments that have not had a running replica yet.
+    def blocking(self, starting: Collection[str], absent: Collection[str]) -> list[str]:
+        """Return the reasons why the router should get no traffic; empty if it is ready.
+
+        Args:
+            starting: The deployments that have not had a running replica yet.
+            absent: Those that have none now.
         """
-        lines = []
-        for number, tier in enumerate(self._cascade.tiers):
-            voters = self._cascade.voters(number)
-            down = [m for m in voters if not self._is_up(m, starting)]
-            needed = max(1, tier.quorum or 1)
-            if len(voters) - len(down) < needed:
-                lines.append(f"tier {number + 1} needs {needed} of {len(voters)} models; down: {', '.join(down)}")
-        return lines
+        missing = self.missing({*starting, *absent})
+        is_starting = not self._was_complete and not self._has_answered.issuperset(starting)
+        self._was_complete |= not missing
+
+        return missing if is_starting or self._shortfall(0, {*starting, *absent}) else []
+
+    def _shortfall(self, tier: int, absent: Collection[str]) -> str:
+        """Describe the models that a tier needs and lacks; empty if it can answer."""
+        voters = self._cascade.voters(tier)
+        down = [member for member in voters if not self._is_up(member, absent)]
+        needed = max(1, self._cascade.tiers[tier].quorum or 1)
+
+        if len(voters) - len(down) >= needed:
+            return ""
+        return f"tier {tier + 1} needs {needed} of {len(voters)} models; down: {', '.join(down)}"
 
     def _is_up(self, member: str, starting: Collection[str]) -> bool:
         return any(d not in starting and not self._is_down(d) for d in self._of[member])

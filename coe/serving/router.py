@@ -120,6 +120,7 @@ class Router(V2Methods):
             ask=self._answer,
             is_alive=self._start_and_check_alive,
             missing=self._missing_for_readiness,
+            unavailable_tiers=lambda: self._active.readiness.missing(self._absent_deployments()),
             totals=self._active.totals,
             calls=lambda: self._pool.calls,
         )
@@ -281,7 +282,10 @@ class Router(V2Methods):
         """Send a batch through Serve's handle."""
 
         async def call() -> MemberReply:
-            reply: MemberReply = await self._handles[placement.deployment].predict.remote(batch)
+            try:
+                reply: MemberReply = await self._handles[placement.deployment].predict.remote(batch)
+            except ray.exceptions.RayActorError as error:  # not an error of the model
+                raise ConnectionResetError("the replica has stopped") from error
             return reply
 
         # Serve would cancel the call with the request in the current context, but the batch serves other requests too.
@@ -434,13 +438,17 @@ class Router(V2Methods):
         return self._active.is_alive and (self._pool_task is None or not self._pool_task.done())
 
     def _missing_for_readiness(self) -> list[str]:
-        """Return the reasons why the router is not ready. A model at zero is none, since only a query can start it."""
-        absent = set(self._starting.look())
-        if self._scaling is not None:
-            plan = self._active.plan
-            required = {p.deployment for p in plan.placements} - deployments_allowed_at_zero(plan, self._scaling)
-            absent.update(deployment for deployment in required if not self._has_replica(deployment))
-        return self._active.readiness.missing(absent)
+        """Return the reasons why the router is not ready."""
+        return self._active.readiness.blocking(self._starting.look(), self._absent_deployments())
+
+    def _absent_deployments(self) -> set[str]:
+        """Return the deployments that lack a replica. One at zero does not, since only a query can start it."""
+        if self._scaling is None:
+            return set()
+
+        plan = self._active.plan
+        required = {p.deployment for p in plan.placements} - deployments_allowed_at_zero(plan, self._scaling)
+        return {deployment for deployment in required if not self._has_replica(deployment)}
 
     def check_health(self) -> None:
         """Raise if the queues have stopped, so that Ray Serve restarts this router."""

@@ -7,6 +7,7 @@ import math
 from collections import deque
 from collections.abc import Mapping
 
+from coe.cluster.pending import UPDATE_NODE_GROUPS
 from coe.router.scaling import Sizing, max_replicas
 from coe.serving.scaling_policy import MODEL_WORK, ROUTER_WORK
 from coe.types import Plan, Scaling
@@ -65,7 +66,7 @@ class WorkReport:
             if sizing.exceeds(work, ceiling):
                 alerts[name] = (
                     f"{name} needs {sizing.replicas(work)} replicas for the current load, but its maximum is "
-                    f"{ceiling}. Next: raise {self._limiting_key(placement.member)}, then run coe up"
+                    f"{ceiling}. Next: raise {self._limiting_key(placement.member)}, {UPDATE_NODE_GROUPS}"
                 )
 
         for name, alert in alerts.items():

@@ -32,6 +32,23 @@ groups:
         annotations:
           summary: '{{ $value | printf "%.3g" }} queries/s are failing, more than 1% of the total'
           description: "/live.json shows the likely cause and the command to run next."
+      - alert: CoeAnswersUncertified
+        expr: |
+          sum by (job) (max without (instance) (rate(coe_requests_total{status="fallback"}[5m])))
+          > 0.01 * sum by (job) (max without (instance) (rate(coe_requests_total[5m])))
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value | printf "%.3g" }} queries/s get the answer of a tier that had escalated them'
+          description: "A later tier is down or late. For 503 instead, set service.degraded to reject. Next: coe doctor"
+      - alert: CoeAnswersDegraded
+        expr: |
+          sum by (job) (max without (instance) (rate(coe_requests_total{status=~"degraded|fallback"}[5m]))) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value | printf "%.3g" }} queries/s are answered without one of their models'
+          description: "A model is down or late. Next: coe doctor"
       - alert: CoeAnswersLate
         expr: |
           histogram_quantile(0.99, sum by (job, le) (max without (instance) (rate(coe_request_latency_seconds_bucket[10m]))))
@@ -66,6 +83,13 @@ groups:
         annotations:
           summary: The ledger cannot be written
           description: "Free disk space on the router nodes. Records are buffered in memory, and are lost once the buffer is full."
+      # Every other alert of the dashboard. Those about the last hour last that long.
+      - alert: CoeDashboardAlert
+        expr: max by (job, kind, subject) (coe_alerts{kind!="pending_replicas"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The dashboard has an alert: {{ $labels.kind }} {{ $labels.subject }}"
+          description: "/live.json has the details and the next step. Next: coe doctor"
   - name: coe gateway
     rules:
       - alert: CoeGatewayNeedsYou

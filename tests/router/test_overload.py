@@ -9,8 +9,9 @@ import pytest
 
 from coe.router.capacity import ThroughputEstimate
 from coe.router.queries import Overloaded, Unanswered
+from coe.types import Cascade, Tier
 from coe.types.records import Answer
-from tests.core_case import CASCADE, TABLE, Service, fails, hangs, items
+from tests.core_case import CASCADE, TABLE, Service, fails, hangs, items, placement
 
 
 def test_deadline_is_split_among_the_tiers_and_met() -> None:
@@ -75,3 +76,48 @@ def test_throughput_estimate_ignores_batches_with_missing_votes(is_down: bool, m
     service.ask(open_without.tolist())
     assert len(told) == 10
     assert any(told) != is_down
+
+
+def test_replicas_that_finish_together_do_not_inflate_the_throughput() -> None:
+    estimate = ThroughputEstimate()
+    for second in range(60):
+        for offset_s in (0.0, 0.001):
+            estimate.on_batch_end(second + offset_s, 1, is_full=True)
+    assert estimate.per_s(4.0) == pytest.approx(2.0, rel=0.1)
+
+
+def test_a_full_last_tier_rejects_only_the_hard_items_of_later_requests() -> None:
+    votes = TABLE.outputs(CASCADE.tiers[0].members).answers
+    is_easy = (votes == votes[:, :1]).all(axis=1)
+    easy = np.flatnonzero(is_easy).tolist()
+    hard = np.flatnonzero(~is_easy).tolist()
+
+    service = Service(CASCADE, batch_size=2)
+    service.faults["large"] = service.slow(0.15)
+
+    async def talk() -> None:
+        bulk = asyncio.ensure_future(service.asked(hard))
+        await asyncio.sleep(0.7)
+
+        with pytest.raises(Overloaded):
+            await service.core.predict(items(hard[:2]))
+        mixed = await service.core.predict(items([easy[0], hard[0]]))
+        assert [type(answer) for answer in mixed] == [Answer, Unanswered]
+        assert mixed.retry_after_s
+
+        assert all(isinstance(answer, Answer) for answer in await bulk), "an admitted request is never cut short"
+
+    service.during(talk())
+
+
+@pytest.mark.parametrize("cascade", [CASCADE, Cascade(tiers=(Tier(members=("small", "middle", "large")),))])
+def test_rejecting_degraded_answers_leaves_only_those_of_a_healthy_service(cascade: Cascade) -> None:
+    service = Service(cascade)
+    service.core = service.core_of(cascade, [placement(m) for m in cascade.members], 0.2, rejects_degraded=True)
+    service.faults["large"] = fails
+    answers = service.during(service.core.predict(items(range(len(TABLE)))))
+
+    given = {(a.query_id, a.answer) for a in answers if isinstance(a, Answer)}
+    assert given
+    assert given < {(a.query_id, a.answer) for a in Service(cascade).ask() if isinstance(a, Answer)}
+    assert answers.retry_after_s

@@ -219,6 +219,19 @@ def test_a_slow_first_call_barely_counts_and_old_timings_expire():
     assert times.estimate_s(101.0) == 0.04
 
 
+@pytest.mark.parametrize("factor", [1 / 3, 3])
+@pytest.mark.parametrize("sizes", [[1, 2, 4], [32] * 19 + [1]], ids=["small batches", "mostly full batches"])
+def test_a_change_of_speed_shows_within_a_minute(factor, sizes):
+    _, placement = with_large(aws_plan(), batch_size=32, full_batch_s=0.032)
+    times = FullBatchTime(placement, memory_s=1800.0)
+    for items in [1, 2, 4, 32] * 64:
+        times.add_call(0.0, items, 0.001 * items)
+
+    for second, items in enumerate(np.resize(sizes, 60).tolist()):
+        times.add_call(second, items, factor * 0.001 * items)
+    assert times.estimate_s(60.0) == pytest.approx(factor * 0.032)
+
+
 def test_work_includes_rejected_queries():
     plan, large = with_large(aws_plan(), traffic=1.0, batch_size=32, full_batch_s=0.064)
     meter = DemandMeter(plan, Scaling())

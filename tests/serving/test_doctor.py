@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import nullcontext
 from importlib import metadata
 from pathlib import Path
@@ -11,8 +10,10 @@ import pytest
 
 from coe.cli.main import run
 from coe.cluster.labels import SERVE_ENV
+from coe.cluster.pending import DeploymentState
 from coe.deploy import applications, doctor
 from coe.deploy.doctor import REQUIRED, DoctorReport, NodeReport, _findings_here, _findings_there, examine
+from coe.deploy.pending_replicas import PendingDeployment
 from coe.deploy.service import Rollout
 from coe.project.running import RunningService
 from coe.project.starter import write_starter
@@ -162,9 +163,7 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     assert "are ready" not in printed, "these are another team's models"
 
 
-def test_the_next_limit_is_told_and_a_load_near_it_is_a_finding(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_next_limit_is_told_and_a_load_near_it_is_a_finding(tmp_path: Path) -> None:
     plan = plan_case.planned()
     files.write(tmp_path / "plan.yaml", plan)
     assert (
@@ -173,13 +172,9 @@ def test_the_next_limit_is_told_and_a_load_near_it_is_a_finding(
     assert not doctor.examine(plan_file=tmp_path / "none.yaml").next_limit
     limit = doctor._limit_in_service(plan.model_dump(), (node(node_type=plan.router.node_type, connections=5),))
     assert limit is not None
-    monkeypatch.setattr(doctor, "head", lambda: "")
-    monkeypatch.setattr(doctor, "read_autoscaler", lambda: None)
-    monkeypatch.setattr(doctor, "pending_deployments", lambda *_: [])
     for share, count in ((0.5, 0), (0.9, 1)):
-        view = json.dumps({"windows": [{"name": "minute", "rate_per_s": share * limit.rate_per_s}]})
-        monkeypatch.setattr(doctor, "ask", lambda _url, view=view, **_: (200, view))
-        found = list(doctor._findings_of_service("url", Rollout(ready=("first",), waiting=()), "logs", limit))
+        view = {"windows": [{"name": "minute", "rate_per_s": share * limit.rate_per_s}]}
+        found = list(doctor._findings_of_dashboard(view, "logs", limit))
         assert len(found) == count
     assert "90% of the load at which" in found[0].text
     assert "all 5 connections" in found[0].text
@@ -204,3 +199,16 @@ def test_missing_extras_are_hints(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     (hint,) = _findings_here(versions)
     assert hint.level == "hint"
     assert hint.remedy == "pip install scikit-learn"
+
+
+def test_a_pending_deployment_is_reported_once_whatever_the_wording(monkeypatch: pytest.MonkeyPatch) -> None:
+    pending = [
+        PendingDeployment(f"{name}@l4", name, DeploymentState({}), "an l4", False) for name in ("small", "large")
+    ]
+    monkeypatch.setattr(doctor, "read_autoscaler", lambda: None)
+    monkeypatch.setattr(doctor, "pending_deployments", lambda *_: pending)
+
+    for text in ("large waits for an l4", "an earlier cause"):
+        view = {"alerts": [{"kind": "pending_replicas", "subject": "large@l4", "text": text}]}
+        (finding,) = doctor._pending_replicas("shop", view)
+        assert finding.text.startswith("small has pending replicas")

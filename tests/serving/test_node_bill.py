@@ -202,11 +202,12 @@ def test_without_scaling_settings_the_planned_nodes_are_billed(reported_gpu_s):
 @pytest.mark.parametrize(
     ("autoscaler", "after_s", "cause"),
     [
-        (None, 360, "autoscaler (v2) is not running"),
+        (None, 900, "autoscaler (v2) is not running"),
         (AutoscalerState(infeasible=({NODE_TYPE_LABEL: frozenset([GPU])},)), 30, "no node group declares"),
-        (AutoscalerState(failures=(("a100", "InsufficientInstanceCapacity"),)), 360, "InsufficientInstanceCapacity"),
+        (AutoscalerState(failures=(("a100", "InsufficientInstanceCapacity"),)), 900, "InsufficientInstanceCapacity"),
+        (AutoscalerState(failures=(("a100", ""),)), 900, "a launch of a100 failed, so it may be sold out"),
     ],
-    ids=["no autoscaler", "no group", "no capacity"],
+    ids=["no autoscaler", "no group", "no capacity", "no reason"],
 )
 def test_a_pending_replica_raises_an_alert_with_its_node_type_and_label(autoscaler, after_s, cause, caplog):
     alerts = PendingAlerts(case.plan(), SCALING)
@@ -235,3 +236,21 @@ def test_overdue_replicas_show_on_the_dashboard_and_in_the_metrics():
     assert totals.view().alarms[0].startswith("2 replicas of large have been waiting")
     (line,) = (line for line in totals.metrics().decode().splitlines() if 'overdue_replicas{member="large"' in line)
     assert line.endswith(" 2.0")
+
+
+def test_a_nodes_startup_is_timed_without_the_wait_for_capacity():
+    totals = LiveTotals(case.plan(), lambda: 2000.0, "router")
+    history = {
+        0: snapshot(pending=["requested earlier"]),
+        50: snapshot(node("a", 40), ours="a"),
+        100: snapshot(node("a", 40), ours="a", pending=["r1"]),
+        400: snapshot(node("a", 40), ours="a", pending=["r1"], autoscaler=AutoscalerState(failures=(("a100", ""),))),
+        1200: snapshot(node("a", 40), node("b", 1190), ours="a", pending=["r1"]),
+        1210: snapshot(node("a", 40), node("b", 1190), ours="ab"),
+    }
+    for at_s, state in history.items():
+        totals.startups.update(state, at_s)
+
+    (startup,) = totals.view().startups
+    assert (startup.node_type, startup.nodes, startup.median_s, startup.assumed_s) == (GPU, 1, 790, 600)
+    assert f'coe_node_start_seconds{{node_type="{GPU}",router="router"}} 790.0' in totals.metrics().decode()

@@ -79,3 +79,13 @@ def test_serve_is_asked_for_what_has_started_until_everything_has(caplog: pytest
     assert [set(starting.look()) for _ in range(6)] == [{"a", "b"}, {"a", "b"}, {"b"}, set(), set(), set()]
     assert len(asked) == 4, "nobody is asked any more once all have run, also if they stop"
     assert "restarts" in caplog.text
+
+
+def test_a_later_tier_blocks_traffic_only_until_it_has_started() -> None:
+    readiness = Case(quorum=3).readiness
+    large = {"large@t4", "large@a100"}
+    assert readiness.blocking(starting=large, absent=large)
+
+    assert not readiness.blocking(starting={"large@a100"}, absent=())
+    assert not readiness.blocking(starting={"large@a100"}, absent=large)
+    assert readiness.blocking(starting=(), absent={"small@t4"})

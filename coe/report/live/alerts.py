@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 
 from coe.report import formatting
-from coe.report.findings.causes import CallsSeen, likely_cause
-from coe.report.live.types import LiveView, LiveWindow
+from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
+from coe.report.live.types import Alert, AlertKind, LiveView, LiveWindow
 from coe.report.pricing.timeline import is_autoscaled
 from coe.report.sums.running_totals import RunningTotals, Sums
 from coe.types.base import significant
@@ -19,47 +19,57 @@ TOLERATED_LOAD = 1.2
 """The multiple of the planned load that raises none."""
 
 
-def alerts(running: RunningTotals, view: LiveView, raised: Mapping[str, str]) -> Iterator[str]:
-    """Yield the alerts, most serious first. `raised` has the last exception of each model."""
+def alerts(
+    running: RunningTotals, view: LiveView, raised: Mapping[str, str], pending: Mapping[str, int]
+) -> Iterator[Alert]:
+    """Yield the alerts, most serious first. See `live_view` for the arguments."""
     if view.audits is not None and view.audits.verdict == "drift":
-        yield (
+        text = (
             f"Drift: {view.audits.says}{_since(view.audits.drift_since_s)}. Likely cause: the queries no longer match "
             "the calibration data. Next: add new labeled rows to the data, then run coe check"
         )
+        yield Alert(kind="drift", text=text)
 
     hour = view.window("hour")
     minute = view.window("minute")
-    for problem in _query_problems(running, hour):
-        yield f"{problem}. {_cause(running, hour, minute, raised)}"
+    for kind, problem in _query_problems(running, hour):
+        yield Alert(kind=kind, text=f"{problem}. {_cause(running, hour, minute, raised, pending)}")
 
     if minute.requests >= MIN_REQUESTS and minute.rate_per_s > TOLERATED_LOAD * view.planned_rate_per_s:
         planned = significant(view.planned_rate_per_s)
-        yield f"Throughput in the last minute: {significant(minute.rate_per_s)} queries/s (planned for {planned})."
+        text = f"Throughput in the last minute: {significant(minute.rate_per_s)} queries/s (planned for {planned})."
+        yield Alert(kind="load", text=text)
 
-    yield from (formatting.unpriced(row.member, row.unpriced) for row in view.window("all").calls if row.unpriced)
+    for row in view.window("all").calls:
+        if row.unpriced:
+            yield Alert(
+                kind="unpriced_requests", subject=row.member, text=formatting.unpriced(row.member, row.unpriced)
+            )
 
     for row in hour.calls:
         lost = row.failed + row.late
         if lost > TOLERATED_SHARE * row.calls:
             count = f"{formatting.number(lost)} of {formatting.number(row.calls)}"
             exception = f"; last exception: {raised[row.member]}" if row.member in raised else ""
-            yield f"{count} calls to {row.member} on {row.node_type} failed or were late{exception}."
+            text = f"{count} calls to {row.member} on {row.node_type} failed or were late{exception}."
+            yield Alert(kind="failed_calls", subject=row.member, text=text)
 
 
-def _query_problems(running: RunningTotals, hour: LiveWindow) -> Iterator[str]:
+def _query_problems(running: RunningTotals, hour: LiveWindow) -> Iterator[tuple[AlertKind, str]]:
     """Describe the failed, uncertified and late queries of the last hour."""
     if hour.failed:
         since = _ongoing_since(running, lambda minute: minute.failed > 0)
         share = formatting.percent(hour.failed / hour.requests)
-        yield f"{hour.failed} of {hour.requests} queries in the last hour failed ({share}){since}"
+        yield "failed_queries", f"{hour.failed} of {hour.requests} queries in the last hour failed ({share}){since}"
 
     fallbacks = sum(tier.fallback for tier in hour.tiers)
     if fallbacks > TOLERATED_SHARE * hour.requests:
         since = _ongoing_since(running, lambda minute: any(minute.fallback))
-        yield (
+        text = (
             f"{fallbacks} of {hour.requests} answers in the last hour came from models that disagreed, because the "
             f"next tier was late or failed; the certificate does not cover them{since}"
         )
+        yield "degraded_answers", text
 
     slo_s = running.plan.workload.latency_s
 
@@ -70,10 +80,11 @@ def _query_problems(running: RunningTotals, hour: LiveWindow) -> Iterator[str]:
     # If over 1% failed, there is no p99, and the first alert says how many.
     limits_p99 = running.plan.workload.latency_quantile >= 0.99
     if limits_p99 and hour.requests >= MIN_REQUESTS and hour.p99_s is not None and hour.p99_s > slo_s:
-        yield (
+        text = (
             f"The p99 latency in the last hour was {formatting.seconds(hour.p99_s)}, "
             f"{formatting.seconds(hour.p99_s - slo_s)} above the SLO{_ongoing_since(running, is_late)}"
         )
+        yield "latency", text
 
 
 def _ongoing_since(running: RunningTotals, has_problem: Callable[[Sums], bool]) -> str:
@@ -92,9 +103,15 @@ def _since(moment_s: float | None) -> str:
     return "" if moment_s is None else f", since {formatting.moment(moment_s)}"
 
 
-def _cause(running: RunningTotals, hour: LiveWindow, minute: LiveWindow, raised: Mapping[str, str]) -> str:
-    """Return the likely cause, from the calls of the last hour and the load of the busier window."""
+def _cause(
+    running: RunningTotals, hour: LiveWindow, minute: LiveWindow, raised: Mapping[str, str], pending: Mapping[str, int]
+) -> str:
+    """Return the likely cause. While a problem lasts, the last minute shows it long before the hour's means do."""
     plan = running.plan
+    unanswered = minute.failed + sum(tier.fallback for tier in minute.tiers)
+    is_ongoing = unanswered > 0 or (minute.latency_s or 0.0) > plan.workload.latency_s
+    window = minute if is_ongoing and minute.requests >= MIN_REQUESTS else hour
+
     planned = {
         (name, p.node_type): share * p.expected_busy_s
         for p in plan.placements
@@ -109,11 +126,21 @@ def _cause(running: RunningTotals, hour: LiveWindow, minute: LiveWindow, raised:
             item_s=row.busy_s / row.items if row.items else None,
             item_planned_s=planned.get((row.member, row.node_type)),
             raised=raised.get(row.member, ""),
+            tier=row.tier,
+            queries=row.items + row.saved_items,
+            busy_replicas=running.routers * row.busy_s / window.seconds if window.seconds else 0.0,
+            utilization=row.busy,
         )
-        for row in hour.calls
+        for row in window.calls
     )
+    tiers = [TierSeen(tier.answers - tier.fallback, plan.stats.reach[tier.tier]) for tier in window.tiers]
 
     arriving_per_s = max(w.requests / w.seconds if w.seconds else 0.0 for w in (hour, minute))
     return likely_cause(
-        arriving_per_s * running.routers, plan.workload.rate_per_s, calls, is_autoscaled=is_autoscaled(plan)
+        arriving_per_s * running.routers,
+        plan.workload.rate_per_s,
+        calls,
+        tiers=tiers,
+        pending=pending if is_ongoing else None,
+        is_autoscaled=is_autoscaled(plan),
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Literal
 
 from coe.report.money import Monthly
@@ -11,6 +12,39 @@ from coe.report.types import BaselineCost, Basis, Timeline
 from coe.types import Count, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive, Tried
 
 WindowName = Literal["minute", "hour", "all"]
+AlertKind = Literal[
+    "ceiling",
+    "degraded_answers",
+    "drift",
+    "failed_calls",
+    "failed_queries",
+    "latency",
+    "ledger",
+    "load",
+    "pending_replicas",
+    "routers",
+    "self_check",
+    "unpriced_requests",
+]
+
+
+class Alert(FrozenModel):
+    """A problem that an operator should look into. Programs identify it by kind and subject, since its text changes."""
+
+    kind: AlertKind
+    subject: str = ""
+    """The model or deployment, if the alert names one."""
+    text: str
+
+
+class ObservedStartup(FrozenModel):
+    """The start-up time of the latest nodes of one instance type, from a replica's request until the node joined."""
+
+    node_type: Name
+    nodes: Count
+    median_s: NotNegative
+    assumed_s: NotNegative
+    text: str
 
 
 class LiveTier(FrozenModel):
@@ -164,7 +198,14 @@ class LiveView(FrozenModel):
     fleet, and in the view of one router among several.
     """
     alarms: tuple[str, ...] = ()
-    """Problems that an operator should look into, in words."""
+    """The texts of `alerts`."""
+    alerts: tuple[Alert, ...] = ()
+    startups: tuple[ObservedStartup, ...] = ()
+
+    def with_alerts(self, alerts: Iterable[Alert]) -> LiveView:
+        """Return the view with these alerts in place of its own."""
+        distinct = tuple(dict.fromkeys(alerts))
+        return self.model_copy(update={"alerts": distinct, "alarms": tuple(alert.text for alert in distinct)})
 
     def window(self, name: WindowName) -> LiveWindow:
         """The window of that name."""

@@ -44,6 +44,7 @@ def live_view(
     audits: Audited | None = None,
     certificate: str = "",
     raised: Mapping[str, str] | None = None,
+    pending: Mapping[str, int] | None = None,
 ) -> LiveView:
     """Return the dashboard's figures.
 
@@ -55,6 +56,7 @@ def live_view(
         audits: The audits to show in place of those in `running`.
         certificate: The certificate's claim, in words.
         raised: The last exception of each model.
+        pending: The replicas that wait for a node, by deployment.
     """
     plan = running.plan
     windows = tuple(_window(running, name, now_s) for name in PERIODS)
@@ -92,7 +94,7 @@ def live_view(
         timeline=build_timeline(plan, running.activity, is_live=True) if running.routers == 1 else None,
         course=_course(running, now_s),
     )
-    return view.model_copy(update={"alarms": tuple(alerts(running, view, raised or {}))})
+    return view.with_alerts(alerts(running, view, raised or {}, pending or {}))
 
 
 def audits_so_far(running: RunningTotals) -> Audited | None:

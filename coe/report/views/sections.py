@@ -7,7 +7,7 @@ from typing import Literal
 
 from coe.errors import Command
 from coe.report import formatting
-from coe.report.findings.causes import CallsSeen, likely_cause
+from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
 from coe.report.savings import SIGN_CONVENTION
 from coe.report.types import PlannedAndMetered, Report, TierRow
 from coe.report.views import timeline_view
@@ -137,11 +137,24 @@ def _cause(report: Report) -> str:
     """The likely cause of late or missing answers."""
     served = report.served
     calls = (
-        CallsSeen(c.member, c.node_type, c.calls, c.late + c.failed, c.busy_per_item_s, c.busy_per_item_predicted_s)
-        for c in report.calls
+        CallsSeen(
+            member=row.member,
+            node_type=row.node_type,
+            calls=row.calls,
+            lost=row.late + row.failed,
+            item_s=row.busy_per_item_s,
+            item_planned_s=row.busy_per_item_predicted_s,
+            tier=row.tier,
+            queries=row.items + row.saved_items,
+            busy_replicas=row.busy_s / report.window.seconds if report.window.seconds else 0.0,
+        )
+        for row in report.calls
     )
+    tiers = [TierSeen((tier.accepted or 0.0) * served.answered, tier.reach_predicted) for tier in report.tiers]
+
     arriving_per_s = served.rate_per_s * served.requests / max(1, served.answered)
-    return likely_cause(arriving_per_s, served.planned_rate_per_s, calls, is_autoscaled=report.timeline is not None)
+    is_autoscaled = report.timeline is not None
+    return likely_cause(arriving_per_s, served.planned_rate_per_s, calls, tiers=tiers, is_autoscaled=is_autoscaled)
 
 
 def _bill(report: Report) -> Section:

@@ -49,7 +49,8 @@ def timeline_notes(timeline: Timeline) -> tuple[str, ...]:
         nodes = "1 node" if startup.nodes == 1 else f"{startup.nodes:,} nodes"
         notes.append(
             f"Nodes are billed from when they join the cluster. Starting {nodes} cost an estimated "
-            f"{formatting.usd(startup.usd)} more, at {formatting.seconds(startup.seconds)} each (node_start_s)."
+            f"{formatting.usd(startup.usd)} more, at an assumed {formatting.seconds(startup.seconds)} each. "
+            "The dashboard shows the observed time."
         )
     return tuple(notes)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -16,7 +17,7 @@ from pathlib import Path
 from prometheus_client.core import HistogramMetricFamily, Metric
 
 from coe.ledger import LedgerState
-from coe.report.live.types import LiveView
+from coe.report.live.types import LiveView, ObservedStartup
 from coe.report.sums.running_totals import RunningTotals
 from coe.serving.pending_alerts import OverdueReplicas
 from coe.web.prometheus import Readings, as_text, counter, families, gauge
@@ -36,6 +37,7 @@ METRICS = {
     "coe_plan_info": gauge("The plan being served.", "plan", "fingerprint"),
     "coe_planned_routers": gauge("Planned number of routers."),
     "coe_alarms": gauge("Active alerts. /live.json has the details."),
+    "coe_alerts": gauge("Active alerts of the whole service, by kind and by model or deployment.", "kind", "subject"),
     # Tiers
     "coe_tier_arrivals_total": counter("Answered queries that reached a tier.", "tier"),
     "coe_escalations_total": counter("Queries that a tier escalated.", "tier"),
@@ -66,6 +68,7 @@ METRICS = {
         "member",
         "node_type",
     ),
+    "coe_node_start_seconds": gauge("Median start-up time of the latest nodes. Absent before the first.", "node_type"),
     # Dollars
     "coe_cost_usd_total": counter(
         "Cumulative cost in USD. usage: busy time and API fees. allocation: rented capacity, busy or idle, and API fees.",
@@ -130,12 +133,21 @@ def exposition(running: RunningTotals, view: LiveView) -> bytes:
     return as_text([_latencies(running, view.router), *families(METRICS, readings, router=view.router)])
 
 
-def fleet_exposition(running: RunningTotals, overdue: Mapping[str, OverdueReplicas], router: str) -> bytes:
+def fleet_exposition(
+    running: RunningTotals,
+    overdue: Mapping[str, OverdueReplicas],
+    router: str,
+    startups: Iterable[ObservedStartup] = (),
+) -> bytes:
     """Return the metrics of the service's nodes, and of the replicas that have none."""
     waiting = {(placement.label, placement.node_type): 0 for placement in running.plan.placements}
     waiting |= {(name.partition("@")[0], entry.node_type): entry.replicas for name, entry in overdue.items()}
 
-    readings: Readings = [("coe_nodes", running.node_counts()), ("coe_overdue_replicas", waiting)]
+    readings: Readings = [
+        ("coe_nodes", running.node_counts()),
+        ("coe_overdue_replicas", waiting),
+        ("coe_node_start_seconds", {startup.node_type: startup.median_s for startup in startups}),
+    ]
     return as_text(families(METRICS, readings, router=router))
 
 
@@ -166,6 +178,7 @@ def _requests(running: RunningTotals, view: LiveView) -> Readings:
     yield "coe_plan_info", {(view.plan, view.plan_fingerprint): 1}
     yield "coe_planned_routers", running.plan.router.replicas
     yield "coe_alarms", len(view.alarms)
+    yield "coe_alerts", Counter((alert.kind, alert.subject) for alert in view.alerts)
 
 
 def _tiers(view: LiveView) -> Readings:

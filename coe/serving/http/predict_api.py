@@ -139,10 +139,10 @@ class PredictApi:
         return JSONResponse({"status": "ok" if is_alive else "broken"}, status_code=200 if is_alive else 500)
 
     async def readyz(self) -> Response:
-        """Readiness: 200 if every tier has enough healthy models for its quorum, otherwise 503 with the missing models."""
-        missing = self._service.missing()
-        body = {"status": "not ready" if missing else "ready", "missing": missing}
-        return JSONResponse(body, status_code=503 if missing else 200)
+        """Readiness: 200 once every tier has started, and while the first tier can answer; otherwise 503."""
+        if missing := self._service.missing():
+            return JSONResponse({"status": "not ready", "missing": missing}, status_code=503)
+        return JSONResponse({"status": "ready", "missing": self._service.unavailable_tiers()})
 
     async def plan(self) -> Response:
         """The plan being served, without the models' options, which are private."""
@@ -354,7 +354,7 @@ class Health(protocol.JsonObject):
 
 
 class Ready(protocol.JsonObject):
-    """Readiness of the service: ready if every tier can reach its quorum."""
+    """Readiness of the service. `missing` lists the tiers that cannot answer, even if it is ready."""
 
     status: str
     missing: list[str]

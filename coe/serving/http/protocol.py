@@ -55,11 +55,13 @@ class Service:
     """A function from items by id and a timeout in seconds to their answers in order; raises `Overloaded`."""
     is_alive: Callable[[], bool]
     missing: Callable[[], list[str]]
-    """A function that describes the tiers that cannot answer; empty when all can."""
+    """A function that returns the reasons why the router is not ready; empty if it is."""
     totals: LiveTotals | None = None
     """The live totals, for pages and metrics."""
     calls: Callable[[], Mapping[str, int]] = dict
     """A function that gives the number of member calls so far by transport."""
+    unavailable_tiers: Callable[[], list[str]] = list
+    """A function that describes the tiers that cannot answer, even if the router is ready."""
     parser: BodyParser = field(default_factory=BodyParser)
     _limit: tuple[Plan | None, int] = (None, 0)
     _records: tuple[Plan | None, RecordReader | None] = (None, None)

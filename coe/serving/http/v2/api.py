@@ -89,7 +89,7 @@ class V2Api:
         return JSONResponse({"live": is_alive}, status_code=200 if is_alive else 400)
 
     async def ready(self) -> Response:
-        """Readiness: 200 if every tier can reach its quorum."""
+        """Readiness: 200 under the same conditions as `/readyz`."""
         missing = self._service.missing()
         return JSONResponse({"ready": not missing, "missing": missing}, status_code=400 if missing else 200)
 
@@ -98,7 +98,7 @@ class V2Api:
         return self._unknown(request) or JSONResponse(self._model.metadata)
 
     async def model_ready(self, request: Request) -> Response:
-        """Model readiness: 200 if every tier of the cascade can reach its quorum."""
+        """Model readiness: 200 under the same conditions as `/readyz`."""
         missing = self._service.missing()
         body = {"name": self._model.name, "ready": not missing, "missing": missing}
         return self._unknown(request) or JSONResponse(body, status_code=400 if missing else 200)
