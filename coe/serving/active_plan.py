@@ -35,6 +35,7 @@ from coe.serving.readiness import Readiness
 from coe.serving.recorder import Recorder, drop_dead_nodes
 from coe.serving.replica_discovery import EVERY_S, follow
 from coe.serving.shared_totals import SharedTotals
+from coe.serving.transport import NoReplica
 from coe.types import Plan, Scaling
 from coe.types.records import Answer
 from coe.types.sums import HOUR_S
@@ -155,6 +156,7 @@ class ActivePlan:
         if cluster is not None:
             self._watch = ClusterWatch(plan, scaling, cluster, self._recorder, clock)
             self.totals.pending = self._watch.pending
+            self.totals.startups = self._watch.startups
 
         member_deployments = [(member, p.deployment) for p in plan.placements for member in p.members]
         self.readiness = Readiness(plan.cascade, member_deployments, time.monotonic)
@@ -332,7 +334,7 @@ class ActivePlan:
         """Count a failed call, and log each deployment's first failure and every hundredth."""
         self.readiness.failed(deployment)
 
-        is_model_error = not isinstance(error, LateReply | OSError | Unavailable)
+        is_model_error = not isinstance(error, LateReply | NoReplica | OSError | Unavailable)
         if is_model_error:
             placement = next(p for p in self.plan.placements if p.deployment == deployment)
             members = [error.member] if isinstance(error, ModelFailed) else list(placement.cost_shares())
