@@ -10,7 +10,7 @@ certified. The predictions are float32, whatever the precision.
 from __future__ import annotations
 
 import argparse
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from benchmarks.classifiers.cascades import Data, loaded
@@ -25,6 +25,7 @@ from coe.types.workloads import Payload
 
 CLOUDS = ("aws", "gcp", "lambda")
 JPEG_BYTES = 110_000
+SPACE = Space(most_cells=2e10)
 MARGIN = 0.002
 """The accuracy that a candidate must have to spare on the split that it was searched on."""
 
@@ -59,7 +60,8 @@ class ImageNetService:
         data = loaded(args.data / "vision_imagenet", "top5", (), "", 0)
         candidates = {"single": [Cascade(tiers=(Tier(members=(args.reference,)),))]}
         for kind, rule in (("confidence", "score"), ("agreement", "vote")):
-            candidates[kind] = _cheapest_by_size(accurate(searched(data, (rule,)), args.reference, args.loss))
+            front = searched(data, replace(SPACE, rules=(rule,), last_members=1))
+            candidates[kind] = _cheapest_by_size(accurate(front, args.reference, args.loss))
         return cls(args, data, candidates)
 
     def inputs(self, cloud: str, precision: Precision, rate_per_s: float) -> PlanningInputs:
@@ -84,9 +86,8 @@ class ImageNetService:
         return PlanningInputs(pool, table, profiles, prices, workload, judge=SimulationJudge(table))
 
 
-def searched(data: Data, rules: tuple[str, ...] | None = None) -> Front:
-    """Return the front of two-tier cascades with these deferral rules; by default, with all."""
-    space = Space(rules=rules, most_cells=2e10)
+def searched(data: Data, space: Space = SPACE) -> Front:
+    """Return the front of two-tier cascades."""
     return search(data.table, data.costs, data.table.members[0], 0.01, 0.05, space, threads=2)
 
 

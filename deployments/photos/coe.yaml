@@ -4,6 +4,7 @@ models:
   resnet: {transformers: microsoft/resnet-18, revision: 65a5785d9156231087c481e0c7dd33a5ff6f7e3e}
   large: {transformers: google/vit-base-patch16-224, revision: 3f49326eb077187dfe1c2a2bb15fbd74e6ab91e3}
 data: images     # a folder of photos without labels
+preprocessing: fast
 cascade:
   - {ask: [mobilenet, efficientnet, resnet], answer_if: all agree}
   - large
