@@ -107,6 +107,11 @@ class Problem:
         return text
 
 
+def model_location(name: str) -> str:
+    """Return the `where` of a problem with a model, by which the command line finds the model's entry."""
+    return f"model '{name}'"
+
+
 class CoeError(Exception):
     """Base class of the errors that `coe` raises.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from coe.errors import Problem, Remedy
+from coe.errors import Problem, Remedy, model_location
 from coe.storage.proposed_keys import Keys, ModelKeys
 
 
@@ -25,7 +25,7 @@ def _in_long_form(keys: ModelKeys, where: str, folder: Path) -> Keys:
     from coe.project.file import read_project
 
     for name, entry in read_project(folder).models.items():
-        if where == f"model '{name}'" and isinstance(entry, str):
+        if where == model_location(name) and isinstance(entry, str):
             kind = packaged_kind(entry, folder) or member_from(name, entry, folder).runner
             long_form = {"function" if kind == "callable" else kind: entry}
             return Keys(**{name: long_form | keys.values})

@@ -21,7 +21,7 @@ from coe.cost.gpu_time import Work
 from coe.data.images import BadPicture, is_intact, made_up
 from coe.data.records import are_records, as_numbers, blank_record, columns_called, only_columns, texts_of
 from coe.data.rounding import WHOLE_BELOW
-from coe.errors import InvalidInput, Problem, Remedy
+from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.members.code import check_unchanged, make_importable
 from coe.members.preprocessing import Step, apply_steps, with_path_keys
 from coe.members.shorthand import REFUSED, refusal
@@ -344,7 +344,7 @@ def make_runner(member: Member, pool: Pool, base_dir: Path, *, requests: int | N
     make_importable(base_dir)
     check_unchanged(member, base_dir)
     if member.runner.lower() in REFUSED:
-        raise refusal(member.runner, f"model '{member.name}'")
+        raise refusal(member.runner, model_location(member.name))
     if requests is not None:
         member = member.model_copy(update={"options": {"max_concurrency": requests} | member.options})
     named = resolve(member.runner, RUNNERS, "runner")
@@ -359,7 +359,7 @@ def own_columns(member: Member, pool: Pool) -> tuple[str, ...]:
 
     Raises `InvalidInput` for a column that the pool lacks.
     """
-    where = f"model '{member.name}'"
+    where = model_location(member.name)
     if pool.is_record:
         return tuple(column.name for column in columns_called(member.columns, pool.columns, where))
     if len(member.columns) > 1 and (len(member.columns),) != pool.input_shape:
@@ -384,7 +384,7 @@ def seen_by(member: Member, pool: Pool) -> Pool:
         remedy = (
             "call the model from a function, which receives a list of Pillow images to resize and crop as in training"
         )
-        raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
+        raise InvalidInput(Problem(model_location(member.name), rule, remedy=remedy))
     if own := own_columns(member, pool):
         by_name = {column.name: column for column in pool.columns}
         pool = pool.model_copy(update={"columns": tuple(by_name[name] for name in own)})
@@ -402,7 +402,7 @@ def seen_by(member: Member, pool: Pool) -> Pool:
             remedy = Remedy(
                 "add the text column to the model's entry, or two for a text pair: ", text_column_key(pool.columns)
             )
-        raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
+        raise InvalidInput(Problem(model_location(member.name), rule, remedy=remedy))
     return pool.model_copy(update={"input_dtype": "float32", "input_shape": (len(pool.columns),), "columns": ()})
 
 
@@ -484,7 +484,7 @@ class Checked:
         problem = _output_problem(outputs, (items, len(self._pool.classes)), self.inner.only_answers)
         if problem is not None:
             rule, found, remedy = problem
-            raise InvalidInput(Problem(f"model '{self._member}'", rule, found, remedy))
+            raise InvalidInput(Problem(model_location(self._member), rule, found, remedy))
         probs = outputs.astype(np.float32, copy=False)
         answers = reply.answers if self._threshold is None else self._threshold.answers(probs)
         if answers is not None:
@@ -499,7 +499,7 @@ class Checked:
             if answers.min() >= 0 and answers.max() < probs.shape[1]:
                 return answers.astype(np.int64, copy=False)
         rule = f"must answer each item with a class index in 0..{probs.shape[1] - 1}"
-        raise InvalidInput(Problem(f"model '{self._member}'", rule, str(answers)[:80]))
+        raise InvalidInput(Problem(model_location(self._member), rule, str(answers)[:80]))
 
     def _ask_intact(self, batch: Batch) -> BatchReply:
         """Abstentions for pictures whose damage only decoding shows: a client's file must not count as a failure of the model."""

@@ -15,7 +15,7 @@ from coe.data.groups import group_names
 from coe.data.labels import certain, spelled
 from coe.data.records import as_frame, column_name
 from coe.data.rounding import refuse_joined
-from coe.errors import CoeError, InvalidInput, Problem
+from coe.errors import CoeError, InvalidInput, Problem, model_location
 from coe.members.base import BatchReply, Checked, make_runner
 from coe.members.class_order import refuse_other_order
 from coe.members.code import fingerprint
@@ -229,7 +229,7 @@ def _check_counted(member: Member, reply: BatchReply) -> None:
     if (~np.isnan(reply.probs).any(axis=1) & ~reply.tokens.any(axis=1)).any():
         remedy = "set `count_tokens: false`, and give a price per call"
         rule = "the endpoint did not report token usage"
-        raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
+        raise InvalidInput(Problem(model_location(member.name), rule, remedy=remedy))
 
 
 def answered(probs: Probabilities, own: IntArray | None = None) -> IntArray:
@@ -290,7 +290,7 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
         runner.load()
     if data.columns and runner.takes_numbers:
         cells = as_frame(data.x, [c for c in data.columns if c.name in runner.columns] or data.columns)
-        refuse_joined(f"model '{member.name}'", {name: cells[name].to_numpy(np.float64) for name in cells})
+        refuse_joined(model_location(member.name), {name: cells[name].to_numpy(np.float64) for name in cells})
     is_ordered = (
         len(runner.inner.features) == len(data.features) and not data.columns
     )  # cells of records are found by name
@@ -302,7 +302,7 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
             ", ".join(runner.inner.features),
         )
         raise InvalidInput(
-            Problem(f"model '{member.name}'", rule, ", ".join(other[:8]), f"use these names in this order: {remedy}")
+            Problem(model_location(member.name), rule, ", ".join(other[:8]), f"use these names in this order: {remedy}")
         )
     try:
         with blaming_cells(data, member.name):
@@ -337,7 +337,7 @@ def _asked(member: Member, runner: Checked, data: DataSet, rows: slice) -> Batch
     except CoeError:
         raise
     except Exception as error:
-        place = f"model '{member.name}'"
+        place = model_location(member.name)
         rule = f"failed on the items '{data.items[rows.start]}' to '{data.items[rows.stop - 1]}'"
         if not runner.inner.only_answers and (alone := _fails_alone(runner, data, rows)) is not None:
             rule = f"failed on the item '{data.items[alone]}'"

@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.labels import listed
-from coe.errors import InvalidInput, Problem, Remedy
+from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.members.threshold import class_and_threshold
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import FloatArray, IntArray, Member, Pool, Probabilities
@@ -123,7 +123,7 @@ def score_cut(member: Member, pool: Pool) -> ScoreCut | None:
     if member.score is None:
         return None
 
-    where = f"model '{member.name}'"
+    where = model_location(member.name)
     if len(pool.classes) != 2:
         rule = "a threshold on a score gives two classes, but there are more"
         remedy = "label the rows with two classes; for a classifier, write a probability above 0 and below 1"

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from coe.data.labels import in_yaml, listed, spelled
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, model_location
 from coe.types import IntArray, Member, Pool, Probabilities
 
 POSITIVE = {("0", "1"): "1", ("-1", "1"): "1", ("false", "true"): "true", ("no", "yes"): "yes"}
@@ -69,7 +69,7 @@ def class_and_threshold(member: Member, pool: Pool) -> tuple[int, float]:
     """
     given = member.threshold
     assert given is not None
-    where = f"model '{member.name}'"
+    where = model_location(member.name)
     if member.runner == "openai":
         raise InvalidInput(
             Problem(where, "returns no probabilities, so it cannot have a threshold", remedy="remove the key")

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from pydantic import ConfigDict, ValidationError
 
-from coe.errors import CoeError, InvalidInput, Problem, Remedy, Unavailable
+from coe.errors import CoeError, InvalidInput, Problem, Remedy, Unavailable, model_location
 from coe.members.remote import cache_folder, resolved
 from coe.storage import files
 from coe.storage.proposed_keys import ModelKeys
@@ -71,7 +71,7 @@ class Source:
     def __init__(self, member: Member, base_dir: Path, *, pin: str = "revision") -> None:
         """pin: the key under which the user gives the commit."""
         self.member, self.base_dir, self._pin = member, base_dir, pin
-        self.where = f"model '{member.name}'"
+        self.where = model_location(member.name)
         if unknown := sorted(set(member.options) - set(HubOptions.model_fields)):
             rule = f"runner 'transformers' takes the options {', '.join(HubOptions.model_fields)}"
             raise self.invalid(rule, ", ".join(unknown))

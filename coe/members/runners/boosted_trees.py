@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 
 from coe.data.labels import known_by_order, listed, pool_classes, spelled, spread
 from coe.data.records import cells_of, column_name
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.features import NUMBERS, Cells, Features, named
 from coe.members.remote import resolved
@@ -48,7 +48,7 @@ class BoostedTreesRunner(Runner):
     """The type of the rows that the model gets."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"model '{member.name}'"
+        self._where = model_location(member.name)
         if unknown := sorted(set(member.options) - set(self.options)):
             raise self._invalid(
                 f"runner '{member.runner}' takes the options {', '.join(self.options)}", ", ".join(unknown)

@@ -20,7 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.labels import softmax
-from coe.errors import Command, InvalidInput, Problem, Unavailable
+from coe.errors import Command, InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, Runner
 from coe.members.remote import resolved
 from coe.members.runners.encoder_gated import GATED_HEAD, EncodedTexts, GatedHead
@@ -96,7 +96,7 @@ class EncoderRunner(Runner):
     """A runner for the folder in `weights`. The head's outputs are the pool's classes, in their order."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where, self._pool = f"model '{member.name}'", pool
+        self._where, self._pool = model_location(member.name), pool
         self._folder = resolved(member.weights or "", base_dir)
         self._encoder: Encoder | None = None
         self._gated_head: GatedHead | None = None

@@ -32,7 +32,7 @@ from pydantic import Field, ValidationError
 from coe.data.labels import Scores, known_by_order, listed, named, pool_classes, spread, with_names
 from coe.data.records import as_numbers
 from coe.data.tensor_bytes import DTYPES, decoded, encoded, is_fractional
-from coe.errors import InvalidInput, Problem, Unavailable
+from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, Runner
 from coe.members.column_tensors import DATATYPES, TABLE, ColumnTensors
 from coe.types import FrozenModel, Member, Pool, Positive, Probabilities
@@ -67,7 +67,7 @@ class EndpointRunner(Runner):
         self, member: Member, pool: Pool, base_dir: Path, *, transport: httpx.BaseTransport | None = None
     ) -> None:
         del base_dir  # the model has no local files
-        self._where = f"model '{member.name}'"
+        self._where = model_location(member.name)
         if member.weights is not None or member.model:
             raise self._invalid("runner 'endpoint' takes no weights or code", member.weights or member.model)
         try:

@@ -20,7 +20,7 @@ import numpy as np
 from coe.data.images import MAX_PIXELS, BadPicture, decode, decoded_pixels
 from coe.data.labels import both_classes, is_one_output, named
 from coe.data.records import as_dicts
-from coe.errors import InvalidInput, Remedy
+from coe.errors import InvalidInput, Remedy, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
 from coe.members.image_steps import MIN_DECODED_SIDE
@@ -117,7 +117,7 @@ class CallableRunner(Runner):
         assert self._function is not None, "call load() first"
         count = len(items)
         found = np.asarray(self._function(items, **self._member.options))
-        where = f"model '{self._member.name}'"
+        where = model_location(self._member.name)
         if self._cut is not None:
             return self._cut.probabilities(found)
         if found.dtype.kind == "f" and is_one_output(found.shape, self._pool):

@@ -42,7 +42,7 @@ from coe.data.labels import (
     spread,
     with_names,
 )
-from coe.errors import InvalidInput, Problem, Unavailable
+from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
 from coe.members.devices import CPU, placed_on
@@ -74,7 +74,7 @@ class OnnxRunner(Runner):
     """Loads the graph that `weights` names, and turns its output into probabilities."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"model '{member.name}'"
+        self._where = model_location(member.name)
         unknown = sorted(set(member.options) - set(OPTIONS))
         if unknown:
             raise self._invalid(f"runner 'onnx' takes the options {', '.join(OPTIONS)}", ", ".join(unknown))

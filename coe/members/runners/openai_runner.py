@@ -35,7 +35,7 @@ import numpy as np
 from pydantic import ValidationError
 
 from coe.cost.tokens import TIME_OUTS, TokenUsage
-from coe.errors import InvalidInput, Problem, Unavailable
+from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.llm.base_url import CHAT, OpenAIAddress
 from coe.llm.dialect import Dialect
 from coe.llm.retry_after import retry_after_s
@@ -95,7 +95,7 @@ class OpenAIRunner(Runner):
         sleep: Callable[[float], object] = time.sleep,
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._where = f"model '{member.name}'"
+        self._where = model_location(member.name)
         if member.weights is not None or member.model:
             rule = "runner 'openai' takes no weights or code; name the model in its options"
             raise InvalidInput(Problem(self._where, rule, member.weights or member.model))

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 
 from coe.data.labels import spelled
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, model_location
 from coe.members.base import Batch, BatchReply, Runner, row_numbers
 from coe.members.remote import resolved
 from coe.storage.files import read_predictions
@@ -28,7 +28,7 @@ class TableRunner(Runner):
     """
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"model '{member.name}'"
+        self._where = model_location(member.name)
         unknown = sorted(set(member.options) - {"predictions", "member"})
         if unknown or "predictions" not in member.options:
             found = f"options {', '.join(sorted(member.options)) or 'none'}"

@@ -31,7 +31,7 @@ from numpy.typing import NDArray
 
 from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spelled, spread
 from coe.data.records import as_frame, cells_of, columns_called, texts_of
-from coe.errors import InvalidInput, Problem, Remedy, Unavailable
+from coe.errors import InvalidInput, Problem, Remedy, Unavailable, model_location
 from coe.members import pickles
 from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner, text_column_key
 from coe.members.code import make_importable, model_files, weight_files
@@ -97,7 +97,7 @@ class SklearnRunner(Runner):
     """A runner that loads the estimator in `weights`, and maps its classes to those of the pool."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where = f"model '{member.name}'"
+        self._where = model_location(member.name)
         unknown = sorted(set(member.options) - {"trusted", "classes", "then", *pickles.OPTIONS})
         if unknown:
             raise self._invalid("runner 'sklearn' takes the options trusted and classes", ", ".join(unknown))

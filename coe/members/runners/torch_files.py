@@ -19,7 +19,7 @@ import torch
 from torch.fx.operator_schemas import normalize_function
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from coe.errors import InvalidInput, Problem, Unavailable
+from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members import pickles
 from coe.types import Member
 
@@ -69,7 +69,7 @@ def without_training_state(weights: dict[str, Any], own: Mapping[str, Any]) -> d
 
 def whole_module(member: Member, base_dir: Path, device: str) -> Any:
     """The module in a member's file."""
-    name, where = str(member.weights), f"model '{member.name}'"
+    name, where = str(member.weights), model_location(member.name)
     if not pickles.pickled_files(member):
         raise InvalidInput(
             Problem(where, "needs `model`, or the option pickle if `weights` contains a whole module", name)

@@ -17,7 +17,7 @@ import numpy as np
 
 from coe.cost.gpu_time import Work
 from coe.data.labels import Logits, both_classes, is_one_output
-from coe.errors import InvalidInput, Problem, Unavailable
+from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
 from coe.members.devices import compute_threads
@@ -51,7 +51,7 @@ class TorchRunner(Runner):
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self._cut = score_cut(member, pool)
         self.in_order = pool.classes if self._cut is None else ()
-        self._where = f"model '{member.name}'"
+        self._where = model_location(member.name)
         self._is_sigmoid: bool | None = None
         self._member = member
         self._base_dir = base_dir
@@ -178,7 +178,7 @@ class TorchRunner(Runner):
             raise self._invalid(f"the weights in {path} do not match {self._member.model}", found, remedy) from error
 
     def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
-        return InvalidInput(Problem(f"model '{self._member.name}'", rule, found, remedy))
+        return InvalidInput(Problem(model_location(self._member.name), rule, found, remedy))
 
     def predict(self, batch: Batch) -> Probabilities:
         """Softmax over the logits."""
@@ -201,7 +201,7 @@ class TorchRunner(Runner):
             if logits.ndim != 2:
                 raise self._invalid("must return logits of shape (items, classes)", str(tuple(logits.shape)))
             values = logits.float().cpu().numpy()
-        return self._logits.probabilities(values, f"model '{self._member.name}'", "remove the final softmax")
+        return self._logits.probabilities(values, model_location(self._member.name), "remove the final softmax")
 
     def _of_one_output(self, values: Any, inputs: Any) -> Probabilities:
         if self._is_sigmoid is None:
