@@ -105,7 +105,7 @@ def update_in_steps(
 
 
 def _wait_for_new_replicas(change: Changeover, notify: Callable[[str], None]) -> set[str]:
-    """Wait for the models of the first step, and return those that must take the place of running replicas after all."""
+    """Wait for the models of the first step, and return those that need the place of running replicas."""
     watched = {name for name in change.beside if "@" in name}
     while watched and (refused := wait_for_nodes(change.after.name, watched, notify)):
         if refused & change.on_new_nodes:
@@ -219,13 +219,14 @@ class Changeover:
         if models := [name for name in single if name != self._first]:
             away = [f"{name} (for about {loading_s[name]:.0f} s)" if name in loading_s else name for name in models]
             yield (
-                f"restarting one at a time, because their nodes have no capacity for a second replica: {', '.join(away)}. "
-                "The other models keep answering. Two replicas per model would avoid this downtime"
+                "restarting one at a time, because their nodes have no capacity for a second replica: "
+                f"{', '.join(away)}. The other models keep answering. "
+                "Two replicas per model would avoid this downtime"
             )
         if self._first in single:
             yield (
-                f"restarting the {self._first}, whose settings or release changed: for a few seconds, all queries are rejected "
-                "with 503 and Retry-After"
+                f"restarting the {self._first}, whose settings or release changed: for a few seconds, "
+                "all queries are rejected with 503 and Retry-After"
             )
 
     def steps(self) -> Iterator[BuiltApplication]:

@@ -6,6 +6,7 @@ queries and the additional node time of each update.
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from contextlib import contextmanager, suppress
@@ -28,7 +29,7 @@ pytestmark = [pytest.mark.serving, pytest.mark.long]
 
 # `serve deploy` reaches the controller through Ray's dashboard, which this cluster does not run.
 SERVE_DEPLOY = """
-import os, sys, time, yaml
+import json, os, sys, time, yaml
 from ray.serve.schema import ServeDeploySchema
 from coe.deploy import applications, connection
 
@@ -42,6 +43,7 @@ while True:
     assert details["status"] != "DEPLOY_FAILED", details["message"]
     if (details["status"], details["source"]) == ("RUNNING", "declarative"):
         break
+print(json.dumps({name: d["replicas"] for name, d in details["deployments"].items()}))
 """
 COMMANDS = {
     "up": ("coe", "up"),
@@ -178,5 +180,6 @@ def test_the_config_for_kuberay_runs_only_once_it_has_the_planned_replicas(servi
     config |= {"proxy_location": "HeadOnly", "http_options": config["http_options"] | {"host": "127.0.0.1"}}
     (service.folder / "cluster/kuberay.yaml").write_text(yaml.safe_dump(config))
 
-    service.cluster.output("python", "-c", SERVE_DEPLOY, "cluster/kuberay.yaml", cwd=service.folder)
-    assert len(service.processes("large")) == 2
+    output = service.cluster.output("python", "-c", SERVE_DEPLOY, "cluster/kuberay.yaml", cwd=service.folder)
+    replicas = json.loads(output.splitlines()[-1])[f"large@{L4}"]
+    assert [replica["state"] for replica in replicas] == ["RUNNING", "RUNNING"], output
