@@ -305,9 +305,6 @@ def place_candidate(
     # win at equal cost, because they leave more of the nodes free.
     problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
 
-    # Problems with shared replicas are smaller and usually cheaper, so they give the others a cutoff.
-    problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
-
     placements: list[PlacedCandidate] = []
     rejections: list[str] = []
     open_bounds: list[float] = []
