@@ -25,10 +25,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+from ray.autoscaler.node_launch_exception import NodeLaunchException
 from ray.autoscaler.node_provider import NodeProvider
 from ray.autoscaler.tags import NODE_KIND_HEAD, TAG_RAY_NODE_KIND, TAG_RAY_USER_NODE_TYPE
 
-from coe.cluster.labels import CPU_SHARE_ENV, SERVE_ENV
+from coe.cluster.labels import CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import JOINED, OBJECT_STORE_BYTES, free_port
 from coe.deploy.proxy_files import make_proxy_folder, remove_proxy_folder
@@ -104,6 +106,21 @@ class AutoscalingCluster(StockCluster):
     def terminate(self, node: Lifetime) -> None:
         """Send SIGTERM to a node's `ray start --block`, as Kubernetes and systemd do."""
         os.kill(node.pid, signal.SIGTERM)
+
+    def kill(self, node: Lifetime) -> None:
+        """End all processes of a node at once, without any notice."""
+        process = psutil.Process(node.pid)
+        for member in [*process.children(recursive=True), process]:
+            with suppress(psutil.NoSuchProcess):
+                member.kill()
+
+    @contextmanager
+    def sold_out(self, node_type: str) -> Iterator[None]:
+        """Fail every launch of an instance type while the context lasts."""
+        marker = self.folder / f"sold-out-{node_type}"
+        marker.touch()
+        yield
+        marker.unlink()
 
     def logs(self) -> str:
         """Return the end of the autoscaler's log, for the message of a failed test."""
@@ -248,6 +265,9 @@ class LocalProvider(NodeProvider):
 
     def create_node_with_resources_and_labels(self, node_config, tags, count, resources, labels):
         del node_config
+        if (self._folder / f"sold-out-{labels.get(NODE_TYPE_LABEL)}").exists():
+            raise NodeLaunchException("InsufficientInstanceCapacity", "no capacity in this zone", None)
+
         group = tags[TAG_RAY_USER_NODE_TYPE]
         role = [f"--address={(self._folder / HEAD / JOINED).read_text().strip()}"]
 

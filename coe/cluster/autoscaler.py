@@ -6,8 +6,11 @@ only once a replica asks for it.
 
 from __future__ import annotations
 
+import math
+import re
+from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from coe.utils import private_api
@@ -19,6 +22,28 @@ NO_AUTOSCALER = "the cluster cannot grow, because Ray's autoscaler (v2) is not r
 
 
 @dataclass(frozen=True)
+class GroupState:
+    """The launches of one node group.
+
+    Attributes:
+        name: The group's name.
+        labels: The labels of one of its nodes; empty if it has never had any.
+        booting: The nodes that the cloud has granted, and that have not joined yet.
+        failed_s: The time of the latest failed launch.
+    """
+
+    name: str
+    labels: Mapping[str, str]
+    booting: int = 0
+    failed_s: float = -math.inf
+
+    def is_named_after(self, node_type: str) -> bool:
+        """Return whether the group has an instance type's name, as in the generated cluster files."""
+        words = re.findall(r"[a-z0-9]+", node_type.lower())
+        return re.fullmatch(r"\W".join(words) + r"(-\d+)?", self.name.lower()) is not None
+
+
+@dataclass(frozen=True)
 class AutoscalerState:
     """The state of Ray's autoscaler: unmet requests, starting nodes and failed launches.
 
@@ -26,11 +51,13 @@ class AutoscalerState:
         infeasible: The label selectors of the requests for which no group can add a node, as values by key.
         starting: The groups of the nodes that have been requested and have not joined yet.
         failures: The cloud's error for the latest failed launch, by group. Ray often leaves it empty.
+        groups: The groups that have booting nodes or failed launches.
     """
 
     infeasible: tuple[Mapping[str, frozenset[str]], ...] = ()
     starting: tuple[str, ...] = ()
     failures: tuple[tuple[str, str], ...] = ()
+    groups: tuple[GroupState, ...] = field(default=(), compare=False)
 
     def cannot_add(self, selector: Mapping[str, str]) -> bool:
         """Return whether no group can add a node for the pending requests with this label selector."""
@@ -75,4 +102,14 @@ def parse_cluster_status(status: Any) -> AutoscalerState | None:
     starting = (*state.pending_instance_requests, *state.pending_instances)
     failed = sorted(state.failed_instance_requests, key=lambda request: request.failed_ts)
     failures = {request.ray_node_type_name: request.reason[:MAX_REASON_CHARS] for request in failed}
-    return AutoscalerState(infeasible, tuple(node.ray_node_type_name for node in starting), tuple(failures.items()))
+
+    labels = {node.ray_node_type_name: node.labels for node in status.cluster_resource_state.node_states if node.labels}
+    booting = Counter(node.ray_node_type_name for node in state.pending_instances)
+    failed_s = {request.ray_node_type_name: request.failed_ts for request in failed}
+    groups = tuple(
+        GroupState(name, dict(labels.get(name, {})), booting[name], failed_s.get(name, -math.inf))
+        for name in sorted({*booting, *failed_s})
+    )
+    return AutoscalerState(
+        infeasible, tuple(node.ray_node_type_name for node in starting), tuple(failures.items()), groups
+    )

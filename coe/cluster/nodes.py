@@ -22,7 +22,7 @@ from coe.cluster.labels import (
 )
 from coe.cost import accelerators
 from coe.cost.machines import HERE, name_of
-from coe.router.scaling import max_replicas, node_bounds
+from coe.router.scaling import deployed_placements, node_bounds, replica_bounds
 from coe.types import Offer, Plan, Scaling
 
 HEAD = "node:__internal_head__"
@@ -146,9 +146,10 @@ def _fits(node: Node, offer: Offer) -> bool:
 def replica_cpus(plan: Plan, node_types: Iterable[str], scaling: Scaling | None = None) -> float:
     """Return the most CPUs that a plan's replicas reserve on nodes of these types, all together."""
     selected = set(node_types)
-    on_cpus = [p for p in plan.placements if p.api is None and not plan.device(p).accelerators_per_node]
+    deployed = deployed_placements(plan, scaling)
+    on_cpus = [p for p in deployed if p.api is None and not plan.device(p).accelerators_per_node]
     placements = [p for p in on_cpus if p.node_type in selected]
-    return sum(p.share * max_replicas(p, scaling) for p in placements)
+    return sum(p.share * replica_bounds(plan, p, scaling).maximum for p in placements)
 
 
 def router_cpus(plan: Plan, node: Node, node_types: Iterable[str], scaling: Scaling | None = None) -> float:
@@ -236,6 +237,9 @@ class Matching:
 
     def selector(self, node_type: str) -> Selector:
         """The label selector for replicas of a node type. It also fits nodes that replace the present ones."""
+        if node_type not in self.nodes:
+            return self._standby_selector(self.plan.offer(node_type))
+
         own, offer = self.nodes[node_type], self.plan.offer(node_type)
         if all(node.node_type for node in own) and (own or not self._nodes or any(n.node_type for n in self._nodes)):
             return {NODE_TYPE_LABEL: label_value(node_type)}
@@ -252,6 +256,16 @@ class Matching:
             return {NODE_ID_LABEL: _one_of(node.id for node in own)}
         strangers = [node.id for node in self._nodes if node not in own and is_selected(node.labels, selector)]
         return selector | ({NODE_ID_LABEL: "!" + _one_of(strangers)} if strangers else {})
+
+    def _standby_selector(self, offer: Offer) -> Selector:
+        """Select a standby's nodes by our label, or in a cluster without it by a GPU type that identifies them."""
+        known = {*self.plan.offers, *self.plan.standby_offers, *filter(None, map(self.offer_of, self._nodes))}
+        is_unique = all(other.accelerator != offer.accelerator or other.node_type == offer.node_type for other in known)
+        is_unlabeled = bool(self._nodes) and not any(node.node_type for node in self._nodes)
+
+        if offer.accelerators_per_node and is_unique and is_unlabeled:
+            return {ACCELERATOR_LABEL: _one_of([accelerators.ray_type(offer.accelerator) or offer.accelerator])}
+        return {NODE_TYPE_LABEL: label_value(offer.node_type)}
 
     def includes_head(self, node_type: str) -> bool:
         """Return whether the head is one of a node type's nodes."""
@@ -337,12 +351,14 @@ class Matching:
 
         ranges = []
         for node_type, (minimum, maximum) in node_bounds(self.plan, self._scaling).items():
-            running = len(self.nodes[node_type])
+            running = len(self.nodes.get(node_type, ()))
             if minimum == maximum <= running:
                 continue
 
             label = self._needed_label(node_type)
-            if self._can_grow(node_type):
+            if node_type not in self.nodes:
+                ranges.append(f"up to {maximum} x {node_type} (as a fallback; {label})")
+            elif self._can_grow(node_type):
                 ranges.append(f"{minimum} to {maximum} x {node_type} ({running} running; {label})")
             else:
                 yield f"The cluster cannot add nodes of {node_type}: that needs the {label}."

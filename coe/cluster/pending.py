@@ -22,11 +22,13 @@ class DeploymentState(NamedTuple):
         selector: The label selector of its replicas.
         nodes: The IDs of the nodes that hold its replicas, including starting and stopping ones.
         pending: The IDs of the replicas that have no node yet.
+        placed: The number of replicas that have a node and will stay on it.
     """
 
     selector: Mapping[str, str]
     nodes: frozenset[str] = frozenset()
     pending: frozenset[str] = frozenset()
+    placed: int = 0
 
 
 def deployment_states(application: Mapping[str, Any]) -> dict[str, DeploymentState]:
@@ -39,6 +41,9 @@ def deployment_states(application: Mapping[str, Any]) -> dict[str, DeploymentSta
             selector=options.get("label_selector") or {},
             nodes=frozenset(replica["node_id"] for replica in replicas if replica.get("node_id")),
             pending=frozenset(r["replica_id"] for r in replicas if r["state"] == "STARTING" and not r.get("node_id")),
+            placed=sum(
+                bool(r.get("node_id")) and r["state"] not in ("STOPPING", "PENDING_MIGRATION") for r in replicas
+            ),
         )
     return states
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import math
 
-from coe.cost.node_room import nodes_for_vcpus, vcpu_room
-from coe.router.scaling import max_replicas
+from coe.cost.node_room import vcpu_room
+from coe.router.scaling import fits_beside_router, replica_bounds
 from coe.types import Placement, Plan, Scaling
 
 _MAX_PER_NODE = 100
@@ -18,12 +18,7 @@ _MAX_PER_NODE = 100
 
 def stays_on_head(plan: Plan, placement: Placement, scaling: Scaling | None) -> bool:
     """Return whether an autoscaled placement belongs on a head of its type, because all CPU replicas fit there."""
-    if scaling is None or not placement.on_vcpus or plan.workload.survive_node_loss or plan.router.vcpus is None:
-        return False
-
-    neighbors = [p for p in plan.placements if p.on_vcpus and p.node_type == placement.node_type]
-    replicas = [(p.share, max_replicas(p, scaling)) for p in neighbors]
-    return bool(nodes_for_vcpus(plan.offer(placement.node_type), replicas, 1, plan.router.vcpus) <= 1)
+    return scaling is not None and fits_beside_router(plan, placement, scaling)
 
 
 def max_replicas_per_node(plan: Plan, placement: Placement, scaling: Scaling | None) -> int | None:
@@ -37,5 +32,5 @@ def max_replicas_per_node(plan: Plan, placement: Placement, scaling: Scaling | N
     else:
         limit = int(vcpu_room(plan.offer(placement.node_type), placement.share) / placement.share)
 
-    is_binding = limit < max_replicas(placement, scaling)
+    is_binding = limit < replica_bounds(plan, placement, scaling).maximum
     return limit if is_binding and limit <= _MAX_PER_NODE else None

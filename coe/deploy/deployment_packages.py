@@ -16,7 +16,7 @@ def file_references(plan: Plan, tokens: str | None = None) -> dict[str, list[Any
     """Return, for every deployment, the parts of the plan that refer to its code, weights and other files."""
     rules = [tier.rule for tier in plan.cascade.tiers]
     references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, tokens]}
-    for placement in plan.placements:
+    for placement in plan.all_placements:
         members = map(plan.pool.member, placement.members)
         references[placement.deployment] = [
             member.model_dump(include={"runner", "model", "weights", "options"}) for member in members

@@ -7,6 +7,7 @@ type, would start at its minimum and then receive the whole load. It starts with
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from ray.serve import Deployment
@@ -38,7 +39,7 @@ def sized_for_current_load(
     initial = {}
     for deployment in added:
         config = autoscaling_config(deployment)
-        needed = math.ceil(round(share_of_plan * planned[deployment.name], 6))
+        needed = math.ceil(round(share_of_plan * planned.get(deployment.name, 0), 6))  # 0 for a standby
         initial[deployment.name] = Bounds(config.min_replicas, config.max_replicas).clamp(needed)
     return initial
 
@@ -51,12 +52,12 @@ def starting_at(deployment: Deployment, replicas: int) -> Deployment:
 
 def _provisioned_load_per_s(plan: Plan, replicas: Mapping[str, int]) -> float:
     """Return the load that all running models have replicas for, or 0 if every model is at zero."""
-    shares = [
-        replicas[placement.deployment] / placement.replicas
-        for placement in plan.placements
-        if placement.api is None and replicas.get(placement.deployment)
-    ]
-    return plan.workload.rate_per_s * min(shares, default=0.0)
+    shares: defaultdict[str, float] = defaultdict(float)
+    for placement in plan.all_placements:
+        traffic = 1.0 if placement.is_standby else placement.traffic
+        if placement.api is None and traffic and replicas.get(placement.deployment):
+            shares[placement.member] += traffic * replicas[placement.deployment] / placement.replicas
+    return plan.workload.rate_per_s * min(shares.values(), default=0.0)
 
 
 def _plan_of(deployments: Sequence[Deployment]) -> Plan | None:

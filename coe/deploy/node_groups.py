@@ -111,7 +111,8 @@ class NodeGroup:
 def node_groups(plan: AnyPlan, max_routers: int = 1, scaling: Scaling | None = None) -> tuple[NodeGroup, ...]:
     """One group per node type of the plan; the first is the router's, one of whose nodes is the head of the cluster.
 
-    With `scaling`, a group ranges from the nodes for the minimum replicas to those for the maximum.
+    With `scaling`, a group ranges from the nodes for the minimum replicas to those for the maximum, and
+    standbys get groups that start empty.
 
     Raises `InvalidInput` with everything about the plan that cluster files cannot express: hosted models, several sites,
     serverless offers, names that are no labels.
@@ -126,7 +127,7 @@ def node_groups(plan: AnyPlan, max_routers: int = 1, scaling: Scaling | None = N
         extra_routers = max(0, max_routers - plan.router.replicas)
 
     groups = []
-    for nodes in plan.nodes:
+    for nodes in plan.rentable_nodes if isinstance(plan, Plan) else plan.nodes:
         offer = plan.offer(label_value(nodes.node_type))
         is_head = nodes.node_type == head
         minimum, maximum = bounds.get(nodes.node_type, Bounds(nodes.count, nodes.count))
@@ -138,8 +139,11 @@ def node_groups(plan: AnyPlan, max_routers: int = 1, scaling: Scaling | None = N
         if is_head:
             maximum += extra_routers
         if offer.quota is not None:
+            minimum = min(minimum, max(offer.quota, nodes.count))
             maximum = min(maximum, max(offer.quota, nodes.count))
-        groups.append(NodeGroup(offer, minimum, is_head, more=max(0, maximum - minimum)))
+
+        if maximum:
+            groups.append(NodeGroup(offer, minimum, is_head, more=max(0, maximum - minimum)))
 
     return tuple(sorted(groups, key=lambda group: not group.is_head))
 

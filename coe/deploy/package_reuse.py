@@ -46,7 +46,7 @@ def content_digests(
     """
     deployed = Contents(tuple(paths), (), ())
     share_of = shares(folder, deployed, file_references(plan, tokens))
-    models_of = {placement.deployment: placement.members for placement in plan.placements}
+    models_of = {placement.deployment: placement.members for placement in plan.all_placements}
     interface = plan.pool.model_dump(mode="json", exclude={"members"})
 
     # Any pickle may import a module that no other code does.

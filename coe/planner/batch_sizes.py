@@ -38,7 +38,7 @@ def with_shared_batch_sizes(cascade: Cascade, profiles: Profiles, prices: Prices
         sizes |= {size for profile in tier_profiles for size in _memory_limits(profile, prices)}
 
         for profile in tier_profiles:
-            by_key[profile.member, profile.accelerator] = _interpolate(profile, sizes)
+            by_key[profile.member, profile.accelerator] = interpolate_profile(profile, sizes)
 
     return profiles.model_copy(update={"profiles": tuple(by_key.values())})
 
@@ -56,7 +56,8 @@ def _memory_limits(profile: Profile, prices: Prices) -> Iterator[int]:
                 yield int(np.interp(limit_gib, (low.memory_gib, high.memory_gib), (low.batch_size, high.batch_size)))
 
 
-def _interpolate(profile: Profile, sizes: Set[int]) -> Profile:
+def interpolate_profile(profile: Profile, sizes: Set[int]) -> Profile:
+    """Return a profile with timings for further batch sizes below its largest."""
     timings = {timing.batch_size: timing for timing in profile.timings}
     largest = profile.timings[-1].batch_size
     missing = [size for size in sizes if size not in timings and size < largest]

@@ -263,8 +263,8 @@ def reasons_to_redeploy(plan: Plan, served: Plan) -> list[str]:
     if plan.pool.model_dump(exclude={"members"}) != served.pool.model_dump(exclude={"members"}):
         reasons.append("classes or inputs differ")
 
-    deployed = {placement.deployment: placement for placement in served.placements}
-    for placement in plan.placements:
+    deployed = {placement.deployment: placement for placement in served.all_placements}
+    for placement in plan.all_placements:
         current = deployed.get(placement.deployment)
         if current is None:
             reasons.append(f"{placement.deployment} is not deployed")

@@ -129,7 +129,7 @@ def free_devices(plan: Plan, offer: Offer, *, is_router: bool) -> list[float]:
     """
     is_dedicated = is_router and not plan.router.shares_node
     gpus = [0.0 if is_dedicated else 1.0] * offer.accelerators_per_node
-    if gpus and not any(p.on_vcpus and p.node_type == offer.node_type for p in plan.placements):
+    if gpus and not any(p.on_vcpus and p.node_type == offer.node_type for p in plan.all_placements):
         return gpus
 
     # The router takes the first vCPUs.

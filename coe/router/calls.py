@@ -99,11 +99,16 @@ class TierCaller:
         }
         """The columns of a batch that a call to each member fills."""
         self._pickers = {
-            member: PlacementPicker([placement.traffic for placement in member_placements])
+            member: PlacementPicker([None if p.is_standby else p.traffic for p in member_placements])
             for member, member_placements in placements.items()
         }
         self._slow_deployments: set[str] = set()
         """Deployments whose latest call took much longer than planned."""
+
+    def rebalance(self) -> None:
+        """Divide each member's calls among its ready replicas."""
+        for member, picker in self._pickers.items():
+            picker.set_traffic(self._capacity.traffic(self._placements[member]))
 
     def retry_in_s(self) -> float | None:
         """Return the time until the next trial call to a member, or None if a member is healthy."""
@@ -174,7 +179,7 @@ class TierCaller:
                 self._record_call(placement, skipped, self._context.clock(), 0.0, "skipped", is_audit=batch.is_audit)
 
         # Start over if no row is left, or if the placement became unresponsive during the wait.
-        if not len(undecided_rows) or self._pickers[member].breakers[index].is_open:
+        if not len(undecided_rows) or not self._pickers[member].accepts_calls(index):
             slots.release()
             self._dispatch(member, batch, undecided_rows, may_retry=may_retry)
         else:

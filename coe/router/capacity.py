@@ -47,10 +47,10 @@ class TierCapacity:
         for member_placements in placements.values():
             self._placements.update({placement.deployment: placement for placement in member_placements})
             self._deployments_by_member.append([placement.deployment for placement in member_placements])
-        self._replicas = {deployment: placement.replicas for deployment, placement in self._placements.items()}
+        self._replicas = {name: 0 if p.is_standby else p.replicas for name, p in self._placements.items()}
 
         self.batch_size = min(placement.batch_size for placement in self._placements.values())
-        self.full_batch_s = max(placement.full_s for placement in self._placements.values())
+        self.full_batch_s = self._slowest_batch_s()
         """The planned time of a full batch on the slowest replica."""
         self.planned_per_s = self._planned_throughput_per_s()
         """The queries per second that this router's share of the bottleneck member can process in full batches."""
@@ -82,6 +82,7 @@ class TierCapacity:
             return
 
         self._replicas[deployment] = replicas
+        self.full_batch_s = self._slowest_batch_s()
         self.calls[deployment].resize(self._call_limit(deployment))
         self.batches.resize(self._batch_limit())
         self.saturating_batches = self._batches_to_saturate()
@@ -92,6 +93,28 @@ class TierCapacity:
         self._routers = routers
         for deployment, replicas in self._replicas.items():
             self.resize(deployment, replicas)
+
+    def traffic(self, placements: Sequence[Placement]) -> list[float | None]:
+        """Return the weight of each of a member's placements, or None for one that must get no calls.
+
+        The weights follow the ready replicas. With hosted or remote placements, which charge fees, the plan decides.
+        """
+        serving = self._serving([placement.deployment for placement in placements])
+        follows_plan = any(p.api is not None or p.deployment in self._round_trip_s or p.full_s <= 0 for p in placements)
+
+        weights = {
+            p.deployment: p.traffic if follows_plan else self._throughput_per_s(p.deployment) for p in placements
+        }
+        return [weight if deployment in serving else None for deployment, weight in weights.items()]
+
+    def _serving(self, deployments: Sequence[str]) -> list[str]:
+        """Return a member's deployments with ready replicas. If there are none, calls wait for the planned ones."""
+        ready = [deployment for deployment in deployments if self._replicas[deployment]]
+        return ready or [deployment for deployment in deployments if not self._placements[deployment].is_standby]
+
+    def _slowest_batch_s(self) -> float:
+        serving = (name for deployments in self._deployments_by_member for name in self._serving(deployments))
+        return max(self._placements[name].full_s for name in serving)
 
     # --- This router's share ------------------------------------------------------------------------------------------
 
@@ -113,7 +136,7 @@ class TierCapacity:
 
     def _sum_by_member(self, figure: Callable[[str], Number]) -> list[Number]:
         """Return, for each member, the sum of a figure over its deployments."""
-        return [sum(map(figure, deployments)) for deployments in self._deployments_by_member]
+        return [sum(map(figure, self._serving(deployments))) for deployments in self._deployments_by_member]
 
     def _max_calls(self, deployment: str) -> int:
         """Return the most calls that may be in flight to a deployment."""
@@ -129,7 +152,7 @@ class TierCapacity:
         placement = self._placements[deployment]
         if placement.full_s <= 0:
             return math.inf
-        return self._replicas[deployment] * placement.batch_size / placement.full_s
+        return max(1, self._replicas[deployment]) * placement.batch_size / placement.full_s
 
 
 class ThroughputEstimate:

@@ -88,40 +88,56 @@ class CircuitBreaker:
 class PlacementPicker:
     """Smooth weighted round robin over a member's placements, with a circuit breaker for each.
 
-    The order is deterministic and follows the planned traffic. A placement without traffic is a standby, which is
+    The order is deterministic and follows the traffic weights. A placement with a weight of 0 is
     picked only while no other is healthy. If none is healthy, all placements are tried except the unresponsive ones.
 
     Args:
-        traffic: The planned share of calls for each placement.
+        traffic: The weight of each placement, or None for one without replicas, which is never picked.
     """
 
-    def __init__(self, traffic: Sequence[float]) -> None:
+    def __init__(self, traffic: Sequence[float | None]) -> None:
         self.breakers = [CircuitBreaker() for _ in traffic]
-        self._traffic = list(traffic)
-        self._credit = [0.0] * len(self._traffic)
+        self._traffic: dict[int, float] = {}
+        self.set_traffic(traffic)
+
+    def set_traffic(self, traffic: Sequence[float | None]) -> None:
+        """Change the weights. A placement that has replicas again starts out healthy."""
+        weights = {index: weight for index, weight in enumerate(traffic) if weight is not None}
+        for index in weights.keys() - self._traffic.keys():
+            self.breakers[index] = CircuitBreaker()
+
+        if weights != self._traffic:
+            self._traffic = weights
+            self._credit = [0.0] * len(traffic)
+
+    def accepts_calls(self, index: int) -> bool:
+        """Return whether a placement has replicas, and is not unresponsive."""
+        return index in self._traffic and not self.breakers[index].is_open
 
     @property
     def healthy(self) -> list[int]:
         """The indices of the healthy placements."""
-        return [index for index, breaker in enumerate(self.breakers) if breaker.is_healthy]
+        return [index for index in self._traffic if self.breakers[index].is_healthy]
 
     def pick(self, now_s: float = 0.0) -> int | None:
         """Pick the placement for the next call and return its index, or None if all are unresponsive."""
-        if len(self.breakers) == 1 and self.breakers[0].is_healthy:
-            return 0
+        if len(self._traffic) == 1:
+            (index,) = self._traffic
+            if self.breakers[index].is_healthy:
+                return index
 
-        for index, breaker in enumerate(self.breakers):
-            if breaker.try_start_trial(now_s):
+        for index in self._traffic:
+            if self.breakers[index].try_start_trial(now_s):
                 return index
 
         candidates = self.healthy
         if not candidates:
-            candidates = [index for index, breaker in enumerate(self.breakers) if not breaker.is_unresponsive]
+            candidates = [index for index in self._traffic if not self.breakers[index].is_unresponsive]
         if not candidates:
             return None
 
         weights = {index: self._traffic[index] for index in candidates}
-        if not any(weights.values()):  # Only standbys are left.
+        if not any(weights.values()):
             weights = dict.fromkeys(candidates, 1.0)
 
         # Every candidate earns its weight as credit. The one with the most credit is picked and pays for the round.
@@ -135,7 +151,7 @@ class PlacementPicker:
         """Return the time until the next trial call, or None if a placement is healthy."""
         if self.healthy:
             return None
-        return min(breaker.retry_in_s(now_s) for breaker in self.breakers)
+        return min(self.breakers[index].retry_in_s(now_s) for index in self._traffic)
 
 
 def earliest_retry_s(retries_in_s: Sequence[float | None]) -> float | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from coe.router.queries import Overloaded
-from coe.router.scaling import replica_bounds
+from coe.router.scaling import deployed_placements, replica_bounds
 from coe.types import Plan, Scaling
 
 MAX_RETRY_AFTER_S = 10.0
@@ -26,7 +26,7 @@ class ColdStart(Overloaded):
 
 def deployments_allowed_at_zero(plan: Plan, scaling: Scaling | None) -> set[str]:
     """Return the deployments whose minimum is no replica."""
-    return {p.deployment for p in plan.placements if replica_bounds(plan, p, scaling).minimum == 0}
+    return {p.deployment for p in deployed_placements(plan, scaling) if replica_bounds(plan, p, scaling).minimum == 0}
 
 
 class ColdTiers:
@@ -52,7 +52,7 @@ class ColdTiers:
 
         allowed = deployments_allowed_at_zero(plan, scaling)
         self._deployments: dict[str, list[str]] = {}
-        for placement in plan.placements:
+        for placement in deployed_placements(plan, scaling):
             for member in placement.members:
                 self._deployments.setdefault(member, []).append(placement.deployment)
 

@@ -16,9 +16,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from coe.router.scaling import calls_upper_bound
+from coe.router.fleet import needs_fleet_policy
+from coe.router.scaling import calls_upper_bound, deployed_placements
 from coe.types import Placement, Plan, Scaling
 from coe.types.records import BatchRun
+
+WHOLE_WORK = "whole:"
+"""Followed by a deployment's name: the key of the work that it would have if it took all calls to its model."""
 
 MIN_CALLS = 8
 """The calls of one size class that are needed before their timings count."""
@@ -159,7 +163,8 @@ class DemandMeter:
     def __init__(self, plan: Plan, scaling: Scaling) -> None:
         self._plan = plan
         self._confidence = scaling.confidence
-        self._placements = [placement for placement in plan.placements if placement.api is None]
+        self._placements = [placement for placement in deployed_placements(plan, scaling) if placement.api is None]
+        self._reports_whole_work = needs_fleet_policy(plan, scaling)
         self._tier_of = {member: number for number, tier in enumerate(plan.cascade.tiers) for member in tier.members}
 
         memory_s = max(scaling.effective_peak_window_s, scaling.look_back_s)
@@ -223,6 +228,8 @@ class DemandMeter:
             full_batch_s = self._batch_times[member, placement.node_type].estimate_s(now_s)
             least_s = MIN_WORK_S if self._tier_of[member] in self._tiers_in_use else 0.0
             work_s[placement.deployment] = max(least_s, calls * placement.traffic * full_batch_s / placement.batch_size)
+            if self._reports_whole_work:
+                work_s[WHOLE_WORK + placement.deployment] = calls * full_batch_s / placement.batch_size
 
         self._admitted = 0
         self._rejected = 0

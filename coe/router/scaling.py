@@ -13,21 +13,26 @@ that `coe.router.demand` measures. `peak_load` and `replicas_for_load` apply it 
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
 import numpy as np
 
 from coe.cost.node_room import model_vcpus, nodes_for_vcpus
-from coe.types import SURVIVING_UTILISATION, FloatArray, IntArray, Placement, Plan, Scaling
+from coe.types import SURVIVING_UTILISATION, FloatArray, IntArray, Offer, Placement, Plan, RouterPlacement, Scaling
+from coe.types.hardware import ALWAYS_PAID
 
 # These absorb floating-point error.
 _TOLERANCE_S = 1e-6
 _TOLERANCE_REPLICAS = 1e-9
+USD_TOLERANCE = 1e-9
 
 _NOISE_FACTOR = 1.1
+_MAX_REPLICAS = 10_000
+"""The limit for a cost ceiling that is too high to be one."""
 
 _Series = TypeVar("_Series", FloatArray, IntArray)
 
@@ -46,6 +51,16 @@ class Bounds(NamedTuple):
 # --- Bounds ---
 
 
+def uses_standbys(scaling: Scaling | None) -> bool:
+    """Return whether a service with these settings may start standbys."""
+    return scaling is not None and scaling.policy == "reach" and scaling.rent_beyond_plan
+
+
+def deployed_placements(plan: Plan, scaling: Scaling | None) -> tuple[Placement, ...]:
+    """Return the placements that a service with these settings deploys."""
+    return plan.all_placements if uses_standbys(scaling) else plan.placements
+
+
 def replica_bounds(plan: Plan, placement: Placement, scaling: Scaling | None) -> Bounds:
     """Return the range of a placement's replicas. Without autoscaling, and for hosted models, it is the planned count.
 
@@ -54,7 +69,22 @@ def replica_bounds(plan: Plan, placement: Placement, scaling: Scaling | None) ->
     if scaling is None or placement.api is not None:
         return Bounds(placement.replicas, placement.replicas)
 
-    minimum = configured_minimum(placement, scaling)
+    bounds = _configured_bounds(plan, placement, scaling)
+    follows_cost = scaling.max_cost is not None and configured_maximum(placement, scaling) is None
+    if not follows_cost and not placement.is_standby:
+        return bounds
+
+    affordable = _affordable_replicas(plan, placement, scaling)
+    if not placement.is_standby:
+        return Bounds(bounds.minimum, max(bounds.maximum, affordable))
+
+    # Ray Serve needs a positive maximum. `FleetPolicy` does not start a replica that exceeds the ceiling.
+    return Bounds(0, max(1, affordable if follows_cost else min(affordable, bounds.maximum)))
+
+
+def _configured_bounds(plan: Plan, placement: Placement, scaling: Scaling) -> Bounds:
+    """Return a self-hosted placement's range of replicas, regardless of their cost."""
+    minimum = 0 if placement.is_standby else configured_minimum(placement, scaling)
     maximum = max_replicas(placement, scaling)
 
     if minimum > 0:
@@ -64,7 +94,7 @@ def replica_bounds(plan: Plan, placement: Placement, scaling: Scaling | None) ->
 
 
 def max_replicas(placement: Placement, scaling: Scaling | None) -> int:
-    """Return a self-hosted placement's ceiling, which defaults to its planned replicas."""
+    """Return a self-hosted placement's maximum without `max_cost`, which defaults to its planned replicas."""
     if scaling is None:
         return placement.replicas
 
@@ -88,13 +118,17 @@ def node_bounds(plan: Plan, scaling: Scaling | None) -> dict[str, Bounds]:
     if scaling is None:
         return {nodes.node_type: Bounds(nodes.count, nodes.count) for nodes in plan.nodes}
 
-    replicas = {p.deployment: np.array(replica_bounds(plan, p, scaling)) for p in plan.placements}
-    needed = nodes_for_replicas(plan, replicas)
+    placements = deployed_placements(plan, scaling)
+    placed = [(placement, np.array(replica_bounds(plan, placement, scaling))) for placement in placements]
+    is_limited_by_cost = scaling.max_cost is not None or len(placements) > len(plan.placements)
 
     bounds = {}
-    for nodes in plan.nodes:
-        minimum, maximum = needed[nodes.node_type].tolist()
-        bounds[nodes.node_type] = Bounds(minimum, max(maximum, nodes.count))
+    for nodes in plan.rentable_nodes if uses_standbys(scaling) else plan.nodes:
+        offer = plan.offer(nodes.node_type)
+        minimum, maximum = nodes_of_type(offer, plan.router, placed).tolist()
+        if is_limited_by_cost:
+            maximum = min(maximum, _affordable_nodes(plan, offer, scaling))
+        bounds[nodes.node_type] = Bounds(minimum, max(minimum, maximum, nodes.count))
     return bounds
 
 
@@ -105,36 +139,130 @@ def nodes_for_replicas(plan: Plan, replicas: Mapping[str, IntArray]) -> dict[str
         plan: The plan.
         replicas: The replica counts of every self-hosted deployment, as arrays of one shape.
     """
-    shape = np.shape(next(iter(replicas.values()), 0))
+    placed = [(p, replicas[p.deployment]) for p in plan.placements if p.deployment in replicas]
+    return {nodes.node_type: nodes_of_type(plan.offer(nodes.node_type), plan.router, placed) for nodes in plan.nodes}
 
-    nodes = {}
-    for planned in plan.nodes:
-        offer = plan.offer(planned.node_type)
-        routers = plan.router.replicas if planned.node_type == plan.router.node_type else 0
 
-        devices = np.full(shape, routers * plan.router.node_share(offer) * offer.devices_per_node)
-        on_vcpus = []
-        for placement in plan.placements:
-            if placement.api is None and placement.node_type == planned.node_type:
-                devices = devices + placement.billed_share * replicas[placement.deployment]
-                if placement.on_vcpus or placement.share > 1:
-                    on_vcpus.append((placement.share, replicas[placement.deployment]))
+def nodes_of_type(offer: Offer, router: RouterPlacement, placed: Sequence[tuple[Placement, IntArray]]) -> IntArray:
+    """Return the nodes of one type for its routers, and for its share of these placements and replica counts."""
+    routers = router.replicas if offer.node_type == router.node_type else 0
+    shape = np.shape(placed[0][1]) if placed else ()
 
-        # Replicas beside GPUs take no device, and those with several vCPUs may leave some of each node's unused.
-        for_vcpus = nodes_for_vcpus(offer, on_vcpus, routers, plan.router.vcpus or offer.vcpus)
-        filled = np.maximum(devices / offer.devices_per_node, for_vcpus)
-        nodes[planned.node_type] = np.maximum(routers, _round_up(filled))
-    return nodes
+    devices = np.full(shape, routers * router.node_share(offer) * offer.devices_per_node)
+    on_vcpus = []
+    for placement, replicas in placed:
+        if placement.api is None and placement.node_type == offer.node_type:
+            devices = devices + placement.billed_share * replicas
+            if placement.on_vcpus or placement.share > 1:
+                on_vcpus.append((placement.share, replicas))
+
+    # Replicas beside GPUs take no device, and those with several vCPUs may leave some of each node's unused.
+    for_vcpus = nodes_for_vcpus(offer, on_vcpus, routers, router.vcpus or offer.vcpus)
+    filled = np.maximum(devices / offer.devices_per_node, for_vcpus)
+    return np.maximum(routers, _round_up(filled))
+
+
+def replicas_per_node(plan: Plan, placement: Placement) -> int:
+    """Return the number of a placement's replicas that fill an empty node."""
+    offer = plan.offer(placement.node_type)
+    devices = model_vcpus(offer) if placement.on_vcpus else offer.devices_per_node
+    return int(devices / placement.share)
 
 
 def _replicas_lost_with_node(plan: Plan, placement: Placement) -> int:
     """Return the spare replicas that the plan needs to survive the loss of a node; 0 if it does not promise that."""
-    if not plan.workload.survive_node_loss:
-        return 0
+    return replicas_per_node(plan, placement) if plan.workload.survive_node_loss else 0
 
+
+def fits_beside_router(plan: Plan, placement: Placement, scaling: Scaling, growth: float = 1.0) -> bool:
+    """Return whether a placement uses a GPU node's vCPUs, and all such replicas fit on one node with a router.
+
+    Args:
+        plan: The plan.
+        placement: One of its placements.
+        scaling: The replicas' maximums.
+        growth: A factor on those maximums.
+    """
+    if not placement.on_vcpus or placement.is_standby or plan.workload.survive_node_loss or plan.router.vcpus is None:
+        return False
+
+    neighbors = [p for p in plan.placements if p.on_vcpus and p.node_type == placement.node_type]
+    replicas = [(p.share, int(growth * max_replicas(p, scaling))) for p in neighbors]
+    return bool(nodes_for_vcpus(plan.offer(placement.node_type), replicas, 1, plan.router.vcpus) <= 1)
+
+
+# --- The cost ceiling ---
+
+
+def planned_rent_usd_per_hour(plan: Plan) -> float:
+    """Return the rent of the plan's nodes at the peak."""
+    return sum(nodes.count * nodes.usd_per_hour for nodes in plan.nodes)
+
+
+def paid_nodes(plan: Plan) -> dict[str, int]:
+    """Return the owned and reserved nodes, which are paid for even if they are empty, by instance type."""
+    return {nodes.node_type: nodes.count for nodes in plan.nodes if nodes.market in ALWAYS_PAID}
+
+
+def ceiling_usd_per_hour(plan: Plan, scaling: Scaling) -> float:
+    """Return the fleet's highest rent: `max_cost`, or else the rent of the planned deployments at their maximums.
+
+    The minimum replicas always run, so it is at least their rent.
+    """
+    ceiling = scaling.max_usd_per_hour(planned_rent_usd_per_hour(plan))
+    nodes = _configured_nodes(plan, scaling)
+    if ceiling is None:
+        return sum(planned.usd_per_hour * nodes[planned.node_type].maximum for planned in plan.nodes)
+    return max(ceiling, sum(planned.usd_per_hour * nodes[planned.node_type].minimum for planned in plan.nodes))
+
+
+def _configured_nodes(plan: Plan, scaling: Scaling) -> dict[str, Bounds]:
+    """Return the range of nodes to pay for without standbys and `max_cost`."""
+    replicas = {p.deployment: np.array(_configured_bounds(plan, p, scaling)) for p in plan.placements}
+    needed = nodes_for_replicas(plan, replicas)
+    paid = paid_nodes(plan)
+
+    bounds = {}
+    for nodes in plan.nodes:
+        minimum, maximum = needed[nodes.node_type].tolist()
+        limit = plan.offer(nodes.node_type).quota if scaling.rent_beyond_plan else nodes.count
+        maximum = max(minimum, nodes.count, min(maximum, limit or maximum))
+        bounds[nodes.node_type] = Bounds(max(minimum, paid.get(nodes.node_type, 0)), maximum)
+    return bounds
+
+
+def _affordable_nodes(plan: Plan, offer: Offer, scaling: Scaling) -> int:
+    """Return the most nodes of a type within its quota and the ceiling, with all other types at their minimum."""
+    nodes = _configured_nodes(plan, scaling)
+    others = [planned for planned in plan.nodes if planned.node_type != offer.node_type]
+    others_usd = sum(planned.usd_per_hour * nodes[planned.node_type].minimum for planned in others)
+
+    left_usd = ceiling_usd_per_hour(plan, scaling) - others_usd + USD_TOLERANCE
+    affordable = int(left_usd / offer.usd_per_hour) if offer.usd_per_hour else _MAX_REPLICAS
+    return affordable if offer.quota is None else min(affordable, offer.quota)
+
+
+def _affordable_replicas(plan: Plan, placement: Placement, scaling: Scaling) -> int:
+    """Return a placement's most replicas within the ceiling, with all others at their minimum."""
     offer = plan.offer(placement.node_type)
-    devices = model_vcpus(offer) if placement.on_vcpus else offer.devices_per_node
-    return int(devices / placement.share)
+    configured = max_replicas(placement, scaling)
+    if offer.market not in ("on_demand", "spot") and not placement.is_standby:
+        return configured  # Money buys no more of these nodes.
+
+    counts = range(1, _MAX_REPLICAS + 1)
+    if offer.node_type == plan.router.node_type and fits_beside_router(plan, placement, scaling):
+        # These replicas are confined to the head node.
+        return bisect_right(
+            counts, False, key=lambda n: not fits_beside_router(plan, placement, scaling, n / configured)
+        )
+
+    others = [p for p in plan.placements if p.deployment != placement.deployment]
+    placed = [(p, np.array(_configured_bounds(plan, p, scaling).minimum)) for p in others]
+
+    def nodes_with(replicas: int) -> int:
+        return int(nodes_of_type(offer, plan.router, [*placed, (placement, np.array(replicas))]))
+
+    return bisect_right(counts, _affordable_nodes(plan, offer, scaling), key=nodes_with)
 
 
 # --- The policy `reach` ---
@@ -150,9 +278,12 @@ def work_per_query_s(plan: Plan, placement: Placement) -> float:
 
     With n replicas, the placement can serve a load of at most `n / work_per_query_s` queries per second.
     """
-    # As in the planner, a model that the sample never calls counts as called by half a row.
-    calls_per_query = max(plan.stats.calls[placement.member], 1 / (2 * plan.stats.items))
-    return calls_per_query * placement.traffic * placement.full_s / placement.batch_size
+    return calls_per_query(plan, placement.member) * placement.traffic * placement.full_s / placement.batch_size
+
+
+def calls_per_query(plan: Plan, member: str) -> float:
+    """Return a model's planned share of the queries. As in the planner, it is at least half a row of the sample."""
+    return max(plan.stats.calls[member], 1 / (2 * plan.stats.items))
 
 
 @dataclass(frozen=True)
@@ -183,7 +314,11 @@ class Sizing:
 
     def exceeds(self, work: float, replicas: int) -> bool:
         """Return whether the work needs more than this many replicas, by more than the noise of a constant load."""
-        return bool(self.replicas(work / _NOISE_FACTOR) > replicas)
+        return self.certain_replicas(work) > replicas
+
+    def certain_replicas(self, work: float) -> int:
+        """Return the replicas that the work needs even if noise has inflated it."""
+        return int(self.replicas(work / _NOISE_FACTOR))
 
 
 class ReplicaPolicy:

@@ -152,6 +152,7 @@ class TierQueue:
     def resize(self, deployment: str, replicas: int) -> None:
         """Adjust the limits to a deployment's current number of replicas."""
         self._capacity.resize(deployment, replicas)
+        self._caller.rebalance()
         self._schedule_check()
 
     def set_router_count(self, routers: int) -> None:

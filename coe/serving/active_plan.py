@@ -26,6 +26,7 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.demand import DemandMeter
 from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, ModelFailed, Unanswered
+from coe.router.scaling import deployed_placements
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
 from coe.serving.drift_state import DriftMemory, DriftStore, FolderStore
@@ -158,9 +159,10 @@ class ActivePlan:
             self.totals.pending = self._watch.pending
             self.totals.startups = self._watch.startups
 
-        member_deployments = [(member, p.deployment) for p in plan.placements for member in p.members]
+        placements = deployed_placements(plan, scaling)
+        member_deployments = [(member, p.deployment) for p in placements for member in p.members]
         self.readiness = Readiness(plan.cascade, member_deployments, time.monotonic)
-        self._core = RouterCore(plan.cascade, plan.placements, self._router_context(call, tracing), sampler)
+        self._core = RouterCore(plan.cascade, placements, self._router_context(call, tracing), sampler)
 
         self._drift = None
         if self._core.audits is not None:
@@ -173,8 +175,8 @@ class ActivePlan:
         plan = self.plan
         record = self._recorder.record
 
-        prices = {p.deployment: usd_per_busy_s(plan.offer(p.node_type), p.billed_share) for p in plan.placements}
-        free_deployments = [p.deployment for p in plan.placements if p.api is not None and plan.api(p.api).is_free]
+        prices = {p.deployment: usd_per_busy_s(plan.offer(p.node_type), p.billed_share) for p in plan.all_placements}
+        free_deployments = [p.deployment for p in plan.all_placements if p.api is not None and plan.api(p.api).is_free]
 
         return RouterContext(
             plan.pool.classes,
@@ -231,6 +233,11 @@ class ActivePlan:
     def router_count(self) -> int:
         """The number of running routers, including this one."""
         return len(self._peer_ids) + 1
+
+    @property
+    def obtainable_replicas(self) -> Mapping[str, int]:
+        """The most replicas of each deployment for which the cluster cannot add a node."""
+        return {} if self._watch is None else self._watch.shortages.obtainable
 
     @property
     def started_s(self) -> float:
@@ -299,7 +306,7 @@ class ActivePlan:
 
     def _note_nodes(self, replicas: ReplicaNodes) -> None:
         """Bill all nodes in use, including those that only other routers call."""
-        self_hosted = {p.deployment for p in self.plan.placements if p.api is None}
+        self_hosted = {p.deployment for p in self.plan.all_placements if p.api is None}
         for deployment in replicas.keys() & self_hosted:
             for node in replicas[deployment].values():
                 self._recorder.note_node(deployment, node)
@@ -336,7 +343,7 @@ class ActivePlan:
 
         is_model_error = not isinstance(error, LateReply | NoReplica | OSError | Unavailable)
         if is_model_error:
-            placement = next(p for p in self.plan.placements if p.deployment == deployment)
+            placement = next(p for p in self.plan.all_placements if p.deployment == deployment)
             members = [error.member] if isinstance(error, ModelFailed) else list(placement.cost_shares())
             message = str(error).strip() or type(error).__name__
             last_line = message.splitlines()[-1]

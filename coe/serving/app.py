@@ -18,6 +18,7 @@ from coe.cluster.nodes import HEAD, Matching, Places
 from coe.cluster.vcpu_replicas import max_replicas_per_node, stays_on_head
 from coe.cluster.versions import versioned
 from coe.cost.capacity import in_flight
+from coe.router.scaling import deployed_placements
 from coe.serving.member import HostedReplica, MemberReplica
 from coe.serving.occupancy import connected_nodes
 from coe.serving.router import Router
@@ -88,7 +89,7 @@ def application_on(
     routers = max(plan.router.replicas, args.max_routers)
     common = {} if logging is None else {"logging_config": logging}
     # Serve starts replicas in this order. With the largest shares first they fit on their nodes wherever each one lands
-    largest_first = sorted(plan.placements, key=lambda p: -p.share)
+    largest_first = sorted(deployed_placements(plan, args.scaling), key=lambda p: -p.share)
     handles = {p.deployment: _member(args, p, places, common, build_id) for p in largest_first}
     handles |= keeper_of(args.code.values(), on_head=args.scaling is not None)
     deployment = serve.deployment(Router).options(

@@ -13,6 +13,7 @@ from coe.serving.node_meter import NodeMeter
 from coe.serving.node_startups import NodeStartups
 from coe.serving.pending_alerts import PendingAlerts
 from coe.serving.recorder import Recorder
+from coe.serving.shortages import Shortages
 from coe.types import Plan, Scaling
 
 log = logging.getLogger("coe.router")
@@ -37,6 +38,7 @@ class ClusterWatch:
 
     Attributes:
         pending: The alerts on pending replicas.
+        shortages: The deployments for which the cluster cannot add a node.
         startups: The observed start-up times of nodes.
     """
 
@@ -51,6 +53,7 @@ class ClusterWatch:
 
         self.pending = PendingAlerts(plan, scaling)
         self.startups = NodeStartups(plan, scaling)
+        self.shortages = Shortages(plan)
         self._meter: NodeMeter | None = None
         self._checkpoint_s = -math.inf
         self._is_failing = False
@@ -86,6 +89,7 @@ class ClusterWatch:
     async def _update(self) -> None:
         snapshot = await asyncio.to_thread(self._cluster.read_snapshot)
         self.pending.update(snapshot, self._clock())
+        self.shortages.update(snapshot, self._clock())
         self.startups.update(snapshot, self._clock())
 
         if self._meter is not None:

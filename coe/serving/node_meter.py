@@ -45,7 +45,7 @@ class NodeMeter:
     def __init__(self, plan: Plan, scaling: Scaling, claims: Mapping[str, str] | None = None) -> None:
         self._plan = plan
         self._bounds = node_bounds(plan, scaling)
-        self._node_type_of = {p.deployment: p.node_type for p in plan.placements if p.api is None}
+        self._node_type_of = {p.deployment: p.node_type for p in plan.all_placements if p.api is None}
         self._inherited = {node: name for node, name in (claims or {}).items() if name in self._bounds}
 
         self._open: dict[str, _BilledNode] = {}  # by node ID
@@ -95,7 +95,7 @@ class NodeMeter:
         self._closed = [node for node in self._closed if node.end_s > end_s]
 
         spans = []
-        for planned in self._plan.nodes:
+        for planned in self._plan.rentable_nodes:
             nodes = [node for node in billed if node.node_type == planned.node_type]
             changes_s = {at_s for node in nodes for at_s in (node.start_s, node.end_s) if start_s < at_s < end_s}
             minimum = planned.count if planned.market in ALWAYS_PAID else 0
@@ -119,6 +119,7 @@ class NodeMeter:
     def _identify(self, node: Node) -> str:
         """Return the plan's instance type that a node has, or an empty string."""
         offers = possible_offers(node, self._plan.offers, self._plan.router.node_type)
+        offers = offers or possible_offers(node, self._plan.standby_offers)
         return offers[0].node_type if len(offers) == 1 and offers[0].node_type in self._bounds else ""
 
     def _is_used_by_others(self, node: Node, snapshot: ClusterSnapshot, now_s: float) -> bool:
@@ -148,7 +149,9 @@ class NodeMeter:
             if not node_type or counts[node_type] >= self._bounds[node_type].maximum:
                 continue
 
-            if not snapshot.is_shared or empty[node_type] < _count_pending(entry.node, snapshot):
+            is_awaited = empty[node_type] < _count_pending(entry.node, snapshot)
+            is_planned = any(nodes.node_type == node_type for nodes in self._plan.nodes)
+            if is_awaited or (is_planned and not snapshot.is_shared):
                 self._start_billing(entry, node_type, now_s)
                 counts[node_type] += 1
                 empty[node_type] += 1

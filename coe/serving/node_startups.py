@@ -28,7 +28,7 @@ class NodeStartups:
     def __init__(self, plan: Plan, scaling: Scaling | None) -> None:
         self._plan = plan
         self._scaling = scaling or Scaling()
-        self._node_type_of = {placement.deployment: placement.node_type for placement in plan.placements}
+        self._node_type_of = {placement.deployment: placement.node_type for placement in plan.all_placements}
 
         self._previous: ClusterSnapshot | None = None
         self._requested_s: dict[str, float] = {}

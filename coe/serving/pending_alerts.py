@@ -8,13 +8,11 @@ from typing import NamedTuple
 from coe.cluster.pending import describe_missing_node, next_step
 from coe.report import formatting
 from coe.router.balancing import ROUTER
+from coe.router.fleet import START_MARGIN
 from coe.serving.cluster_snapshot import ClusterSnapshot
 from coe.types import Plan, Scaling
 
 log = logging.getLogger("coe.router")
-
-START_MARGIN = 1.5
-"""The multiple of a node's expected start-up time after which a replica is overdue."""
 
 MIN_WAIT_S = 30.0
 """The shortest wait that raises an alert. It applies if the autoscaler has reported that it cannot add the node."""
@@ -38,7 +36,7 @@ class PendingAlerts:
     """
 
     def __init__(self, plan: Plan, scaling: Scaling | None) -> None:
-        self._node_type_of = {placement.deployment: placement.node_type for placement in plan.placements}
+        self._node_type_of = {placement.deployment: placement.node_type for placement in plan.all_placements}
         self._node_type_of[ROUTER] = plan.router.node_type
         self._plan = plan
         self._scaling = scaling or Scaling()

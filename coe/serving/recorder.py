@@ -60,7 +60,7 @@ class Recorder:
         self.defers_node_time = False
         self._meter: NodeMeter | None = None
 
-        self.node_type_of: Mapping[str, str] = {p.deployment: p.node_type for p in plan.placements}
+        self.node_type_of: Mapping[str, str] = {p.deployment: p.node_type for p in plan.all_placements}
         self.router_nodes: set[str] = set()
         self._replica_nodes: dict[str, set[str]] = {}  # by node type
 
@@ -102,7 +102,7 @@ class Recorder:
     @property
     def has_unplanned_nodes(self) -> bool:
         """Whether more nodes of some type are billed than the plan rents, in which case some may be dead."""
-        return any(self._count_rented(node) > node.count for node in self._plan.nodes)
+        return any(self._count_rented(node) > node.count for node in self._plan.rentable_nodes)
 
     def retain_nodes(self, alive: Collection[str]) -> None:
         """Stop billing the nodes that are not in `alive`."""
@@ -161,7 +161,10 @@ class Recorder:
     def _take_spans(self, start_s: float, end_s: float) -> list[NodeSpan]:
         if self._meter is not None:
             return self._meter.take_spans(start_s, end_s)
-        return [NodeSpan(n.node_type, self._count_rented(n), n.usd_per_hour, start_s, end_s) for n in self._plan.nodes]
+        return [
+            NodeSpan(n.node_type, self._count_rented(n), n.usd_per_hour, start_s, end_s)
+            for n in self._plan.rentable_nodes
+        ]
 
 
 async def drop_dead_nodes(

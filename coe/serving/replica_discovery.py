@@ -138,14 +138,11 @@ async def follow(
     running: Callable[[], Mapping[str, Collection[str]]],
     every_s: float = EVERY_S,
 ) -> None:
-    """Call `resize` for each of `deployments` whose number of running replicas has changed, for ever.
-
-    Where none is running, one is assumed: queues must go on moving, and its calls wait in Serve.
-    """
+    """Call `resize` for each of `deployments` whose number of running replicas has changed, for ever."""
     known: dict[str, int] = {}
     while True:
         try:
-            counts = {name: max(1, len(replicas)) for name, replicas in (await asyncio.to_thread(running)).items()}
+            counts = {name: len(replicas) for name, replicas in (await asyncio.to_thread(running)).items()}
         except Exception as error:  # a controller that restarts does not answer for a while
             log.warning("cannot get the list of replicas from Ray Serve: %s", error)
             counts = {}

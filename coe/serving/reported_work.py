@@ -11,6 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+OBTAINABLE = "coe_obtainable:"
+"""In a report, followed by a deployment's name: the most replicas that it can get during a shortage of nodes."""
+NO_SHORTAGE = -1.0
+
 MAX_AGE_S = 10.0
 """The age at which a report is discarded, because its routers or its application are gone."""
 

@@ -16,12 +16,14 @@ from fastapi import FastAPI
 from ray import serve
 from ray.serve.handle import DeploymentHandle
 
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, Unavailable
 from coe.ledger import LedgerLimits
 from coe.router.audits import AuditSampler
 from coe.router.cold_start import ColdTiers, deployments_allowed_at_zero
 from coe.router.demand import DemandMeter
+from coe.router.fleet import needs_fleet_policy
 from coe.router.queries import AnswersCallback, MemberReply, Unanswered
+from coe.router.scaling import deployed_placements
 from coe.serving.active_plan import ActivePlan, Peers
 from coe.serving.cluster_reader import ClusterReader
 from coe.serving.http.direct import DirectProtocol
@@ -151,7 +153,7 @@ class Router(V2Methods):
         demand = None
         cold_tiers = None
         if self._scaling is not None:
-            autoscaled = [p.deployment for p in plan.placements]
+            autoscaled = [p.deployment for p in deployed_placements(plan, self._scaling)]
             demand = DemandMeter(plan, self._scaling)
             cold_tiers = ColdTiers(plan, self._scaling, self._has_replica, self._request_start)
 
@@ -289,7 +291,25 @@ class Router(V2Methods):
             return reply
 
         # Serve would cancel the call with the request in the current context, but the batch serves other requests too.
-        return await asyncio.create_task(call(), context=contextvars.Context())
+        task = asyncio.create_task(call(), context=contextvars.Context())
+        if self._scaling is not None and placement.api is None and needs_fleet_policy(self._active.plan, self._scaling):
+            await self._cancel_if_stranded(task, placement.deployment)
+        return await task
+
+    async def _cancel_if_stranded(self, call: asyncio.Task[MemberReply], deployment: str) -> None:
+        """Wait for a call, but give up on it if its deployment has no replica when the SLO is over.
+
+        While a call is queued for such a deployment, Serve skips its policy, which could then not withdraw replicas.
+        """
+        plan = self._active.plan
+        timeout_s = max([plan.workload.latency_s, *plan.slow_tiers.values()])
+        try:
+            while not call.done():
+                await asyncio.wait([call], timeout=timeout_s)
+                if not call.done() and not self._has_replica(deployment):
+                    raise Unavailable(f"{deployment} has no replica")
+        finally:
+            call.cancel()
 
     # --- The other routers --------------------------------------------------------------------------------------------
 
@@ -349,7 +369,7 @@ class Router(V2Methods):
         if plan.fingerprint() == self._active.plan.fingerprint():
             return
 
-        added = {p.deployment for p in plan.placements} - self._handles.keys()
+        added = {p.deployment for p in deployed_placements(plan, self._scaling)} - self._handles.keys()
         running = await asyncio.to_thread(self._running_replicas)
         required = added - deployments_allowed_at_zero(plan, self._scaling)
         _validate_live_change(plan, self._deployed_plan, required | (added - running.keys()), running)
@@ -406,7 +426,7 @@ class Router(V2Methods):
         self._work_report.add(active.demand.take_work(now_s()), now_s())
         self._work_report.check_ceilings(active.plan, active.router_count)
         active.totals.ceiling_alerts = self._work_report.ceiling_alerts
-        return self._work_report.for_serve(active.plan, time.process_time())
+        return self._work_report.for_serve(active.plan, time.process_time(), active.obtainable_replicas)
 
     def _has_replica(self, deployment: str) -> bool:
         return self._pool.has_replica(deployment)
@@ -447,7 +467,9 @@ class Router(V2Methods):
             return set()
 
         plan = self._active.plan
-        required = {p.deployment for p in plan.placements} - deployments_allowed_at_zero(plan, self._scaling)
+        may_be_zero = deployments_allowed_at_zero(plan, self._scaling)
+        required_models = {p.member for p in plan.placements if p.deployment not in may_be_zero}
+        required = [p.deployment for p in deployed_placements(plan, self._scaling) if p.member in required_models]
         return {deployment for deployment in required if not self._has_replica(deployment)}
 
     def check_health(self) -> None:
@@ -507,7 +529,7 @@ def _directly_called_deployments(plan: Plan, scaling: Scaling | None) -> list[st
     """Return the deployments that are called without Serve's handles."""
     if scaling is not None and scaling.policy == "ongoing":
         return []  # this policy scales by the calls that Serve counts
-    return [p.deployment for p in plan.placements if p.api is None]
+    return [p.deployment for p in deployed_placements(plan, scaling) if p.api is None]
 
 
 def by_value(handle: DeploymentHandle) -> DeploymentHandle:

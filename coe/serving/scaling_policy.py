@@ -10,15 +10,17 @@ The policies run in Serve's controller, so `coe` must be installed on the head n
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from ray.serve.config import AutoscalingConfig
 
 from coe.router import balancing
+from coe.router.fleet import Fleet, needs_fleet_policy
 from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, replica_bounds, replicas_for
-from coe.serving.reported_work import store_work, stored_work
+from coe.serving.fleet_state import Observation, decide_in_fleet
+from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE, store_work, stored_work
 
 if TYPE_CHECKING:
     from ray.serve.config import AutoscalingContext
@@ -55,7 +57,7 @@ def routers(context: AutoscalingContext) -> Decision:
         for name, sums in metrics.items()
         if name.startswith(MODEL_WORK) and (work_per_s := rate(sums.values(), min_span_s)) is not None
     }
-    store_work(context.app_name or "", work, now_s)
+    store_work(context.app_name or "", work | _shortages(metrics), now_s)
 
     busy_routers = rate(metrics.get(ROUTER_WORK, {}).values())
     if busy_routers is None:
@@ -63,16 +65,33 @@ def routers(context: AutoscalingContext) -> Decision:
     return replicas_for(busy_routers), {}
 
 
+def _shortages(metrics: Mapping[str, Mapping[Any, TimeSeries]]) -> dict[str, float]:
+    """Return the latest report of obtainable replicas for each deployment that has a shortage."""
+    shortages = {}
+    for name, by_router in metrics.items():
+        if name.startswith(OBTAINABLE) and (readings := [series[-1] for series in by_router.values() if series]):
+            shortages[name] = max(readings, key=lambda reading: reading.timestamp).value
+    return {name: replicas for name, replicas in shortages.items() if replicas != NO_SHORTAGE}
+
+
 def models(context: AutoscalingContext) -> Decision:
     """Decide the replicas of a model's deployment."""
+    settings = context.config.policy.policy_kwargs
+    application = context.app_name or ""
+    now_s = context.current_time or 0.0
+    bounds = Bounds(context.capacity_adjusted_min_replicas, context.capacity_adjusted_max_replicas)
+
+    if "fleet" in settings:
+        seen = Observation(now_s, context.target_num_replicas, context.current_num_replicas, bounds)
+        is_new = "has_run" not in context.policy_state
+        replicas = decide_in_fleet(application, context.deployment_name, settings["fleet"], seen, is_new=is_new)
+        return replicas, {"has_run": True}
+
     policy = context.policy_state.get("policy")
     if policy is None:
-        settings = context.config.policy.policy_kwargs
         policy = ReplicaPolicy(Sizing(**settings["sizing"]), settings["upscale_delay_s"], settings["peak_window_s"])
 
-    now_s = context.current_time or 0.0
-    work = stored_work(context.app_name or "", context.deployment_name, now_s)
-    bounds = Bounds(context.capacity_adjusted_min_replicas, context.capacity_adjusted_max_replicas)
+    work = stored_work(application, context.deployment_name, now_s)
     return policy.decide(now_s, context.target_num_replicas, work, bounds), {"policy": policy}
 
 
@@ -119,7 +138,9 @@ def member_options(
         return {"num_replicas": placement.replicas}
 
     minimum, maximum = replica_bounds(plan, placement, scaling)
-    start = {"initial_replicas": Bounds(minimum, maximum).clamp(placement.replicas)} if starts_at_plan else {}
+    start = {}
+    if starts_at_plan and not placement.is_standby:
+        start["initial_replicas"] = Bounds(minimum, maximum).clamp(placement.replicas)
 
     settings: dict[str, Any] = {"build_id": build_id}
     if scaling.policy == "ongoing":
@@ -128,6 +149,8 @@ def member_options(
     settings["sizing"] = asdict(Sizing.of(plan, placement, scaling))
     settings["upscale_delay_s"] = scaling.upscale_delay_s
     settings["peak_window_s"] = scaling.effective_peak_window_s
+    if needs_fleet_policy(plan, scaling):
+        settings["fleet"] = Fleet.of(plan, scaling).model_dump_json()
     policy = {"policy_function": MODEL_POLICY, "policy_kwargs": settings}
 
     # `ReplicaPolicy` applies the delays itself.

@@ -41,7 +41,7 @@ class SelfCheckAlerts:
         while True:
             await asyncio.sleep(INTERVAL_S)
             try:
-                await self.update([p.deployment for p in active_plan().placements if p.api is None])
+                await self.update([p.deployment for p in active_plan().all_placements if p.api is None])
             except Exception as error:  # Serve's controller may be restarting
                 log.debug("cannot collect the self-checks: %r", error)
 

@@ -6,11 +6,14 @@ import logging
 import math
 from collections import deque
 from collections.abc import Mapping
+from types import MappingProxyType
 
 from coe.cluster.pending import UPDATE_NODE_GROUPS
-from coe.router.scaling import Sizing, max_replicas
+from coe.router.fleet import Fleet, needs_fleet_policy
+from coe.router.scaling import configured_maximum, deployed_placements
+from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE
 from coe.serving.scaling_policy import MODEL_WORK, ROUTER_WORK
-from coe.types import Plan, Scaling
+from coe.types import Placement, Plan, Scaling
 
 log = logging.getLogger("coe.router")
 
@@ -28,6 +31,7 @@ class WorkReport:
         """The totals during the look-back period."""
         self._ceiling_alerts: dict[str, str] = {}
         self._logged_s: dict[str, float] = {}
+        self._fleet: tuple[Plan, Fleet] | None = None
 
     def add(self, work_s: Mapping[str, float], now_s: float) -> None:
         """Add the replica-seconds of work that have arrived for each deployment since the last call."""
@@ -37,10 +41,16 @@ class WorkReport:
         while len(self._history) > 2 and self._history[1][0] <= now_s - self._scaling.look_back_s:
             self._history.popleft()
 
-    def for_serve(self, plan: Plan, cpu_s: float) -> dict[str, float]:
-        """Return the totals and the router's own CPU time, under the names that the policies read."""
+    def for_serve(
+        self, plan: Plan, cpu_s: float, obtainable: Mapping[str, int] = MappingProxyType({})
+    ) -> dict[str, float]:
+        """Return the totals, the router's CPU time and any shortages, under the names that the policies read."""
         report = {MODEL_WORK + deployment: seconds for deployment, seconds in self._totals_s.items()}
         report[ROUTER_WORK] = cpu_s / plan.workload.target_utilisation
+
+        if needs_fleet_policy(plan, self._scaling):
+            for placement in deployed_placements(plan, self._scaling):
+                report[OBTAINABLE + placement.deployment] = obtainable.get(placement.deployment, NO_SHORTAGE)
         return report
 
     @property
@@ -54,20 +64,29 @@ class WorkReport:
         now_s, _ = self._history[-1]
         span_s = max(now_s - first_s, self._scaling.look_back_s)
 
+        fleet = self._fleet_of(plan)
         alerts = {}
+        needed = {}
         for placement in plan.placements:
             name = placement.deployment
             if name not in self._totals_s:
                 continue
 
             work = routers * (self._totals_s[name] - first_totals_s.get(name, 0.0)) / span_s
-            sizing = Sizing.of(plan, placement, self._scaling)
-            ceiling = max_replicas(placement, self._scaling)
+            sizing = fleet.deployments[name].sizing
+            minimum, ceiling = fleet.deployments[name].bounds
+            needed[name] = max(minimum, sizing.certain_replicas(work))
             if sizing.exceeds(work, ceiling):
                 alerts[name] = (
                     f"{name} needs {sizing.replicas(work)} replicas for the current load, but its maximum is "
-                    f"{ceiling}. Next: raise {self._limiting_key(placement.member)}, {UPDATE_NODE_GROUPS}"
+                    f"{ceiling}. Next: raise {self._limiting_key(placement)}, {UPDATE_NODE_GROUPS}"
                 )
+
+        if not alerts and not fleet.can_afford(needed):
+            alerts["fleet"] = (
+                f"The models need ${fleet.rent_usd_per_hour(needed):,.2f} per hour for this load, but the ceiling "
+                f"is ${fleet.ceiling_usd_per_hour:,.2f}. Next: raise service.scaling.max_cost, {UPDATE_NODE_GROUPS}"
+            )
 
         for name, alert in alerts.items():
             if now_s - self._logged_s.get(name, -math.inf) >= LOG_INTERVAL_S:
@@ -75,7 +94,13 @@ class WorkReport:
                 log.warning("%s", alert)
         self._ceiling_alerts = alerts
 
-    def _limiting_key(self, member: str) -> str:
-        if self._scaling.max_replicas_of(member) is None:
-            return "promise.load or set service.scaling.max_replicas"
+    def _fleet_of(self, plan: Plan) -> Fleet:
+        if self._fleet is None or self._fleet[0] is not plan:
+            self._fleet = (plan, Fleet.of(plan, self._scaling))
+        return self._fleet[1]
+
+    def _limiting_key(self, placement: Placement) -> str:
+        if configured_maximum(placement, self._scaling) is None:
+            has_cost = self._scaling.max_cost is not None
+            return "service.scaling.max_cost" if has_cost else "promise.load or set service.scaling.max_replicas"
         return "service.scaling.max_replicas"

@@ -84,7 +84,7 @@ def simulated_audits(
     usd_each = usd_per_audit(plan)
     wanted_usd, budget_usd = wanted * usd_each, audits.usd_per_hour * seconds / SECONDS_PER_HOUR
     planned = wanted * min(1.0, budget_usd / wanted_usd) if wanted_usd else wanted
-    price = {o.node_type: usd_per_busy_s(o, 1.0) for o in plan.offers}
+    price = {o.node_type: usd_per_busy_s(o, 1.0) for o in (*plan.offers, *plan.standby_offers)}
     hosted = {(p.member, p.node_type) for p in plan.placements if p.api}
     runs = [r for r in records if isinstance(r, BatchRun) and r.audit]
     own = [r for r in runs if (r.member, r.node_type) not in hosted]

@@ -3,12 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter, deque
+from collections.abc import Mapping
 from statistics import fmean
 
-from coe.router.scaling import ReplicaPolicy, ScalingDelay, Sizing, replica_bounds, replicas_by_ongoing_requests
+from coe.router.demand import WHOLE_WORK
+from coe.router.fleet import Fleet, FleetPolicy, Reading, needs_fleet_policy
+from coe.router.scaling import (
+    ReplicaPolicy,
+    ScalingDelay,
+    Sizing,
+    deployed_placements,
+    replica_bounds,
+    replicas_by_ongoing_requests,
+)
 from coe.simulator.service import SimulatedService
 from coe.types import Placement, Scaling
+
+DETECTION_S = 20.0
+"""The time from a failed launch until the service's routers have seen and confirmed it."""
 
 
 class ReplicaScaler:
@@ -20,7 +34,14 @@ class ReplicaScaler:
 
         plan = service.setting.plan
         readings = max(1, round(scaling.look_back_s / scaling.interval_s))
-        self._deployments = [_ScaledDeployment(service, p, scaling, readings) for p in plan.placements if p.api is None]
+        placements = [placement for placement in deployed_placements(plan, scaling) if placement.api is None]
+        self._deployments = [_ScaledDeployment(service, placement, scaling, readings) for placement in placements]
+
+        self._fleet = None
+        if needs_fleet_policy(plan, scaling):
+            self._fleet = FleetPolicy(Fleet.of(plan, scaling))
+            for deployment in self._deployments:
+                self._fleet.adopt(deployment.name, deployment.target, deployment.bounds)
 
     async def run(self) -> None:
         """Make a scaling decision at every interval, until canceled."""
@@ -37,11 +58,25 @@ class ReplicaScaler:
                 cold_starts |= router.cold_starts
                 router.cold_starts.clear()
 
+            targets = self._decide(now_s, work_s, cold_starts)
             for deployment in self._deployments:
-                deployment.update(now_s, work_s[deployment.name], is_requested=deployment.name in cold_starts)
+                deployment.scale_to(now_s, targets[deployment.name])
 
             service.resize_routers()
             service.machines.give_back_idle()
+
+    def _decide(self, now_s: float, work_s: Mapping[str, float], cold_starts: set[str]) -> dict[str, int]:
+        """Return each deployment's replicas, given the new work and the deployments that queries found at zero."""
+        deployments = self._deployments
+        if self._scaling.policy == "ongoing":
+            return {
+                d.name: d.decide_by_ongoing_requests(now_s, is_requested=d.name in cold_starts) for d in deployments
+            }
+
+        readings = {d.name: d.take_reading(now_s, work_s) for d in deployments}
+        if self._fleet is not None:
+            return self._fleet.decide(now_s, readings)
+        return {d.name: d.policy.decide(now_s, d.target, readings[d.name].work, d.bounds) for d in deployments}
 
 
 class _ScaledDeployment:
@@ -53,72 +88,71 @@ class _ScaledDeployment:
         self._service = service
         self._scaling = scaling
         self._station = service.members.station(placement)
-        self._bounds = replica_bounds(plan, placement, scaling)
+        self.bounds = replica_bounds(plan, placement, scaling)
 
         self._sizing = Sizing.of(plan, placement, scaling)
-        self._policy = ReplicaPolicy(self._sizing, scaling.upscale_delay_s, scaling.effective_peak_window_s)
+        self.policy = ReplicaPolicy(self._sizing, scaling.upscale_delay_s, scaling.effective_peak_window_s)
         self._work_s: deque[float] = deque(maxlen=readings)
+        self._whole_work_s: deque[float] = deque(maxlen=readings)
 
         self._delay = ScalingDelay(scaling)
         self._ongoing: deque[int] = deque(maxlen=readings)
 
-        self._target = service.machines.replicas_of(self._station)
+        self.target = service.machines.replicas_of(self._station)
         self._has_reached_ceiling = False
-        self._is_pending = False
+        self._pending_since_s = math.inf
 
-    def update(self, now_s: float, work_s: float, *, is_requested: bool) -> None:
-        """Take a reading, and add or remove replicas.
-
-        Args:
-            now_s: The current time.
-            work_s: The work that has arrived since the last reading.
-            is_requested: Whether a query has found the deployment at zero.
-        """
-        if self._scaling.policy == "ongoing":
-            target = self._decide_by_ongoing_requests(now_s, is_requested=is_requested)
-        else:
-            target = self._decide_by_work(now_s, work_s)
-
-        if target != self._target:
-            self._service.journal.tell(f"{self.name}: {self._target} -> {target} replicas")
-            self._target = target
-        self._reconcile()
-
-    def _decide_by_work(self, now_s: float, work_s: float) -> int:
-        self._work_s.append(work_s)
+    def take_reading(self, now_s: float, work_s: Mapping[str, float]) -> Reading:
+        """Add the work that has arrived since the last reading, and return the deployment's state."""
+        self._work_s.append(work_s[self.name])
+        self._whole_work_s.append(work_s[WHOLE_WORK + self.name])
 
         # As in the service, the first few readings are spread over half the look-back period.
         span_s = max(len(self._work_s) * self._scaling.interval_s, self._scaling.look_back_s / 2)
         work = sum(self._work_s) / span_s
 
-        if self._sizing.exceeds(work, self._bounds.maximum) and not self._has_reached_ceiling:
+        if self._sizing.exceeds(work, self.bounds.maximum) and not self._has_reached_ceiling:
             self._has_reached_ceiling = True
-            self._service.journal.tell(f"{self.name} needs more than its maximum of {self._bounds.maximum} replicas")
-        return self._policy.decide(now_s, self._target, work, self._bounds)
+            self._service.journal.tell(f"{self.name} needs more than its maximum of {self.bounds.maximum} replicas")
 
-    def _decide_by_ongoing_requests(self, now_s: float, *, is_requested: bool) -> int:
+        has_shortage = now_s - self._pending_since_s >= DETECTION_S
+        return Reading(
+            ready=self._service.members.running_replicas(self.name),
+            work=work,
+            whole_work=sum(self._whole_work_s) / span_s,
+            obtainable=self._service.machines.replicas_of(self._station) if has_shortage else None,
+        )
+
+    def decide_by_ongoing_requests(self, now_s: float, *, is_requested: bool) -> int:
+        """Return the replicas under Serve's default policy. `is_requested` means that a query has found none."""
         self._ongoing.append(self._station.under_way)
 
         # The router's queued call makes Serve start one replica at once, and keep it until it runs.
-        is_starting = self._target > 0 and not self._service.members.running_replicas(self.name)
+        is_starting = self.target > 0 and not self._service.members.running_replicas(self.name)
         if is_requested or is_starting:
-            return max(1, self._target)
+            return max(1, self.target)
 
-        desired = replicas_by_ongoing_requests(self._target, fmean(self._ongoing), self._scaling, self._bounds)
-        return self._delay.apply(now_s, self._target, desired)
+        desired = replicas_by_ongoing_requests(self.target, fmean(self._ongoing), self._scaling, self.bounds)
+        return self._delay.apply(now_s, self.target, desired)
 
-    def _reconcile(self) -> None:
+    def scale_to(self, now_s: float, target: int) -> None:
         """Bring the replicas to the target. Those that find no node stay pending until there is room."""
+        if target != self.target:
+            self._service.journal.tell(f"{self.name}: {self.target} -> {target} replicas")
+            self.target = target
+
         machines = self._service.machines
         current = machines.replicas_of(self._station)
 
-        for _ in range(current - self._target):
+        for _ in range(current - self.target):
             machines.remove_replica(self._station)
 
-        for _ in range(self._target - current):
+        for _ in range(self.target - current):
             if machines.add_replica(self._service.setting.plan, self._station) is None:
-                if not self._is_pending:
-                    self._service.journal.tell(f"{self._station.placement.node_type}: quota exhausted")
-                self._is_pending = True
+                if math.isinf(self._pending_since_s):
+                    self._pending_since_s = now_s
+                    node_type = self._station.placement.node_type
+                    cause = "sold out" if machines.sold_out_for_s(node_type) else "quota exhausted"
+                    self._service.journal.tell(f"{node_type}: {cause}")
                 return
-        self._is_pending = False
+        self._pending_since_s = math.inf

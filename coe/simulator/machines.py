@@ -93,7 +93,8 @@ class Machines:
     def rent(self, plan: Plan, stations: Sequence[Station], *, is_running: bool) -> None:
         """Order the plan's nodes with its replicas on them, which run at once if `is_running`."""
         by_deployment = {s.placement.deployment: s for s in stations}
-        self._empty_devices = {offer.node_type: free_devices(plan, offer, is_router=False) for offer in plan.offers}
+        offers = (*plan.offers, *plan.standby_offers)
+        self._empty_devices = {offer.node_type: free_devices(plan, offer, is_router=False) for offer in offers}
         for content in pack_nodes(plan):
             node = self._ordered(content.offer)
             if content.is_router:
@@ -116,12 +117,22 @@ class Machines:
             if device is not None and not node.is_leaving:
                 return self.begin(self._load(node, self._put(node, station, device)))
         offer = plan.offer(placement.node_type)
-        if len(self._present(placement.node_type)) >= self._max_nodes(plan, offer):
+        if self.sold_out_for_s(offer.node_type) or len(self._present(offer.node_type)) >= self._max_nodes(plan, offer):
             return None
         node = self._ordered(offer)
         self._put(node, station, offer.accelerators_per_node if placement.on_vcpus else 0)
         self._tell(f"{node.name} requested for {placement.deployment}")
         return self.begin(self._life(node, self._scenario.start_s_of(node.offer), False))
+
+    def sold_out_for_s(self, node_type: str) -> float:
+        """Return the time until a node of this type can be launched again, or 0 if it can now."""
+        now_s = asyncio.get_running_loop().time()
+
+        available_s = now_s
+        for shortage in sorted(self._scenario.failures.shortages, key=lambda shortage: shortage.from_s):
+            if shortage.node_type == node_type and shortage.from_s <= available_s:
+                available_s = max(available_s, shortage.until_s or math.inf)
+        return available_s - now_s
 
     def _max_nodes(self, plan: Plan, offer: Offer) -> int:
         """Return the most nodes of a type: those that the cluster files allow, within the offer's quota."""
@@ -146,7 +157,7 @@ class Machines:
 
         if plan.router.shares_node and offer.accelerators_per_node:
             return None
-        if offer.quota is not None and len(present) >= offer.quota:
+        if self.sold_out_for_s(offer.node_type) or (offer.quota is not None and len(present) >= offer.quota):
             return None
         node = self._ordered(offer)
         _reserve_router(plan, node)
@@ -307,8 +318,13 @@ class Machines:
             self._gone(node)
 
     def _replace(self, node: Node) -> None:
-        """Order another node with the same replicas."""
+        """Order another node with the same replicas. During a shortage, autoscaling decides what replaces them."""
+        wait_s = self.sold_out_for_s(node.offer.node_type)
+        if math.isinf(wait_s) or (wait_s and self._scenario.scaling is not None and not node.is_router):
+            return
+
         other = self._ordered(node.offer)
+        other.ordered_s += wait_s
         node.replacement = other
         if node.is_router:
             other.router_devices = node.router_devices
@@ -316,7 +332,7 @@ class Machines:
         for replica in node.replicas:
             if not replica.is_leaving:
                 self._put(other, replica.station, replica.device)
-        self.begin(self._life(other, self._scenario.start_s_of(node.offer), False))
+        self.begin(self._life(other, wait_s + self._scenario.start_s_of(node.offer), False))
 
     async def _retire(self, node: Node, replica: SimulatedReplica) -> None:
         while replica.working:

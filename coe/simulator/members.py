@@ -12,7 +12,6 @@ from coe.planner.columns import call_fee_usd
 from coe.router.audit_queue import is_audit_call
 from coe.router.queries import MemberReply
 from coe.simulator.arrivals import stream
-from coe.simulator.figures import placements_of
 from coe.simulator.stations import ReplicaLost, SimulatedReplica, Station, station_of
 from coe.types import ABSTAINED, MISSING_VOTE, Link, Placement, Plan, Probabilities, Profiles, Sites
 from coe.types.tables import PredictionTable
@@ -76,12 +75,12 @@ class Members:
     def opened(self, plan: Plan) -> list[Station]:
         """The stations of a plan's placements. Only hosted models have replicas at once. Raises `InvalidInput` where profiles
         lack data that the plan needs."""
-        for placement in placements_of(plan):
+        for placement in plan.all_placements:
             for member in placement.members:
                 if member not in self._replies:
                     self._replies[member] = replies_of(self._table, member)
             self._open(plan, placement)
-        return [self.station(p) for p in placements_of(plan)]
+        return [self.station(p) for p in plan.all_placements]
 
     def _open(self, plan: Plan, placement: Placement) -> None:
         rng = stream(self._seed, f"service of {placement.deployment} {placement.share:g}")

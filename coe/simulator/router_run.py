@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from coe.errors import InvalidInput, Problem
 from coe.simulator.arrivals import check_warm_up
 from coe.simulator.auditing import simulated_audits
 from coe.simulator.autoscaling import ReplicaScaler
@@ -66,6 +67,9 @@ def run_routers(
     """
     check_warm_up(arrival_s, warm_up_s)
     table.columns(plan.cascade.members)
+    if scenario is not None:
+        _check_names(plan, scenario)
+
     setting = SimulationInputs(
         plan=plan,
         profiles=profiles,
@@ -78,6 +82,18 @@ def run_routers(
         warm_up_s=warm_up_s,
     )
     return run_virtually(_served(setting, progress))
+
+
+def _check_names(plan: Plan, scenario: Scenario) -> None:
+    """Reject shortages and slowdowns that would silently have no effect."""
+    node_types = [nodes.node_type for nodes in plan.rentable_nodes]
+    named = [("shortages", shortage.node_type, node_types) for shortage in scenario.failures.shortages]
+    named += [("slowdowns", slowdown.member, list(plan.cascade.members)) for slowdown in scenario.failures.slowdowns]
+
+    for key, name, known in named:
+        if name not in known:
+            remedy = f"use one of {', '.join(known)}"
+            raise InvalidInput(Problem(f"scenario: failures.{key}", "must name a part of the plan", name, remedy))
 
 
 async def _served(setting: SimulationInputs, progress: Callable[[int, int], None]) -> RouterRun:
@@ -97,7 +113,7 @@ async def _served(setting: SimulationInputs, progress: Callable[[int, int], None
     service.machines.stop()
     journal, spans = service.journal, service.machines.spans(end_s)
 
-    result = figures(setting.plan, tally_of(service, spans, end_s), setting.seed)
+    result = figures(_as_run(service), tally_of(service, spans, end_s), setting.seed)
     if setting.scenario.scaling is not None:
         result = replace(result, node_hours=_node_hours(setting, spans))
 
@@ -118,6 +134,7 @@ def _happenings(service: SimulatedService) -> Iterator[Coroutine[Any, Any, None]
     """Processes of the scenario that run while queries arrive."""
     scenario = service.setting.scenario
     yield service.machines.lose_as_scheduled()
+    yield service.slow_down_as_scheduled()
     if scenario.scaling is not None:
         yield ReplicaScaler(service, scenario.scaling).run()
         if scenario.scaling.max_routers is not None:
@@ -141,9 +158,16 @@ async def _arrivals(service: SimulatedService, progress: Callable[[int, int], No
             up[next(turns) % len(up)].take(number)
 
 
+def _as_run(service: SimulatedService) -> Plan:
+    """Return the plan with the standbys that were called among its placements."""
+    plan = service.setting.plan
+    used = [p for p in plan.all_placements if not p.is_standby or service.members.sums[p.deployment].busy_s]
+    return plan.model_copy(update={"placements": tuple(used)})
+
+
 def tally_of(service: SimulatedService, spans: Sequence[NodeSpan], end_s: float) -> RunTotals:
     """The totals of a service that ended at `end_s`."""
-    setting, journal, plan = service.setting, service.journal, service.setting.plan
+    setting, journal, plan = service.setting, service.journal, _as_run(service)
     start_s = setting.warm_up_s
     counted = setting.arrival_s >= start_s
     placements = placements_of(plan)
@@ -179,7 +203,7 @@ def tally_of(service: SimulatedService, spans: Sequence[NodeSpan], end_s: float)
 def _node_hours(setting: SimulationInputs, spans: Sequence[NodeSpan]) -> dict[str, float]:
     hours = {nodes.node_type: 0.0 for nodes in setting.plan.nodes}
     for span in spans:
-        hours[span.node_type] += _since_s(span, setting.warm_up_s) / 3600
+        hours[span.node_type] = hours.get(span.node_type, 0.0) + _since_s(span, setting.warm_up_s) / 3600
     return hours
 
 

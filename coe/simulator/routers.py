@@ -14,6 +14,7 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.demand import DemandMeter
 from coe.router.queries import MemberReply, Overloaded
+from coe.router.scaling import deployed_placements
 from coe.router.tightening import Debt
 from coe.simulator.auditing import Account
 from coe.simulator.inputs import SimulationInputs
@@ -72,7 +73,7 @@ class SimulatedRouter:
             demand=self.demand,
             cold_tiers=cold_tiers,
         )
-        self.core = RouterCore(plan.cascade, plan.placements, context, sampler)
+        self.core = RouterCore(plan.cascade, deployed_placements(plan, scaling), context, sampler)
         if self.core.audits is not None and self.core.audits.controller is not None:
             self.core.audits.controller.debt = debt
         self._running = asyncio.ensure_future(self.core.run())

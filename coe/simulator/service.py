@@ -78,13 +78,22 @@ class SimulatedService:
             self._resize(router)
 
     def _resize(self, router: SimulatedRouter) -> None:
-        """Adjust a router's limits as the service does: only with autoscaling, and to at least one replica."""
+        """Adjust a router's limits as the service does: only with autoscaling."""
         if self.setting.scenario.scaling is None:
             return
 
-        for placement in self.setting.plan.placements:
+        for placement in self.setting.plan.all_placements:
             if placement.api is None:
-                router.core.resize(placement.deployment, max(1, self.members.running_replicas(placement.deployment)))
+                router.core.resize(placement.deployment, self.members.running_replicas(placement.deployment))
+
+    async def slow_down_as_scheduled(self) -> None:
+        """Apply the scenario's slowdowns."""
+        for slowdown in sorted(self.setting.scenario.failures.slowdowns, key=lambda slowdown: slowdown.from_s):
+            await asyncio.sleep(max(0.0, slowdown.from_s - asyncio.get_running_loop().time()))
+            for placement in self.setting.plan.all_placements:
+                if slowdown.member in placement.members:
+                    self.members.station(placement).slowdown = slowdown.factor
+            self.journal.tell(f"{slowdown.member} now takes {slowdown.factor:g} times as long")
 
     async def fail_with_node(self, router: SimulatedRouter, node: Node) -> None:
         """Fail a router whenever the node that it shares with models is lost, and restart it on the replacement."""

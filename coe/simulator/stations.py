@@ -80,6 +80,8 @@ class Station:
         self.ended: list[tuple[float, float]] = []
         """Start and end of former replicas."""
         self.under_way = 0
+        self.slowdown = 1.0
+        """A factor on the duration of all work."""
         self._work = work
         self._waiting: deque[tuple[float, asyncio.Future[SimulatedReplica]]] = deque()
 
@@ -109,7 +111,8 @@ class Station:
         replica = await self._taken(part.room)
         start_s = loop.time()
         done: asyncio.Future[None] = loop.create_future()
-        timer = loop.call_later(part.seconds, lambda: None if done.done() else done.set_result(None))
+        seconds = self.slowdown * part.seconds
+        timer = loop.call_later(seconds, lambda: None if done.done() else done.set_result(None))
         replica.working[done] = None
         try:
             await done
@@ -118,7 +121,7 @@ class Station:
             replica.working.pop(done, None)
             replica.room += part.room
             self.hand_on()
-        return start_s - asked_s, part.seconds, part.room * part.seconds
+        return start_s - asked_s, seconds, part.room * seconds
 
     async def _taken(self, room: float) -> SimulatedReplica:
         """A replica with enough room, which is reserved."""

@@ -37,7 +37,7 @@ class SharedModel(FrozenModel):
 class Placement(ExtendedModel):
     """One Serve deployment: a member on one node type, or several members of a tier that share their preprocessing."""
 
-    added: ClassVar[tuple[str, ...]] = ("shared", "on_vcpus", "min_replicas")
+    added: ClassVar[tuple[str, ...]] = ("shared", "on_vcpus", "min_replicas", "is_standby")
     member: Name
     node_type: Name
     replicas: PositiveCount
@@ -61,6 +61,8 @@ class Placement(ExtendedModel):
     """Whether the replicas run on the vCPUs of a GPU node, and not on its GPUs."""
     min_replicas: PositiveCount = 1
     """The floor under autoscaling that the planner chose in order to meet the latency SLO."""
+    is_standby: bool = False
+    """Whether it runs only while planned replicas cannot. Its replica counts are then those for the model's whole load."""
     shared: tuple[SharedModel, ...] = ()
     """All models of a shared replica. `member` is the first, their *lead*; the others have no placement of their own."""
 
@@ -168,6 +170,22 @@ class PlannedNodes(FrozenModel):
     market: str
     source: str
     date: Day
+
+
+class Standby(FrozenModel):
+    """A model's fallback on another instance type, which an autoscaled service deploys with zero replicas.
+
+    Attributes:
+        placement: The deployment.
+        offer: Its instance type.
+        nodes: The nodes with which it serves the model's peak load.
+        profile_origin: The origin of its timings.
+    """
+
+    placement: Placement
+    offer: Offer
+    nodes: PositiveCount
+    profile_origin: str
 
 
 class CostLine(FrozenModel):
@@ -316,6 +334,7 @@ class PlanFields(ExtendedModel):
         "saving_steps",
         "month",
         "backlog_s",
+        "standbys",
         "audit_tier_usd_per_month",
         "after_shadow",
     )
@@ -328,6 +347,7 @@ class PlanFields(ExtendedModel):
     scales: tuple[ProbabilityScale, ...] = ()
     pool: Pool
     placements: Annotated[tuple[Placement, ...], Field(min_length=1)]
+    standbys: tuple[Standby, ...] = ()
     router: RouterPlacement
     nodes: Annotated[tuple[PlannedNodes, ...], Field(min_length=1)]
     offers: tuple[Offer, ...]
@@ -355,6 +375,25 @@ class PlanFields(ExtendedModel):
     simulated: str | None = None
     inputs: dict[str, str]
 
+    @property
+    def all_placements(self) -> tuple[Placement, ...]:
+        """The planned placements, followed by those of the standbys."""
+        return (*self.placements, *(standby.placement for standby in self.standbys))
+
+    @property
+    def standby_offers(self) -> tuple[Offer, ...]:
+        """The instance types that only standbys use."""
+        planned = {offer.node_type for offer in self.offers}
+        offers = {standby.offer.node_type: standby.offer for standby in self.standbys}
+        return tuple(offer for node_type, offer in offers.items() if node_type not in planned)
+
+    @property
+    def rentable_nodes(self) -> tuple[PlannedNodes, ...]:
+        """The planned nodes, followed by an entry with a count of 0 for each of `standby_offers`."""
+        shared_fields = set(PlannedNodes.model_fields) - {"count"}
+        prices = (offer.model_dump(include=shared_fields) for offer in self.standby_offers)
+        return (*self.nodes, *(PlannedNodes.model_construct(count=0, **price) for price in prices))
+
     def offer(self, node_type: str) -> Offer:
         """Return the offer for one of the plan's instance types.
 
@@ -364,7 +403,7 @@ class PlanFields(ExtendedModel):
         Raises:
             InvalidInput: The plan has no such offer.
         """
-        return Prices(offers=self.offers).offer(node_type)
+        return Prices(offers=(*self.offers, *self.standby_offers)).offer(node_type)
 
     def device(self, placement: Placement) -> Offer:
         """Return the hardware that runs a placement: its instance type, or only the CPU side of it.

@@ -23,6 +23,7 @@ class Plan(PlanFields):
         scales: Each tier's probability calibration; empty in older plans.
         pool: The models.
         placements: The replicas and batch size of each model on each instance type.
+        standbys: With autoscaling, each model's fallback for times when its planned replicas cannot start.
         router: The routers' instance type and number, and their vCPUs if they share nodes with models.
         nodes: The number and price of the nodes of each instance type.
         offers: The offers for those nodes, so that the plan needs no separate price list.
@@ -74,6 +75,7 @@ class Plan(PlanFields):
         sections = [
             _headline(self),
             "Tiers\n" + "\n".join(_tier_lines(self)),
+            *_fallbacks(self),
             "Allocation cost per hour (all nodes)\n" + _bill(self.allocation_lines),
             "Usage cost per hour (busy time only)\n" + _bill(self.usage_lines) + "\n" + _idle(self),
             *_mistakes(self),
@@ -120,6 +122,25 @@ def _tier_lines(plan: Plan) -> list[str]:
             if p.member in tier.members
         ]
     return lines
+
+
+def _fallbacks(plan: Plan) -> list[str]:
+    """Return the section on each model's standby and its price; nothing if no model has one."""
+    if not plan.standbys:
+        return []
+
+    lines = ["Fallbacks (rented only while planned replicas cannot start)"]
+    for standby in plan.standbys:
+        placement = standby.placement
+        lines.append(
+            f"  {placement.label}: {standby.nodes} x {placement.node_type} at the peak, "
+            f"${standby.nodes * standby.offer.usd_per_hour:.3f} per hour; timings {standby.profile_origin}"
+        )
+
+    covered = {standby.placement.label for standby in plan.standbys}
+    uncovered = dict.fromkeys(p.label for p in plan.placements if p.api is None and p.label not in covered)
+    lines += [f"  {label}: none" for label in uncovered]
+    return ["\n".join(lines)]
 
 
 def _bill(lines: Sequence[CostLine]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Annotated, ClassVar, Literal, Self
 
@@ -20,9 +21,26 @@ class NodeLoss(FrozenModel):
     """The provider's warning before the loss. From then on the node starts no more calls, and its replacement is ordered."""
 
 
-class Failures(FrozenModel):
+class Shortage(FrozenModel):
+    """A period in which no node of a type can be launched. Running nodes are not affected."""
+
+    node_type: Name
+    from_s: NotNegative = 0.0
+    until_s: Positive | None = None
+
+
+class Slowdown(FrozenModel):
+    """From a known moment, a model's replicas take a multiple of their profiled time."""
+
+    member: Name
+    factor: Positive
+    from_s: NotNegative = 0.0
+
+
+class Failures(ExtendedModel):
     """Mean times between failures of machines and processes; the gaps are exponential. None means never."""
 
+    added: ClassVar[tuple[str, ...]] = ("shortages", "slowdowns")
     node_mtbf_s: Positive | None = None
     """Mean time between failures of one node."""
     spot_mtbf_s: Positive | None = None
@@ -35,6 +53,10 @@ class Failures(FrozenModel):
     """Time to start the process again, before it loads its member."""
     losses: tuple[NodeLoss, ...] = ()
     """Nodes that are lost at known moments."""
+    shortages: tuple[Shortage, ...] = ()
+    """Instance types that are sold out."""
+    slowdowns: tuple[Slowdown, ...] = ()
+    """Models that are slower than their profiles."""
 
 
 MAX_COUNT = 2**53
@@ -44,7 +66,23 @@ DEFAULT_NODE_START_S = 240.0
 DEFAULT_GPU_NODE_START_S = 600.0
 """A GPU node boots, pulls an image of about 10 GB and installs packages."""
 MAX_REPLICAS_OF_0_4 = 100
-SCALING_KEYS_SINCE_0_5 = ("target_utilization", "peak_window_s", "node_start_s", "rent_beyond_plan")
+SCALING_KEYS_SINCE_0_5 = ("target_utilization", "peak_window_s", "node_start_s", "rent_beyond_plan", "max_cost")
+
+_AMOUNT = r"[0-9]{1,9}(?:\.[0-9]+)?"
+_MAX_COST = re.compile(rf"(?P<multiple>{_AMOUNT}) ?x|\$(?P<usd>{_AMOUNT}) ?/ ?h(?:our)?")
+
+
+def _parse_max_cost(value: object) -> tuple[float, float]:
+    """Return a ceiling's multiple of the planned rent and its dollars per hour. One of them is 0."""
+    match = _MAX_COST.fullmatch(value) if isinstance(value, str) else None
+    if match is None or not float(match["multiple"] or match["usd"]):
+        raise ValueError("must be a multiple of the planned rent, such as 3x, or dollars per hour, such as $12/h")
+    return float(match["multiple"] or 0), float(match["usd"] or 0)
+
+
+def _validate_max_cost(value: object) -> object:
+    _parse_max_cost(value)
+    return value
 
 
 def _replica_limit(smallest: int) -> BeforeValidator:
@@ -94,6 +132,8 @@ class Scaling(ExtendedModel):
     """
     max_replicas: Annotated[PositiveCount | dict[Name, PositiveCount], _replica_limit(1)] | None = None
     """Maximum replicas per model and instance type: a number, or one per model. Defaults to the planned replicas."""
+    max_cost: Annotated[str, BeforeValidator(_validate_max_cost)] | None = None
+    """The fleet's highest rent: `$12/h`, or `3x` the plan's at the peak. Models may then exceed their planned replicas."""
     rent_beyond_plan: bool = True
     """Whether the cluster files allow more nodes than planned if `max_replicas` needs them."""
     max_routers: PositiveCount | None = None
@@ -161,6 +201,18 @@ class Scaling(ExtendedModel):
         limits = {"min_replicas": self.min_replicas, "max_replicas": self.max_replicas}
         return {f"{key}.{name}": name for key, limit in limits.items() if isinstance(limit, dict) for name in limit}
 
+    def max_usd_per_hour(self, planned_usd_per_hour: float) -> float | None:
+        """Return `max_cost` in dollars per hour, or None if it is not set.
+
+        Args:
+            planned_usd_per_hour: The plan's rent at the peak.
+        """
+        if self.max_cost is None:
+            return None
+
+        multiple, usd_per_hour = _parse_max_cost(self.max_cost)
+        return usd_per_hour or multiple * planned_usd_per_hour
+
     def min_replicas_of(self, member: str) -> int:
         """Return a model's minimum number of replicas on each of its instance types.
 
@@ -207,6 +259,10 @@ class Scaling(ExtendedModel):
                 for_model = f" for {member}" if member else ""
                 raise ValueError(f"max_replicas must be at least min_replicas, got {maximum} < {minimum}{for_model}")
 
+        if self.max_cost is not None and (self.policy != "reach" or not self.rent_beyond_plan):
+            other = "policy: ongoing" if self.policy != "reach" else "rent_beyond_plan: false"
+            raise ValueError(f"max_cost cannot be combined with `{other}`; remove one of them")
+
         if self.look_back_s <= self.interval_s:
             raise ValueError(
                 f"look_back_s must be longer than interval_s, got {self.look_back_s:g} s and {self.interval_s:g} s"
@@ -220,7 +276,8 @@ class ScalingSettings(Scaling):
     max_replicas: Annotated[PositiveCount | dict[Name, PositiveCount], _replica_limit(1)] | None = MAX_REPLICAS_OF_0_4
     """Maximum replicas per model and instance type: a number, one per model, or `null` for the planned replicas. The
     default of 100 rents no nodes beyond the plan. The default is `null` instead with `scaling: true`, a varying load,
-    a `min_replicas` of 0 or per model, `target_utilization`, `peak_window_s`, `node_start_s` or `rent_beyond_plan`.
+    a `min_replicas` of 0 or per model, `max_cost`, `target_utilization`, `peak_window_s`, `node_start_s` or
+    `rent_beyond_plan`.
     """
 
 

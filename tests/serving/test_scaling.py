@@ -290,7 +290,7 @@ def test_the_router_hears_of_changes_only_and_outlives_a_controller() -> None:
             await follow(["a", "b"], lambda d, n: told.append((d, n)), running=running, every_s=0.0)
 
     asyncio.run(followed())
-    assert told == [("a", 1), ("b", 2), ("a", 3), ("b", 1)]
+    assert told == [("a", 1), ("b", 2), ("a", 3), ("b", 0)]
 
 
 # --- Options and files ----------------------------------------------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -61,6 +62,7 @@ from coe.deploy.wheel import WHEEL
 from coe.errors import InvalidInput, Problem
 from coe.members.devices import LEAST_DRIVER
 from coe.members.hub.source import in_onnxruntime
+from coe.router.scaling import ceiling_usd_per_hour
 from coe.storage.files import PortableDumper
 from coe.types import Plan, Scaling
 from coe.types.billing import DISK_GB, REPORT_SETTINGS
@@ -254,7 +256,7 @@ def _capabilities(plan: AnyPlan) -> list[float]:
     """The compute capabilities of the plan's NVIDIA GPUs."""
     kinds = (
         accelerators.find(o.accelerator, o.accelerator_memory_gib or None)
-        for o in plan.offers
+        for o in (*plan.offers, *(plan.standby_offers if isinstance(plan, Plan) else ()))
         if o.accelerators_per_node
     )
     return [kind.capability for kind in kinds if kind is not None and kind.capability is not None]
@@ -304,7 +306,7 @@ def _left_out(what: str, error: InvalidInput) -> list[str]:
 def _bill(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
     groups = node_groups(plan, setup.max_routers, setup.scaling)
     if any(group.more for group in groups):
-        yield from _autoscaled_bill(groups)
+        yield from _autoscaled_bill(groups, _ceiling_usd_per_hour(plan, setup))
     else:
         rented = ", ".join(f"{n.count} x {n.node_type}" for n in plan.nodes)
         usd_per_hour = plan.cost.usd_per_hour_allocation if isinstance(plan, Plan) else plan.usd_per_hour
@@ -312,11 +314,20 @@ def _bill(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
     yield f"Prices: {provenance(plan.offers)}"
 
 
-def _autoscaled_bill(groups: Sequence[NodeGroup]) -> Iterator[str]:
+def _ceiling_usd_per_hour(plan: AnyPlan, setup: ClusterSetup) -> float:
+    """Return the highest rent that the service asks for, including additional routers."""
+    if not isinstance(plan, Plan) or setup.scaling is None:
+        return math.inf
+
+    routers = node_groups(plan, setup.max_routers)[0]
+    return ceiling_usd_per_hour(plan, setup.scaling) + routers.more * routers.offer.usd_per_hour
+
+
+def _autoscaled_bill(groups: Sequence[NodeGroup], ceiling_usd: float) -> Iterator[str]:
     sizes = [f"{g.count} to {g.count + g.more}" if g.more else str(g.count) for g in groups]
     rented = ", ".join(f"{size} x {group.offer.node_type}" for size, group in zip(sizes, groups, strict=True))
     min_usd = sum(group.count * group.offer.usd_per_hour for group in groups)
-    max_usd = min_usd + sum(group.more * group.offer.usd_per_hour for group in groups)
+    max_usd = min(ceiling_usd, min_usd + sum(group.more * group.offer.usd_per_hour for group in groups))
 
     yield f"Rents {rented}, depending on the load:"
     yield f"${min_usd:.3f} to ${max_usd:.3f} per hour, excluding disks and network traffic."

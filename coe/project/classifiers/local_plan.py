@@ -72,7 +72,13 @@ def on_this_machine(plan: Plan, gpus: Sequence[GpuGroup] = (), cpu_only: Collect
 
     nodes = tuple(map(one_node_of, priced))
     return plan.model_copy(
-        update={"placements": tuple(placements), "router": router, "nodes": nodes, "offers": tuple(priced)}
+        update={
+            "placements": tuple(placements),
+            "router": router,
+            "nodes": nodes,
+            "offers": tuple(priced),
+            "standbys": (),
+        }
     )
 
 

@@ -33,6 +33,7 @@ from coe.simulator.floors import can_choose_floor
 from coe.simulator.judge import SimulationJudge
 from coe.simulator.month_planning import plan_month
 from coe.simulator.planning import plan as cheapest_plan
+from coe.simulator.standbys import with_standbys
 from coe.storage import files
 from coe.types import Cascade, Plan, Prices, Profiles, Scaling, Workload
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, LoadCurve
@@ -126,6 +127,9 @@ class Plans:
         # Another load is another peak of the same shape.
         curve = self.requirements.load.with_peak(workload.rate_per_s)
         scaling = project.file.service.scaling
+        if scaling is not None:
+            # The ceiling is a reserve for surprises, and has no part in the plan or its forecast.
+            scaling = scaling.model_copy(update={"max_cost": None})
         if scaling is not None and "target_utilisation" in (what_if or {}):
             scaling = scaling.model_copy(update={"target_utilization": workload.target_utilisation})
 
@@ -229,6 +233,9 @@ class Plans:
 
         def compute() -> Plan:
             plan = self.with_month(self._choose_plan(cascades, conditions), cascades, conditions)
+            if conditions.scaling is not None and name == PLAN_FILE:
+                plan = with_standbys(plan, self._planning_inputs(plan, conditions), conditions.scaling)
+
             # Beside an explicit cascade, no other was tested.
             certified = () if self.project.file.cascade else cascades
             candidates = candidates_to_plot(self.cascades.candidate_front(), plan.cascade, certified)
@@ -246,7 +253,7 @@ class Plans:
         if conditions.load is not None:
             key["load"] = digest(conditions.load, conditions.load.bin_s, conditions.load.rate_per_s.tobytes().hex())
         if conditions.scaling is not None:
-            key["scaling"] = digest(conditions.scaling.fingerprint(), can_choose_floor(conditions.scaling))
+            key["scaling"] = digest(conditions.scaling.fingerprint(), can_choose_floor(conditions.scaling), "standbys")
         return self.project.cache.get(
             name, key, compute=compute, read=lambda path: files.read(path, Plan), write=files.write
         )

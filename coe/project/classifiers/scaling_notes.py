@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import numpy as np
 
 from coe.cost.shared_replicas import placement_profile
+from coe.project.classifiers.fleet_notes import cost_ceiling_line
 from coe.report.formatting import duration
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.scaling import max_replicas, node_bounds, nodes_for_replicas, replica_bounds, work_per_query_s
@@ -20,9 +21,11 @@ from coe.types.scenarios import start_key
 def ceiling_line(plan: Plan, scaling: Scaling) -> str:
     """Describe the maximum replicas of each deployment, and the setting behind them."""
     placements = [placement for placement in plan.placements if placement.api is None]
-    ceilings = ", ".join(f"{max_replicas(placement, scaling)} x {placement.deployment}" for placement in placements)
+    ceilings = ", ".join(f"{replica_bounds(plan, p, scaling).maximum} x {p.deployment}" for p in placements)
 
     origin = "as planned" if scaling.max_replicas is None else "service.scaling.max_replicas"
+    if scaling.max_cost is not None:
+        origin = "together within service.scaling.max_cost"
     if scaling.max_replicas is not None and not scaling.rent_beyond_plan:
         origin += "; no nodes are rented beyond the plan"
     return f"Replica ceiling: {ceilings or 'no self-hosted models'} ({origin})."
@@ -32,6 +35,8 @@ def deployment_notes(plan: Plan, scaling: Scaling | None, load: LoadCurve) -> It
     """Yield what a deploying command says about the size of the fleet."""
     yield from load.warnings
     if scaling is not None:
+        if scaling.max_cost is not None:
+            yield cost_ceiling_line(plan, scaling)
         yield ceiling_line(plan, scaling)
         yield from ceiling_notes(plan, scaling)
 

@@ -90,7 +90,7 @@ def plan_for_running_nodes(
     """
     with _all_gpus_visible(nodes):
         is_here = machines.is_here(project.file.machines)
-        plan = project.plan()
+        plan = project.plan().model_copy(update={"standbys": ()})
         installed = local_hardware.hardware().gpus
         if not is_here:
             plan = _adapted_plan(project, _gpus_in_ray(plan, installed, nodes), notify, checks_gpus=checks_gpus)

@@ -18,6 +18,7 @@ from coe.project.classifiers import hub_models
 from coe.project.classifiers.bottlenecks import bottleneck_notes
 from coe.project.classifiers.cheaper_model import CheaperModel
 from coe.project.classifiers.check import Check, LabeledAccuracy
+from coe.project.classifiers.fleet_notes import fleet_notes
 from coe.project.classifiers.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.monitoring import audit_forecast, audits_of, monitoring_line
 from coe.project.classifiers.not_certified import NotCertified
@@ -109,6 +110,7 @@ def _notes(project: ProjectFolder, stages: Stages, plan: Plan, *, has_audits: bo
         yield from _more_rows_note(stages, plan)
 
     if (scaling := file.service.scaling) is not None:
+        yield from fleet_notes(plan, scaling)
         yield Remark(ceiling_line(plan, scaling))
         yield from ceiling_notes(plan, scaling)
         yield from cold_start_notes(plan, scaling, stages.timings.profiles(), has_audits=has_audits)

@@ -110,7 +110,7 @@ def _load_notes(plan: Plan, served: ServedQueries, latency: Latency | None) -> I
 
 
 def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Iterable[str]:
-    planned = {n.node_type: n.usd_per_hour for n in plan.nodes}
+    planned = {n.node_type: n.usd_per_hour for n in plan.rentable_nodes}
     old = [n for n in nodes if is_dated(n.source) and n.age_days > OLD_PRICE_DAYS]
     if old:
         which = ", ".join(n.node_type for n in old)
@@ -118,6 +118,12 @@ def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Ite
         yield f"Prices are up to {age_days} days old ({which}); a newer price list may change all costs."
 
     for node in nodes:
+        if not node.planned:
+            yield (
+                f"{node.node_type} ran as a fallback, because planned replicas could not start: "
+                f"{node.node_hours:.3g} node-hours, included in the costs."
+            )
+
         mean = node.node_hours / window.hours / window.clusters if window.hours > 0 else node.planned
         if abs(mean - node.planned) > UNMETERED * node.planned and not is_autoscaled(plan):
             used = f"{formatting.number(mean, 2)} nodes of {node.node_type}"

@@ -57,10 +57,15 @@ class Bill:
 
 def price_usage(plan: Plan, usage: Usage) -> Bill:
     """Return the bill for what a plan's service has used."""
-    rents = {node.node_type: _rent(plan, node, usage) for node in plan.nodes}
+    rents = {node.node_type: _rent(plan, node, usage) for node in plan.rentable_nodes}
     calls = _call_rows(plan, usage, rents)
 
-    routers_last = sorted(plan.nodes, key=lambda node: node.node_type == plan.router.node_type)
+    # A standby's instance type appears only once it has been used.
+    called = {row.node_type for row in calls}
+    billed = [
+        node for node in plan.rentable_nodes if node.count or rents[node.node_type].hours or node.node_type in called
+    ]
+    routers_last = sorted(billed, key=lambda node: node.node_type == plan.router.node_type)
     nodes = {node.node_type: _node_row(plan, node, rents[node.node_type], calls, usage.window) for node in routers_last}
 
     busy_lines = [_busy_line(row, nodes[row.node_type]) for row in calls if row.busy_s > 0]
@@ -76,7 +81,7 @@ def price_usage(plan: Plan, usage: Usage) -> Bill:
 
 def rent_usd(plan: Plan, usage: Usage) -> float:
     """Return the part of the bill that is paid for nodes."""
-    return sum(_rent(plan, node, usage).usd for node in plan.nodes)
+    return sum(_rent(plan, node, usage).usd for node in plan.rentable_nodes)
 
 
 def per_1k(usd: float | None, answers: int) -> float | None:
@@ -130,7 +135,7 @@ def _max_router_nodes(plan: Plan, node_type: str) -> float:
     if node_type != plan.router.node_type:
         return 0
 
-    runs_models = any(placement.node_type == node_type and placement.api is None for placement in plan.placements)
+    runs_models = any(placement.node_type == node_type and placement.api is None for placement in plan.all_placements)
     return plan.router.replicas if runs_models else math.inf
 
 
@@ -171,15 +176,17 @@ def _node_row(plan: Plan, planned: PlannedNodes, rent: _Rent, calls: Sequence[Ca
 
 def _call_rows(plan: Plan, usage: Usage, rents: Mapping[str, _Rent]) -> tuple[CallRow, ...]:
     tier_of = tiers_by_model(plan)
-    placements = {(tier_of[name], name, p.node_type): p for p in plan.placements for name in p.cost_shares()}
+    placements = {(tier_of[name], name, p.node_type): p for p in plan.all_placements for name in p.cost_shares()}
     node_types = list(rents)
 
     def position(key: CallKey) -> tuple[int, int, int]:
         tier, member, node_type = key
         return tier, list(tier_of).index(member), node_types.index(node_type)
 
+    planned = {key for key, placement in placements.items() if not placement.is_standby}
+
     rows = []
-    for key in sorted(placements.keys() | usage.totals.calls.keys(), key=position):
+    for key in sorted(planned | usage.totals.calls.keys(), key=position):
         _, _, node_type = key
         as_billed = plan.offer(node_type).model_copy(update={"usd_per_hour": rents[node_type].usd_per_hour})
         calls = usage.totals.calls.get(key, CallTotals())

@@ -179,10 +179,10 @@ class RunningTotals:
         self._buffered = self.no_sums()
         self._buffered_answers: list[Answer] = []
 
-        self._nodes = {node.node_type: NodeTime(reached_s=started_s) for node in plan.nodes}
+        self._nodes = {node.node_type: NodeTime(reached_s=started_s) for node in plan.rentable_nodes}
         self._latest_spans = {
             node.node_type: NodeSpan(node.node_type, node.count, node.usd_per_hour, started_s, started_s)
-            for node in plan.nodes
+            for node in plan.rentable_nodes
         }
 
         # The rent of all nodes, and this router's part of it, when the number of routers last changed.
@@ -311,7 +311,7 @@ class RunningTotals:
     def _node_time(self, until_s: float) -> dict[str, NodeTime]:
         """Return the node time since the start, by instance type."""
         nodes = {}
-        for planned in self.plan.nodes:
+        for planned in self.plan.rentable_nodes:
             time = nodes[planned.node_type] = NodeTime()
             time.merge(self._nodes[planned.node_type])
 

@@ -57,6 +57,7 @@ class PlanCheck:
         self._classes = len(plan.pool.classes)
         self._tier_of = tiers_by_model(plan)
         self._node_types = {node.node_type for node in plan.nodes} & {offer.node_type for offer in plan.offers}
+        self._node_types |= {offer.node_type for offer in plan.standby_offers}
         self._problems: dict[str, Problem] = {}
 
     def accepts_tier(self, tier: int) -> bool:

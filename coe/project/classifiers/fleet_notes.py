@@ -1,0 +1,124 @@
+"""Notes on an autoscaled fleet's reserves: its cost ceiling, the error that it can absorb, and its standbys."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+
+from coe.project.classifiers.notes import Note, Remark
+from coe.report.money import timing_error_factors
+from coe.router.fleet import Fleet
+from coe.router.scaling import (
+    USD_TOLERANCE,
+    ceiling_usd_per_hour,
+    node_bounds,
+    planned_rent_usd_per_hour,
+    replicas_for,
+    work_per_query_s,
+)
+from coe.types import SURVIVING_UTILISATION, Plan, Scaling
+from coe.types.hardware import ALWAYS_PAID
+from coe.types.plan_parts import Standby
+from coe.utils.bisection import bisect
+
+MAX_FACTOR = 10.0
+"""The largest slowdown that is worth stating."""
+
+
+def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
+    """Yield the ceiling with the error that it absorbs, and a line for each standby that it cuts short."""
+    if all(placement.api is not None for placement in plan.placements):
+        return
+
+    yield cost_ceiling_line(plan, scaling)
+
+    fleet = Fleet.of(plan, scaling)
+    for standby in plan.standbys:
+        replicas = _replicas_in_outage(plan, fleet, standby)
+        if not fleet.can_afford(replicas):
+            yield Remark(
+                f"At the peak load, the ceiling allows only part of {standby.placement.deployment}, a fallback, or "
+                f"none of it. To allow it all, {_remedy(plan, fleet.rent_usd_per_hour(replicas))}."
+            )
+
+
+def cost_ceiling_line(plan: Plan, scaling: Scaling) -> str:
+    """Describe the highest rent, and how much slower than planned the models can be within it."""
+    ceiling = ceiling_usd_per_hour(plan, scaling)
+    planned = planned_rent_usd_per_hour(plan)
+    if scaling.max_cost is not None and ceiling < planned - USD_TOLERANCE:
+        return (
+            f"service.scaling.max_cost allows ${ceiling:,.2f} per hour, but the peak load needs ${planned:,.2f}, so "
+            f"queries may be rejected. The costs shown are for the whole plan. To allow it, {_remedy(plan, planned)}."
+        )
+
+    factor = math.floor(10 * absorbed_slowdown(plan, scaling) + 0.01) / 10
+    text = f"Ceiling: ${ceiling:,.2f} per hour, enough for the peak if models take {factor:g}x their planned time."
+
+    errors = timing_error_factors(plan)
+    fleet = Fleet.of(plan, scaling)
+    replicas = _replicas_at_peak(plan, errors)
+    if not errors or _allows(fleet, _max_nodes(plan, scaling), replicas):
+        return text
+
+    text += f" The estimates may be off by {max(errors.values()):g}x"
+    can_rent = any(nodes.market not in ALWAYS_PAID for nodes in plan.nodes)
+    is_limited_by_cost = scaling.max_cost is None or not fleet.can_afford(replicas)
+    if scaling.policy != "reach" or not can_rent or not is_limited_by_cost:
+        return f"{text}."
+
+    in_place = " in place of any `max_replicas`" if scaling.max_replicas is not None else ""
+    return f"{text}: {_remedy(plan, fleet.rent_usd_per_hour(replicas))}{in_place}."
+
+
+def absorbed_slowdown(plan: Plan, scaling: Scaling) -> float:
+    """Return the factor by which all models can be slower until the largest fleet lacks the throughput for the peak."""
+    fleet = Fleet.of(plan, scaling)
+    max_nodes = _max_nodes(plan, scaling)
+
+    def is_overloaded(factor: float) -> bool:
+        return not _allows(fleet, max_nodes, _replicas_at_peak(plan, dict.fromkeys(fleet.deployments, factor)))
+
+    return bisect(is_overloaded, 0.0, MAX_FACTOR, atol=1e-4).low
+
+
+def _replicas_at_peak(plan: Plan, slowdowns: Mapping[str, float]) -> dict[str, int]:
+    """Return the fewest replicas that keep up with the peak load, given the slowdown of some deployments."""
+    replicas = {}
+    for placement in plan.placements:
+        if placement.api is None:
+            work = plan.workload.rate_per_s * work_per_query_s(plan, placement) * slowdowns.get(placement.deployment, 1)
+            replicas[placement.deployment] = replicas_for(work / max(SURVIVING_UTILISATION, placement.utilisation))
+    return replicas
+
+
+def _replicas_in_outage(plan: Plan, fleet: Fleet, standby: Standby) -> dict[str, int]:
+    """Return the replicas at the peak with one model on its standby. Its planned minimum stays requested."""
+    replicas = {standby.placement.deployment: standby.placement.replicas}
+    for placement in plan.placements:
+        if placement.member == standby.placement.member:
+            replicas[placement.deployment] = fleet.deployments[placement.deployment].bounds.minimum
+        elif placement.api is None:
+            replicas[placement.deployment] = placement.replicas
+    return replicas
+
+
+def _max_nodes(plan: Plan, scaling: Scaling) -> dict[str, int]:
+    if not scaling.rent_beyond_plan:
+        return {nodes.node_type: nodes.count for nodes in plan.nodes}
+
+    bounds = node_bounds(plan, scaling)
+    return {name: min(maximum, plan.offer(name).quota or maximum) for name, (_, maximum) in bounds.items()}
+
+
+def _allows(fleet: Fleet, max_nodes: Mapping[str, int], replicas: Mapping[str, int]) -> bool:
+    """Return whether the replicas are within all limits: their own, those of the node groups, and the ceiling."""
+    at_least = {name: max(count, fleet.deployments[name].bounds.minimum) for name, count in replicas.items()}
+    has_replicas = all(count <= fleet.deployments[name].bounds.maximum for name, count in at_least.items())
+    has_nodes = all(count <= max_nodes.get(name, 0) for name, count in fleet.nodes(at_least).items())
+    return has_replicas and has_nodes and fleet.can_afford(at_least)
+
+
+def _remedy(plan: Plan, usd_per_hour: float) -> str:
+    cents = math.ceil(round(100 * max(usd_per_hour, planned_rent_usd_per_hour(plan)), 6))
+    return f"set `service: {{scaling: {{max_cost: ${cents / 100:.2f}/h}}}}`"

@@ -1,0 +1,252 @@
+"""Chooses each model's standby: the cheapest placement on another instance type that can take over its whole load.
+
+A standby runs the same model with the same batch size, so the certificate and the routers' queues apply unchanged.
+It is on-demand or owned, is in the plan's region, and obeys the user's pins. No solver is needed: the candidates are
+tried in order of price until one meets the SLO, both alone and together with the standbys of earlier models.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from coe.cost.capacity import expected_batch, service_s, tier_latency_s
+from coe.cost.shared_replicas import placement_profile, shared_models
+from coe.planner.batch_sizes import interpolate_profile
+from coe.planner.candidates import PlanningInputs
+from coe.planner.columns import Column, node_columns
+from coe.planner.pins import allowed_columns
+from coe.router.scaling import (
+    Sizing,
+    calls_per_query,
+    fits_beside_router,
+    replica_bounds,
+    target_utilization,
+    uses_standbys,
+)
+from coe.simulator.floors import with_simulated_floor
+from coe.simulator.judge import SimulationJudge
+from coe.simulator.network import profile_of
+from coe.simulator.verify import beyond_compiled
+from coe.types import Offer, Placement, Plan, Scaling
+from coe.types.plan_parts import Standby
+
+MAX_SIMULATED = 6
+"""The most candidates per model that are simulated although they exceed the analytic latency bound."""
+
+
+class _Candidate(NamedTuple):
+    """A way to run a model, with the replicas for its peak load."""
+
+    column: Column
+    replicas: int
+
+    @property
+    def nodes(self) -> int:
+        return math.ceil(self.replicas / self.column.replicas_per_node)
+
+
+def with_standbys(plan: Plan, inputs: PlanningInputs, scaling: Scaling | None) -> Plan:
+    """Return an autoscaled plan with a standby for each self-hosted model that can have one."""
+    if scaling is None or not uses_standbys(scaling) or plan.workload.sites is not None:
+        return plan
+
+    standbys: list[Standby] = []
+    for member in plan.lead_members:
+        placements = [placement for placement in plan.placements if placement.member == member]
+        takes_batches = all(placement.calls_at_once is None and placement.api is None for placement in placements)
+        is_on_head = all(
+            p.node_type == plan.router.node_type and fits_beside_router(plan, p, scaling) for p in placements
+        )
+        if (
+            takes_batches
+            and not is_on_head
+            and (standby := _Search(plan, placements, inputs, scaling).cheapest(standbys))
+        ):
+            standbys.append(standby)
+    return plan.model_copy(update={"standbys": tuple(standbys)})
+
+
+def on_standbys(plan: Plan, standbys: Sequence[Standby]) -> Plan:
+    """Return a plan in which standbys have replaced their models' placements. Its nodes and costs are not updated."""
+    moved = {standby.placement.member for standby in standbys}
+    placements = [placement for placement in plan.placements if placement.member not in moved]
+    placements += [standby.placement.model_copy(update={"traffic": 1.0, "is_standby": False}) for standby in standbys]
+
+    offers = {offer.node_type: offer for offer in (*plan.offers, *(standby.offer for standby in standbys))}
+    return plan.model_copy(update={"placements": tuple(placements), "offers": tuple(offers.values()), "standbys": ()})
+
+
+def _hardware(offer: Offer) -> str:
+    """Return an offer's GPU type, or the family of a CPU instance type, such as ``c7i`` or ``n2``."""
+    return offer.accelerator if offer.accelerators_per_node else re.split(r"[.-]", offer.node_type)[0]
+
+
+class _Search:
+    """The search for the standby of one model, or of several that share their replicas."""
+
+    def __init__(self, plan: Plan, placements: Sequence[Placement], inputs: PlanningInputs, scaling: Scaling) -> None:
+        self._plan = plan
+        self._placements = placements
+        self._inputs = inputs
+        self._scaling = scaling
+        self._judge = inputs.judge or SimulationJudge(inputs.sample)
+
+        self._main = max(placements, key=lambda placement: placement.traffic)
+        self._demand_per_s = plan.workload.rate_per_s * calls_per_query(plan, self._main.member)
+        self._min_replicas = max(1, *(replica_bounds(plan, placement, scaling).minimum for placement in placements))
+
+    def cheapest(self, earlier: Sequence[Standby]) -> Standby | None:
+        """Return the best candidate that meets the SLO, or None if there is none."""
+        plan = self._plan
+        can_simulate = not beyond_compiled(plan, self._inputs.profiles)
+        simulations_left = MAX_SIMULATED if can_simulate else 0
+
+        tried = set()
+        for candidate in sorted(self._candidates(), key=self._rank):
+            column = candidate.column
+
+            # Sizes of one instance family often differ only in their price.
+            performance = (column.full_per_s, column.latency_s, candidate.replicas)
+            if performance in tried:
+                continue
+            tried.add(performance)
+
+            standby = self._standby(candidate)
+            outages = [on_standbys(plan, [standby])]
+            if earlier:
+                outages.append(on_standbys(plan, [*earlier, standby]))
+
+            if all(map(self._is_within_bound, outages)):
+                if not can_simulate or self._passes_simulation(outages[-1]):
+                    return standby
+            elif simulations_left:
+                simulations_left -= 1
+                if all(map(self._passes_simulation, outages)):
+                    return self._with_floor(standby)
+        return None
+
+    def _rank(self, candidate: _Candidate) -> tuple[bool, float, float, float]:
+        """Return the sort key. A GPU type or CPU family tends to sell out in all sizes, so other hardware is first."""
+        offer = candidate.column.offer
+        planned = (self._plan.offer(placement.node_type) for placement in self._placements)
+        is_same_hardware = any(_hardware(other) == _hardware(offer) and other.market != "spot" for other in planned)
+
+        usd_per_hour = round(candidate.nodes * offer.usd_per_hour, 6)
+        return is_same_hardware, usd_per_hour, offer.usd_per_hour, abs(candidate.column.share - self._main.share)
+
+    # --- Candidates ---
+
+    def _candidates(self) -> Iterator[_Candidate]:
+        plan = self._plan
+        pins = tuple(pin for pin in self._inputs.pins if pin.member in self._main.members)
+        if any(pin.replicas for pin in pins):
+            return
+
+        utilization = target_utilization(plan, self._scaling)
+        planned_nodes = {nodes.node_type: nodes.count for nodes in plan.nodes}
+
+        for offer in filter(self._is_eligible, self._inputs.prices.offers):
+            for column in allowed_columns(self._columns(offer), pins):
+                spare_replicas = column.replicas_per_node if plan.workload.survive_node_loss else 0
+                replicas = int(Sizing(utilization, spare_replicas).replicas(self._demand_per_s / column.full_per_s[0]))
+
+                candidate = _Candidate(column, max(replicas, self._min_replicas))
+                if offer.quota is None or candidate.nodes + planned_nodes.get(offer.node_type, 0) <= offer.quota:
+                    yield candidate
+
+    def _is_eligible(self, offer: Offer) -> bool:
+        """Return whether the plan's cluster could add a node of this type. A CPU node's image may lack GPU support."""
+        planned = self._plan.offer(self._main.node_type)
+        is_in_cluster = (offer.provider, offer.region) == (planned.provider, planned.region)
+        is_usable = offer.market not in ("spot", "serverless") and not offer.for_routers and offer.part_of is None
+        is_planned = any(placement.node_type == offer.node_type for placement in self._placements)
+        adds_gpus = offer.accelerators_per_node > 0 and not planned.accelerators_per_node
+        return is_in_cluster and is_usable and not is_planned and not adds_gpus
+
+    def _columns(self, offer: Offer) -> list[Column]:
+        main = self._main
+        on_vcpus = main.on_vcpus and offer.accelerators_per_node > 0
+        device = offer.cpu_side if on_vcpus else offer
+
+        profile = placement_profile(main, device.accelerator, self._inputs.profiles)
+        if profile is None or profile.token_rates or profile.timings[-1].batch_size < main.batch_size:
+            return []
+
+        profile = interpolate_profile(profile, {main.batch_size})
+        workload = self._plan.workload
+        columns = node_columns(main.member, 0, 1, offer, profile, self._demand_per_s, workload, on_vcpus=on_vcpus)
+        return [column for column in columns if column.batch_size == main.batch_size]
+
+    def _standby(self, candidate: _Candidate) -> Standby:
+        column, replicas = candidate
+        main = self._main
+
+        wait_s = self._plan.workload.batch_wait_s
+        batch = expected_batch(column.profile, self._demand_per_s, wait_s, main.batch_size, replicas * column.share)
+        changes = {
+            "node_type": column.offer.node_type,
+            "replicas": replicas,
+            "min_replicas": self._min_replicas,
+            "share": column.share,
+            "on_vcpus": column.on_vcpus,
+            "traffic": 0.0,
+            "is_standby": True,
+            "expected_batch": batch,
+            "expected_busy_s": service_s(column.profile, batch) / batch / column.share,
+            "full_batch_s": service_s(column.profile, main.batch_size) / column.share,
+            "utilisation": min(1.0, self._demand_per_s / (replicas * column.full_per_s[0])),
+        }
+        if len(main.members) > 1:
+            changes["shared"] = shared_models(main.members, self._inputs.profiles, column.device, column.share, batch)
+
+        return Standby(
+            placement=main.model_copy(update=changes),
+            offer=column.offer,
+            nodes=candidate.nodes,
+            profile_origin=column.profile.provenance_at(main.batch_size),
+        )
+
+    # --- The SLO ---
+
+    def _is_within_bound(self, outage: Plan) -> bool:
+        """Return whether the tiers' latency bounds meet the SLO, or the plan's own limits for rarely reached tiers."""
+        workload = outage.workload
+
+        until_s = 0.0
+        for number, tier in enumerate(outage.cascade.tiers):
+            bounds_s = [
+                tier_latency_s(
+                    profile_of(outage, p, self._inputs.profiles), p.batch_size, p.share, workload.batch_wait_s
+                )
+                for p in outage.placements
+                if p.member in tier.members and p.calls_at_once is None
+            ]
+            stages = len(tier.members) if tier.dispatch == "staged" else 1
+            until_s += max(outage.tier_latency_s[number], stages * max(bounds_s, default=0.0))
+
+            if round(until_s - outage.slow_tiers.get(number, workload.latency_s), 9) > 0:
+                return False
+        return True
+
+    def _passes_simulation(self, outage: Plan) -> bool:
+        profiles = self._inputs.profiles
+
+        # The simulated percentile says nothing about a rarely reached tier, whose calls must still not time out.
+        for number, tier in enumerate(outage.cascade.tiers):
+            timeout_s = outage.slow_tiers.get(number, outage.workload.latency_s)
+            if any(p.batch_s(1) > timeout_s for p in outage.placements if p.member in tier.members):
+                return False
+
+        slowdowns = {p.deployment: profile_of(outage, p, profiles).error_factor or 1.0 for p in outage.placements}
+        return self._judge.screen(outage, profiles, slowdowns).latency_s <= outage.workload.latency_s
+
+    def _with_floor(self, standby: Standby) -> Standby:
+        """Return a standby that only the simulator accepts, with the fewest replicas that meet the SLO at low load."""
+        outage = on_standbys(self._plan, [standby])
+        floored = with_simulated_floor(outage, self._scaling, self._inputs.profiles, self._judge).placements[-1]
+
+        placement = standby.placement.model_copy(update={"min_replicas": floored.min_replicas})
+        return standby.model_copy(update={"placement": placement})
