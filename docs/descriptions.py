@@ -31,6 +31,9 @@ MODEL_KEYS = {
     "output": "For ONNX: `logits` or `probabilities`; by default, `probabilities` after a final Softmax or Sigmoid. "
     "For an endpoint: the name of the output to read.",
     "output_name": "The output to read, if the graph has several.",
+    "resize": "The shorter side of resized images, or `[height, width]`. The image keys also apply to torch.",
+    "crop": "The center crop: one side, or `[height, width]`.",
+    "interpolation": "`bilinear` (default), `bicubic`, or another filter of Pillow.",
     "white": "The value of a white pixel that the model expects: `1` or `255`.",
     "channels": "The channel order of images: `rgb` (default) or `bgr`.",
     "mean": "Subtracted from pixels in the range of `white`: one number, or one per channel in the model's order.",

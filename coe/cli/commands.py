@@ -41,6 +41,7 @@ def init(
       coe init try-it && cd try-it && coe check
       coe init --llm try-it && cd try-it && coe gateway
     """
+    from coe.data.image_folders import count_images
     from coe.members.discovery import models_in
     from coe.project.consent import agree_to_folder
     from coe.project.starter import write_proposal, write_starter
@@ -51,6 +52,10 @@ def init(
         say(f"wrote coe.yaml without loading any model. Review it, then run: {there}coe check")
         return
     say(f"wrote {', '.join(write_starter(folder, llm=llm))}")
+    if not llm and count_images(folder) > 1:
+        say(
+            "coe.yaml is an example that ignores your photos: to use them, move them into a subfolder, and set `data` to it"
+        )
     if not models_in(folder, folder):
         agree_to_folder(folder)
     elif not llm:

@@ -21,7 +21,8 @@ from coe.data.cells import classes_of, features_of, holds_texts, numbers_of, som
 from coe.data.class_label import with_names, with_unlabelled
 from coe.data.empty_columns import empty_column_warnings
 from coe.data.groups import names_entity
-from coe.data.image_rows import column_images, folder_rows
+from coe.data.image_folders import format_warnings
+from coe.data.image_rows import column_images, file_in, folder_rows
 from coe.data.item_column import ModelInputs, item_column
 from coe.data.label_column import CERTAIN, few, label_column, likeliest, no_such_column
 from coe.data.labels import spelled
@@ -78,7 +79,11 @@ def read_rows(
                 path, table, label, read_by, group, inputs, as_files=as_files, needs_labels=needs_labels
             )
             rows = _with_class_names(path, table, rows, needs_labels)
-            rows = replace(rows, notes=(*table.notes, *empty_column_warnings(table, rows.features)))
+            notes = [*table.notes, *empty_column_warnings(table, rows.features)]
+            if rows.has_images:
+                image_files = map(file_in, table.columns[rows.features[0]])
+                notes += format_warnings(file for file in image_files if isinstance(file, str))
+            rows = replace(rows, notes=tuple(notes))
         else:
             rows = _from_columns_like(path, table, like, inputs)
         rows = replace(rows, groups=groups)

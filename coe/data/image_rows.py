@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from coe.data.audio import is_audio, no_audio
 from coe.data.class_label import UNLABELLED
+from coe.data.image_folders import format_warnings, left_out_warnings
 from coe.data.images import Embedded, files_by_class, image_files, read_files, read_pixels
 from coe.data.labels import one_each
 from coe.data.rows import Rows
@@ -32,7 +33,8 @@ def folder_rows(folder: Path, as_files: bool, needs_labels: bool) -> Rows:
     if loose:
         y, classes = np.full(len(y), UNLABELLED), ()
     items = np.array([str(path.relative_to(folder)) for path in paths], dtype=np.str_)
-    return Rows(_images(folder, paths, as_files), y, classes, items, has_images=True)
+    notes = (*left_out_warnings(folder, paths), *format_warnings(items.tolist()))
+    return Rows(_images(folder, paths, as_files), y, classes, items, has_images=True, notes=notes)
 
 
 def column_images(path: Path, table: Table, name: str, project: Path | None, *, as_files: bool) -> NDArray[Any]:

@@ -23,6 +23,7 @@ KEPT_FORMATS = ("JPEG", "MPO", "PNG", "WEBP")
 """The formats that a data set keeps as they are. It holds others as PNG, and its splits depend on those bytes."""
 ENDINGS = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".ppm", ".pgm", ".jfif", ".avif", ".jp2")
 """The usual endings of image files, by which they are recognised without Pillow."""
+HEIC_ENDINGS = (".heic", ".heif", ".hif")
 MAX_PIXELS = 120_000_000
 MAX_DECODED_PIXELS = 52_000_000
 """The limit after scaled decoding, and for formats outside `KEPT_FORMATS`. It admits a 50-megapixel camera."""
@@ -226,17 +227,20 @@ def image_files(folder: Path) -> list[Path]:
     return [p for p in sorted(folder.iterdir()) if p.suffix.lower() in endings and not p.name.startswith("._")]
 
 
+def class_folders(folder: Path) -> list[Path]:
+    """Return the visible subfolders, in order."""
+    return [path for path in sorted(folder.iterdir()) if path.is_dir() and not path.name.startswith((".", "__MACOSX"))]
+
+
 def files_by_class(folder: Path) -> dict[str, list[Path]]:
     """Return the images of each class, or raise `InvalidInput` if a class is empty or there are fewer than two."""
-    files = {
-        kind.name: image_files(kind)
-        for kind in sorted(folder.iterdir())
-        if kind.is_dir() and not kind.name.startswith((".", "__MACOSX"))
-    }
+    files = {child.name: image_files(child) for child in class_folders(folder)}
     empty = next((name for name, group in files.items() if not group), "")
     if len(files) < 2 or empty:
         found = f"no image in '{empty}'" if empty else f"{len(files)} subfolders"
-        raise InvalidInput(Problem(str(folder), "must contain one subfolder of images per class", found))
+        has_heic = any(path.suffix.lower() in HEIC_ENDINGS for path in (folder / empty).iterdir())
+        remedy = "HEIC is not supported: convert the files to JPEG" if has_heic else ""
+        raise InvalidInput(Problem(str(folder), "must contain one subfolder of images per class", found, remedy))
     return files
 
 

@@ -88,6 +88,7 @@ def line_with(member: Member, key: str, value: str) -> str:
     options |= {} if member.threshold is None else {"threshold": member.threshold}
     options |= {} if member.score is None else {"score": member.score}
     options |= {"columns": list(member.columns)} if member.columns else {}
+    options |= member.image or {}
     model = member.weights or member.model or member.options.get("url")
     line = yaml.safe_dump({member.runner: model, **options}, default_flow_style=True, sort_keys=False, width=10**9)
     return f"{member.name}: {line.strip()[:-1]}, {key}: {value}}}"

@@ -16,6 +16,7 @@ from coe.errors import InvalidInput, Problem, Remedy
 from coe.members.image_geometry import INTERPOLATIONS, Geometry, Size
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool
+from coe.types.pool import IMAGE_FILE_RUNNERS
 
 GEOMETRY_OPTIONS = ("resize", "crop", "interpolation")
 PIXEL_OPTIONS = ("white", "channels", "mean", "std")
@@ -33,6 +34,11 @@ def image_options(member: Member) -> Mapping[str, Any]:
 def states_geometry(member: Member) -> bool:
     """Return whether a model's entry says how to resize images."""
     return not image_options(member).keys().isdisjoint(GEOMETRY_OPTIONS)
+
+
+def with_fast_preprocessing(member: Member) -> Member:
+    """Return a model with fast preprocessing, if coe decodes its images."""
+    return member.model_copy(update={"preprocessing": "fast"}) if member.runner in IMAGE_FILE_RUNNERS else member
 
 
 def read_geometry(member: Member, pool: Pool, input_size: Size | None = None) -> Geometry:

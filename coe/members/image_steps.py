@@ -20,13 +20,14 @@ MAX_RESIZE_RATIO = 0.875
 """A model that would keep more than this share of a side gets a larger decoded image."""
 
 
-def decode_step(resized_side: int | None = None) -> Step:
+def decode_step(resized_side: int = 0, *, is_fast: bool) -> Step:
     """Return the step from a row with a file to a `DecodedImage`.
 
     Args:
-        resized_side: The side length that the model resizes to, for fast decoding. None decodes the full image.
+        resized_side: The side length that the model resizes to, if known.
+        is_fast: Whether large images are decoded at a reduced scale.
     """
-    if resized_side is None:
+    if not is_fast:
         return Step("decode", lambda row: decode(row[0]))
 
     min_side = MIN_DECODED_SIDE
@@ -51,7 +52,7 @@ def crop_steps(geometry: Geometry, method: ResizeMethod, *, clips_16_bits: bool 
     depth = "clipped" if clips_16_bits else "scaled"
     resize_key = f"resize to {geometry.resize} for {geometry.crop}: {geometry.interpolation}, {method}, {depth}"
     return (
-        decode_step(None if method == "pillow" else max(geometry.min_resized)),
+        decode_step(max(geometry.min_resized), is_fast=method != "pillow"),
         Step(resize_key, resize),
         Step(f"crop, rounding {geometry.crop_rounding}", geometry.crop_center),
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,8 @@ from coe.data.dataset import DataSet
 from coe.errors import InvalidInput, Problem
 from coe.members.base import make_runner
 from coe.members.class_order import in_likely_order, line_with
-from coe.members.image_options import PIXEL_OPTIONS
+from coe.members.image_geometry import Geometry
+from coe.members.image_options import PIXEL_OPTIONS, usual_resize
 from coe.members.inferred_options import InferredOptions
 from coe.members.predict import PICTURES, answered
 from coe.members.runners.onnx_inputs import GraphInputs
@@ -129,11 +130,26 @@ def infer_pixel_options(member: Member, pool: Pool, folder: Path, sample: ImageS
 
     Options that the user has set are never replaced. If labels contradict them, the result has a warning.
     """
+    inferred = _compare_conventions(member, pool, folder, sample)
+    if not pool.is_picture or "resize" in member.options:
+        return inferred
+
+    _, geometry = _inspect_graph(member, pool, folder)
+    assert geometry is not None
+    note = (
+        f"{member.name} gets images that are stretched to its input size, as in Keras. That is a guess: confirm it "
+        f"with `resize: {list(geometry.crop)}` in its entry, or add `resize: {usual_resize(geometry.crop)}` if it was "
+        "trained on center crops, as in torchvision."
+    )
+    return replace(inferred, note=f"{note} {inferred.note}".rstrip())
+
+
+def _compare_conventions(member: Member, pool: Pool, folder: Path, sample: ImageSample) -> InferredOptions:
     is_configured = any(key in member.options for key in PIXEL_OPTIONS)
     if is_configured and sample.weights is None:
         return InferredOptions()
 
-    inputs = _graph_inputs(member, pool, folder)
+    inputs, _ = _inspect_graph(member, pool, folder)
     shape = inputs.item_shape
     is_gray = len(shape) == 2 or 1 in (shape[0], shape[-1])
     is_channels_last = len(shape) == 2 or shape[0] not in (1, 3)
@@ -157,12 +173,12 @@ def infer_pixel_options(member: Member, pool: Pool, folder: Path, sample: ImageS
     return _with_labels(member, default, working, sample, is_configured=is_configured)
 
 
-def _graph_inputs(member: Member, pool: Pool, folder: Path) -> GraphInputs:
+def _inspect_graph(member: Member, pool: Pool, folder: Path) -> tuple[GraphInputs, Geometry | None]:
     from coe.members.runners.onnx_runner import OnnxRunner  # imports ONNX Runtime, which is optional
 
     with closing(OnnxRunner(member, pool, folder)) as runner:
         runner.load()
-        return runner.graph_inputs
+        return runner.graph_inputs, runner.geometry
 
 
 def _run_trial(member: Member, pool: Pool, folder: Path, sample: ImageSample, convention: Convention) -> _Trial:

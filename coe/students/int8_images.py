@@ -6,7 +6,7 @@ import logging
 import shutil
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -16,7 +16,6 @@ from numpy.typing import NDArray
 from coe.members.base import make_runner
 from coe.members.hub.source import Source
 from coe.members.remote import resolved
-from coe.members.runners.onnx_inputs import GraphInputs
 from coe.students.recipe import Recipe, TrainingSet, UnsuitableModel
 from coe.types import Member, Pool
 
@@ -55,7 +54,7 @@ class Int8Images(Recipe):
     def applies(self, reference: Member, pool: Pool) -> bool:
         if reference.runner == "transformers":
             return pool.is_picture
-        return reference.runner in ("torch", "onnx") and len(pool.input_shape) > 1
+        return reference.runner in ("torch", "onnx") and (pool.is_picture or len(pool.input_shape) > 1)
 
     def train(self, data: TrainingSet, folder: Path) -> None:
         import onnxruntime  # type: ignore[import-untyped,unused-ignore]
@@ -64,11 +63,7 @@ class Int8Images(Recipe):
         with TemporaryDirectory() as scratch, suppress_warnings():
             float_graph, batches = self._write_float_graph(data, Path(scratch) / GRAPH, folder)
             declared = onnxruntime.InferenceSession(float_graph, providers=["CPUExecutionProvider"]).get_inputs()
-            if data.reference.runner == "onnx":  # the graph may want another layout or scale than the data has
-                inputs = map(GraphInputs(declared, data.pool, data.reference.name, data.reference).of, batches)
-                calibration = _CalibrationReader(inputs)
-            else:
-                calibration = _CalibrationReader({declared[0].name: batch} for batch in batches)
+            calibration = _CalibrationReader({declared[0].name: batch} for batch in batches)
             quantize_static(float_graph, folder / GRAPH, calibration, per_channel=True, reduce_range=True)
 
     def _write_float_graph(self, data: TrainingSet, graph: Path, folder: Path) -> tuple[Path, list[NDArray[Any]]]:
@@ -78,7 +73,7 @@ class Int8Images(Recipe):
 
         if reference.runner == "onnx":
             shutil.copyfile(resolved(reference.weights or "", data.folder), graph)  # the quantizer writes beside it
-            return graph, list(items[:, None])
+            return graph, _graph_inputs(data, items)
 
         from coe.members.hub.engines import Network
 
@@ -89,6 +84,8 @@ class Int8Images(Recipe):
             assert isinstance(runner, TorchRunner)
             network = Network(runner.module(), lambda module, inputs: module(inputs["input"]))
             batches = list(items[:, None])
+            if data.pool.is_picture:
+                batches = [runner.input_tensor(batch).float().cpu().numpy() for batch in batches]
             export_onnx(network, {"input": batches[0]}, graph)
             return graph, batches
 
@@ -97,11 +94,22 @@ class Int8Images(Recipe):
         return graph, batches
 
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
+        inherited = {"threshold": reference.threshold, "preprocessing": reference.preprocessing}
         if reference.runner == "transformers":
             options = {key: value for key, value in reference.options.items() if key in ("classes", "top_label")}
-            return {"runner": "transformers", "weights": folder, "options": options, "threshold": reference.threshold}
-        options = reference.options if reference.runner == "onnx" else {}
-        return {"runner": "onnx", "weights": f"{folder}/{GRAPH}", "options": options, "threshold": reference.threshold}
+            return {"runner": "transformers", "weights": folder, "options": options, **inherited}
+
+        options = reference.options if reference.runner == "onnx" else reference.image or {}
+        return {"runner": "onnx", "weights": f"{folder}/{GRAPH}", "options": options, **inherited}
+
+
+def _graph_inputs(data: TrainingSet, items: NDArray[Any]) -> list[NDArray[Any]]:
+    """Return each item in the layout and scale of the reference graph's only input."""
+    from coe.members.runners.onnx_runner import OnnxRunner
+
+    with closing(OnnxRunner(data.reference, data.pool, data.folder)) as runner:
+        runner.load()
+        return [array for batch in items[:, None] for array in runner.input_arrays(batch).values()]
 
 
 def fetch_checkpoint(data: TrainingSet) -> Source:
@@ -121,6 +129,7 @@ def _load_hub_model(data: TrainingSet, files: Sequence[bytes], folder: Path) -> 
 
     from coe.data.images import decoded
     from coe.members.hub import checkpoint
+    from coe.members.hub.image_processor import ImageProcessor
 
     source = fetch_checkpoint(data)
     with checkpoint.reading(source):
@@ -130,7 +139,9 @@ def _load_hub_model(data: TrainingSet, files: Sequence[bytes], folder: Path) -> 
         processor = checkpoint.read_processor(source, model.config)
         model.config.save_pretrained(folder)
         processor.save_pretrained(folder)
-    return model, [processor(decoded(file), return_tensors="pt")["pixel_values"].numpy() for file in files]
+
+    bounded = ImageProcessor(processor)
+    return model, [bounded.pixel_values(decoded(file)) for file in files]
 
 
 class _CalibrationReader:

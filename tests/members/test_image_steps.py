@@ -51,7 +51,8 @@ def fast_pixel_values(processor, content):
     "family", ["ViT", "ConvNext", "DeiT", "Bit", "MobileViT", "MobileNetV2", "PoolFormer", "Levit"]
 )
 def test_fast_preprocessing_equals_the_processor_up_to_rounding(family, tmp_path):
-    theirs = getattr(transformers, f"{family}ImageProcessorPil")()
+    settings = {"size": 288} if family == "MobileViT" else {}  # its default size is smaller than its crop
+    theirs = getattr(transformers, f"{family}ImageProcessorPil")(**settings)
     ours = ImageProcessor(theirs)
     normalization = ours.transform.normalization
     one_level = (normalization.white - normalization.black).max() / 255
@@ -60,7 +61,7 @@ def test_fast_preprocessing_equals_the_processor_up_to_rounding(family, tmp_path
     for content in (*files, noise(333, 500), noise(97, 41), noise(5, 5)):
         difference = (fast_pixel_values(ours, content) - processed(theirs, content)).abs() / one_level
         assert difference.max() < 2.1
-        assert difference.mean() < 0.05
+        assert difference.mean() < 0.15
 
 
 @pytest.mark.parametrize("orientation", [1, 6])

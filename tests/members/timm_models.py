@@ -19,6 +19,8 @@ from PIL import Image
 
 from coe.data import images
 from coe.members.base import make_runner
+from coe.members.hub.image_processor import ImageProcessor
+from coe.members.preprocessing import apply_steps
 from coe.types import Member, Pool
 from tests.members.hub_case import close, downloaded, own_cache  # noqa: F401
 from tests.members.tiny_models import NAMES, answers
@@ -35,6 +37,21 @@ def test_a_folder_of_timm_answers_as_with_timms_own_transform(tmp_path: Path) ->
     items = [images.made_up(number) for number in range(4)]
     expected = model(torch.stack([transform(images.decoded(item)) for item in items])).softmax(1).detach().numpy()
     assert answers(tmp_path, {"timm": "m"}, items) == close(expected)
+
+
+def test_fast_preprocessing_keeps_timms_crop_and_shares_its_resize_with_transformers() -> None:
+    theirs = transformers.TimmWrapperImageProcessor({"input_size": (3, 224, 224), "interpolation": "bicubic"})
+    ours = ImageProcessor(theirs)
+    steps = ours.steps(is_fast=True)
+    assert ours.transform is not None
+
+    for width in range(300, 304):
+        image = images.decoded(images.made_up(0)).resize((width, 256))
+        pixel_values = ours.transform.normalization.apply([apply_steps(steps, [images.as_png(image)])])
+        assert torch.allclose(pixel_values, theirs(image)["pixel_values"], atol=1e-5)
+
+    resnet = ImageProcessor(transformers.ConvNextImageProcessor(size=224, resample=3)).steps(is_fast=True)
+    assert [first.key == second.key for first, second in zip(steps, resnet, strict=True)] == [True, True, False]
 
 
 @pytest.mark.network

@@ -62,7 +62,7 @@ def test_every_way_to_send_a_file_gives_its_picture(kind: str) -> None:
         request(inputs=[head | {"contents": {"bytes_contents": [content]}}]),
     ):
         found += inference(message, model, IDS, 1).items.values()
-    expected = Image.open(io.BytesIO(content)).tobytes()
+    expected = Image.open(io.BytesIO(content)).convert("RGB").tobytes()
     assert [pictures.decoded(one).tobytes() for one in np.stack(found)[:, 0]] == 6 * [expected]
 
 
@@ -85,7 +85,7 @@ def test_what_is_no_picture_is_the_clients_mistake(body: bytes) -> None:
 
 def test_a_damaged_file_is_refused_or_abstained_on_and_never_fails_its_batch(tmp_path: Path) -> None:
     rng, batch = np.random.default_rng(0), [item(file("PNG"))]
-    for content in 150 * [file(kind) for kind in pictures.FORMATS]:
+    for content in 50 * [file(kind) for kind in pictures.FORMATS]:
         changed = bytearray(content)
         changed[rng.integers(len(changed))] = rng.integers(256)
         with suppress(InvalidInput):

@@ -69,8 +69,9 @@ class ImageProcessor:
         key = f"{type(self.inner).__name__} {hashlib.sha256(settings.encode()).hexdigest()[:16]}"
 
         # A processor that does not resize would show the network another scale.
-        may_reduce = is_fast and self._settings.get("do_resize", True)
-        return decode_step(usual_resize(self._output_size) if may_reduce else None), Step(key, process)
+        if is_fast and self._settings.get("do_resize", True):
+            return decode_step(usual_resize(self._output_size), is_fast=True), Step(key, process)
+        return decode_step(is_fast=False), Step(key, process)
 
     def pixel_values(self, image: Any) -> NDArray[Any]:
         """Return the processor's output for an RGB image, of shape (1, channels, height, width).

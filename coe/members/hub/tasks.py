@@ -9,6 +9,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -185,7 +186,6 @@ class Pictures(Task):
     """A classifier of pictures. Items are files, or arrays (height, width, 3) of bytes."""
 
     kind = "ImageClassification"
-    images: ImagePipeline
 
     def __init__(self, source: Source, pool: Pool, device: str) -> None:
         super().__init__(source, pool, device)
@@ -194,11 +194,13 @@ class Pictures(Task):
 
     def load(self) -> None:
         super().load()
-        if self.pool.is_picture:
-            steps = self._processor.steps(is_fast=self.is_fast)
-        else:
-            steps = (Step("process an array", lambda row: self._pixel_values(row[0])),)
-        self.images = ImagePipeline(steps)
+        for_arrays = (Step("process an array", lambda row: self._pixel_values(row[0])),)
+        self._images = ImagePipeline(self.steps or for_arrays)
+
+    @cached_property
+    def steps(self) -> tuple[Step, ...]:
+        """The preprocessing of image files, which needs no weights. Arrays have no steps."""
+        return self._processor.steps(is_fast=self.is_fast) if self.pool.is_picture else ()
 
     def made_up(self) -> list[Any]:
         return [images.made_up(number) for number in range(2)]
@@ -211,7 +213,7 @@ class Pictures(Task):
         return self._processor.pixel_values(images.decoded(item) if isinstance(item, bytes) else _opened(item))
 
     def scores(self, items: Sequence[Any]) -> Probabilities:
-        return self.scores_preprocessed(self.images.preprocess([item] for item in items))
+        return self.scores_preprocessed(self._images.preprocess([item] for item in items))
 
     def scores_preprocessed(self, inputs: Sequence[NDArray[Any]]) -> Probabilities:
         """Return the probabilities for outputs of the processor, or for uint8 crops."""

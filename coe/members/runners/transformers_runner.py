@@ -114,7 +114,8 @@ class TransformersRunner(Runner):
 
     def preprocessing(self) -> tuple[Step, ...]:
         """Return the steps for image files. Texts and arrays have none."""
-        return self._task.images.steps if isinstance(self._task, Pictures) and self._pool.is_picture else ()
+        task = self._inspected() if self._pool.is_picture else None
+        return task.steps if isinstance(task, Pictures) else ()
 
     def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
         """Predict images that have passed through `preprocessing`."""

@@ -15,7 +15,7 @@ from coe.data.labels import spelled
 from coe.data.table_files import is_table, parts_by_content
 from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
 from coe.members.code import fingerprint
-from coe.members.image_options import states_geometry
+from coe.members.image_options import states_geometry, with_fast_preprocessing
 from coe.members.inferred_options import InferredOptions
 from coe.members.own_classes import own_classes
 from coe.members.pixel_conventions import is_image_graph
@@ -31,7 +31,6 @@ from coe.project.folder import ProjectFolder, location
 from coe.storage import files
 from coe.storage.proposed_keys import DataKeys
 from coe.types import BEST, Member, Pool
-from coe.types.pool import IMAGE_FILE_RUNNERS
 
 REFERENCE_CLASSES_FILE = "reference-classes.json"
 TRIAL_ROWS = 64
@@ -128,6 +127,8 @@ class Inputs:
             parts += summary.unread  # rows that differ only in unread columns are duplicates
             if summary.has_images and is_table(project.folder / settings.file):
                 parts.extend(content_hashes(self.rows.x))  # the table may hold only the images' paths
+            if self.rows.is_picture and any(map(states_geometry, self._configured_pool.members)):
+                parts.append("image files")  # images of one size are otherwise pixels, which have other splits
         return digest(*parts)
 
     def notes(self) -> list[str]:
@@ -232,11 +233,6 @@ def models_read_image_files(project: ProjectFolder) -> bool:
         members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
         return hub_models.all_read_image_files(members) or any(map(states_geometry, members))
     return False
-
-
-def with_fast_preprocessing(member: Member) -> Member:
-    """Return a model with fast preprocessing, if coe decodes its images."""
-    return member.model_copy(update={"preprocessing": "fast"}) if member.runner in IMAGE_FILE_RUNNERS else member
 
 
 def data_settings(project: ProjectFolder) -> Data:

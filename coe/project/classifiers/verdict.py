@@ -19,6 +19,7 @@ from coe.project.classifiers.bottlenecks import bottleneck_notes
 from coe.project.classifiers.cheaper_model import CheaperModel
 from coe.project.classifiers.check import Check, LabeledAccuracy
 from coe.project.classifiers.fleet_notes import fleet_notes
+from coe.project.classifiers.image_notes import image_notes
 from coe.project.classifiers.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.monitoring import audit_forecast, audits_of, monitoring_line
 from coe.project.classifiers.not_certified import NotCertified
@@ -75,6 +76,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         notes=(
             *_notes(project, stages, plan, has_audits=forecast is not None),
             *bottleneck_notes(stages.plans, plan, conditions),
+            *image_notes(stages.plans, plan, cascades, conditions),
         ),
         is_written=bool(file.cascade),
         refusal=refusal,

@@ -15,8 +15,11 @@ from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
 from coe.types import Pool
 from coe.web.cross_origin import MULTIPART
 
-RULE = "must be a JPEG, PNG or WebP file"
-BASE64: JsonSchema = {"type": "string", "contentEncoding": "base64", "description": "A JPEG, PNG or WebP file."}
+RULE = "must be a JPEG, PNG or WebP file (or AVIF, GIF, BMP, TIFF, PPM or JPEG 2000)"
+BASE64: JsonSchema = {"type": "string", "contentEncoding": "base64", "description": "An image file, such as a JPEG."}
+_MEDIA_SUBTYPES = {"PPM": "x-portable-anymap", "JPEG2000": "jp2"}
+_ASCII_IMAGE = re.compile(rb"P[1-6]\s|BM|GIF8|II\*|MM\0")
+"""The beginning of an image file that may have only ASCII bytes. The base64 of an image never begins so."""
 _OBJECT = re.compile(rb"\s*.{0,3}\{", re.DOTALL)
 """The beginning of a JSON object, perhaps after a byte-order mark."""
 
@@ -35,7 +38,7 @@ class PictureReader:
 
     def is_file(self, body: bytes) -> bool:
         """True for a body that is no JSON object, and so is one image or a form of images."""
-        return is_picture(body[:64]) or not _OBJECT.match(body)
+        return is_picture(body[:64]) or bool(_ASCII_IMAGE.match(body)) or not _OBJECT.match(body)
 
     def file_items(self, body: bytes, boundary: bytes | None, max_items: int) -> list[np.ndarray]:
         """Return the items of a body that is one file, or a form with this boundary. Raises `InvalidInput`."""
@@ -53,7 +56,7 @@ class PictureReader:
         """An item from a file's bytes, their base64 or a data URL, or a list with one of these. Raises `InvalidInput`."""
         if isinstance(value, list) and len(value) == 1:
             value = value[0]
-        if isinstance(value, bytes) and value.isascii():
+        if isinstance(value, bytes) and value.isascii() and not _ASCII_IMAGE.match(value):
             value = value.decode()
         content = value if isinstance(value, bytes) else _from_base64(where, value)
         return self._file_item(where, content)
@@ -83,5 +86,6 @@ def with_pictures(body: dict[str, Any], pool: Pool) -> dict[str, Any]:
         item["input"] = BASE64 if pool.is_picture else {"anyOf": [BASE64, numbers_schema(pool.input_shape)]}
         body["content"][MULTIPART] = {"schema": uploads.SCHEMA}
         for kind in FORMATS:
-            body["content"][f"image/{kind.lower()}"] = {"schema": {"type": "string", "format": "binary"}}
+            subtype = _MEDIA_SUBTYPES.get(kind, kind.lower())
+            body["content"][f"image/{subtype}"] = {"schema": {"type": "string", "format": "binary"}}
     return body

@@ -1,0 +1,94 @@
+"""Data sets and requests take the same image files, and nothing is left out silently."""
+
+import io
+
+import numpy as np
+import pytest
+from PIL import Image
+
+from coe.data import images
+from coe.data.dataset import read_data
+from coe.errors import InvalidInput
+from coe.serving.http.image_items import PictureReader
+
+
+def encoded(image, kind, **options):
+    file = io.BytesIO()
+    image.save(file, kind, **options)
+    return file.getvalue()
+
+
+def dark_noise(seed=0, size=(24, 32)):
+    return Image.fromarray(np.random.default_rng(seed).integers(100, size=(*size, 3), dtype=np.uint8))
+
+
+def write_images(folder, *names):
+    for seed, name in enumerate(names):
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        dark_noise(seed).save(folder / name)
+
+
+@pytest.mark.parametrize("ending", images.ENDINGS)
+def test_a_file_has_the_same_pixels_in_the_data_and_in_a_request(ending, tmp_path):
+    exif = Image.Exif()
+    exif[0x0112] = 6
+    path = tmp_path / f"photo{ending}"
+    dark_noise().save(path, exif=exif)
+
+    certified = read_data(tmp_path, as_files=True, needs_labels=False).x[0, 0]
+    (requested,) = PictureReader().item("body", path.read_bytes())
+
+    image, original_size = images.decode(requested)
+    assert np.array_equal(image, images.decoded(certified))
+    assert original_size == (image.height, image.width)
+
+
+def test_every_file_that_is_left_out_is_counted(tmp_path):
+    write_images(tmp_path, "a/1.jpg", "a/_DSC2.jpg", "a/old/3.jpg", "_b/4.png", "_b/5.tga", "6.jpg")
+    for name in ("a/7.HEIC", "_b/8.heic", "a/9.dng", "a/.DS_Store", "a/._1.jpg", "a/Thumbs.db"):
+        (tmp_path / name).write_bytes(b"?")
+
+    summary = read_data(tmp_path).found
+
+    assert summary.rows == 4
+    assert sorted(note.partition(":")[0] for note in summary.notes) == [
+        "1 file is left out (a/9.dng)",
+        "2 files are left out (6.jpg, ...)",
+        "2 files are left out (_b/8.heic, ...)",
+        "requests cannot have the format of the .tga files (1)",
+    ]
+
+
+def test_heic_is_named_if_there_is_nothing_else(tmp_path):
+    header = b"\0\0\0\x1cftypheic" + bytes(32)
+    (tmp_path / "1.HEIC").write_bytes(header)
+
+    with pytest.raises(InvalidInput, match="HEIC is not supported"):
+        read_data(tmp_path, needs_labels=False)
+    with pytest.raises(InvalidInput, match="a HEIC file"):
+        PictureReader().item("body", header)
+
+
+def test_a_jpeg_needs_its_pixels_but_not_its_end_marker():
+    whole = encoded(dark_noise(size=(100, 400)), "JPEG")
+
+    assert np.array_equal(images.decoded(images.as_item(whole[:-2] + b"trailer " * 200)), images.decoded(whole))
+    with pytest.raises(images.BadPicture, match="truncated"):
+        images.as_item(whole[:-500])
+
+
+@pytest.mark.parametrize(("kind", "options"), [("PNG", {}), ("JPEG", {"progressive": True})])
+def test_fast_decoding_limits_the_images_that_it_cannot_scale(kind, options, monkeypatch):
+    monkeypatch.setattr(images, "MAX_DECODED_PIXELS", 1000)
+    image = dark_noise(size=(64, 64))
+
+    assert images.decode(encoded(image, "JPEG"), 16).image.size == (16, 16)
+    with pytest.raises(images.BadPicture, match="64 x 64 pixels, more than 1,000"):
+        images.decode(encoded(image, kind, **options), 16)
+
+
+def test_16_bits_are_scaled_or_clipped():
+    image = images.decode(encoded(Image.fromarray(np.uint16([[100, 257 * 9, 65535]])), "PNG")).image
+
+    assert np.asarray(images.to_8_bits(image, clip=False))[0, :, 0].tolist() == [0, 9, 255]
+    assert np.asarray(images.to_8_bits(image, clip=True))[0, :, 0].tolist() == [100, 255, 255]

@@ -1,0 +1,151 @@
+"""Projects with photos of any size: `coe init`, opting in to fast preprocessing, and the notes of `coe check`."""
+
+import re
+from pathlib import Path
+
+import numpy as np
+import onnx
+import pytest
+import yaml
+from onnx import TensorProto, helper, numpy_helper
+from PIL import Image
+
+import coe
+from coe.cost.estimate import CoreTimes
+from coe.members.base import make_runner
+from coe.members.code import fingerprint
+from coe.members.runners import function_runner
+from coe.profiling.fast_preprocessing import ModeTimes, time_modes, with_fast_steps
+from coe.project.classifiers import image_notes, timings
+from coe.project.proposal import proposal
+from coe.report.money import monthly
+
+pytestmark = pytest.mark.slow
+
+PROMISE = {"accuracy": "within 20% of net", "p99": "5 s", "load": "10/s"}
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def write_photos(folder="photos", classes=("dark", "light"), widths=7):
+    for number in range(40):
+        path = Path(folder, classes[number % 2], f"{number}.png")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        Image.new("RGB", (120 + number % widths, 100), 3 * (number + 180 * (number % 2),)).save(path)
+
+
+def write_graph():
+    """Write net.onnx, which tells dark from light images of 28 x 28 pixels."""
+    nodes = [
+        helper.make_node("ReduceMean", ["x"], ["color"], axes=[2, 3], keepdims=0),
+        helper.make_node("Gemm", ["color", "w", "b"], ["y"]),
+    ]
+    graph = helper.make_graph(
+        nodes,
+        "net",
+        [helper.make_tensor_value_info("x", TensorProto.FLOAT, ["n", 3, 28, 28])],
+        [helper.make_tensor_value_info("y", TensorProto.FLOAT, ["n", 2])],
+        [numpy_helper.from_array(np.float32([[-4, 4]] * 3), "w"), numpy_helper.from_array(np.float32([6, -6]), "b")],
+    )
+    onnx.save(helper.make_model(graph, opset_imports=[helper.make_opsetid("", 17)], ir_version=8), "net.onnx")
+
+
+def open_project(net, **keys):
+    content = {"models": {"net": net}, "data": "photos", "machines": ["aws/c7i.large"], "promise": PROMISE, **keys}
+    Path("coe.yaml").write_text(yaml.safe_dump(content))
+    return coe.open(".")
+
+
+def test_opting_in_changes_the_fingerprint_but_not_the_splits():
+    write_photos(widths=1)
+    write_graph()
+    entry = {"onnx": "net.onnx", "resize": 32}
+    standard = open_project(entry)
+    before = standard.predictions()
+    fast = open_project(entry, preprocessing="fast")
+
+    assert standard.pool.is_picture
+    assert "preprocessing" not in standard.pool.model_dump_json()
+    assert fingerprint(fast.pool.members[0], Path()) != fingerprint(standard.pool.members[0], Path())
+    assert np.array_equal(fast.predictions().splits, before.splits)
+    assert np.array_equal(fast.predictions().answers[:, 0], before.labels)
+
+
+def test_check_prices_fast_preprocessing_as_it_is_planned_after_opting_in(monkeypatch):
+    def core_times(member, _pool, folder, *_, **__):
+        step_s = 0.02 if member.preprocessing == "fast" else 0.09
+        item_s = step_s + 0.01
+        shares = {"step_shares": {"steps": step_s / item_s}, "host_share": step_s / item_s}
+        rest = {"memory_gib": 0.1, "load_s": 1, "uses_gpu": True, "machine": "CPU", "code": fingerprint(member, folder)}
+        return CoreTimes(member=member.name, seconds={1: item_s, 4: 4 * item_s}, **shares, **rest)
+
+    monkeypatch.setattr(timings, "core_times", core_times)
+    monkeypatch.setattr(timings, "may_gain_from_threads", lambda _: False)
+    monkeypatch.setattr(image_notes, "time_modes", lambda *_: ModeTimes(0.009, {"steps": 0.002}))
+    write_photos()
+    write_graph()
+    promise = PROMISE | {"load": "50/s"}
+
+    text = str(open_project("net.onnx", promise=promise).check())
+    fast = open_project("net.onnx", promise=promise, preprocessing="fast").check()
+
+    estimate = re.search(r"`preprocessing: fast` .* for an estimated \$([\d,]+)", text)[1]
+    assert estimate == f"{monthly(fast.plan).usd:,.0f}"
+    assert "`preprocessing: fast`" not in str(fast)
+    assert "confirm it with `resize: [28, 28]` in its entry, or add `resize: 32`" in text
+
+
+def test_faster_steps_leave_the_networks_time_unchanged():
+    rest = {"memory_gib": 0, "load_s": 0, "uses_gpu": True, "machine": "CPU", "code": "", "host_item_s": 10}
+    times = CoreTimes(member="m", seconds={1: 10}, step_shares={"all": 0.4}, host_share=0.5, network_share=0.5, **rest)
+
+    fast = with_fast_steps(times, ModeTimes(8, {"decode": 3, "resize": 1}))
+
+    assert (fast.seconds[1], fast.network_share, fast.host_item_s) == pytest.approx((8, 5 / 8, 6))
+    assert fast.step_shares == pytest.approx({"decode": 1.5 / 8, "resize": 0.5 / 8})
+
+
+def test_a_function_gets_bounded_calls_and_an_oversized_file_is_reported(monkeypatch):
+    write_photos()
+    Image.new("L", (70_000, 1)).save("photos/dark/strip.png")
+    Path("brightness.py").write_text(
+        "def predict(images):\n"
+        "    assert len(images) <= 4\n"
+        "    return ['light' if image.getpixel((0, 0))[0] > 127 else 'dark' for image in images]\n"
+    )
+    monkeypatch.setattr(function_runner, "MAX_PIXELS", 55_000)
+    project = open_project("brightness:predict", timings={"net": {"core": {1: "1 ms"}}})
+    runner = make_runner(project.pool.members[0], project.pool, Path())
+    runner.load()
+
+    expected = np.eye(2)[project.data.y] * (project.data.items != "dark/strip.png")[:, None]
+    assert np.array_equal(runner.predict(project.data.x), expected)
+    assert "1 of the images cannot be decoded and get no answer, such as 'dark/strip.png'" in str(project.check())
+    assert time_modes(project.pool.members[0], project.pool, Path(), project.data.x).fast_s > 0
+
+
+def test_init_proposes_the_held_out_photos_with_fast_preprocessing():
+    write_photos("data/train")
+    write_photos("data/val")
+    write_graph()
+
+    Path("coe.yaml").write_text(proposal(Path()))
+    project = coe.open(".")
+
+    assert (project.file.data.file, project.pool.classes) == ("data/val", ("dark", "light"))
+    assert project.pool.member("net").preprocessing == "fast"
+
+
+@pytest.mark.parametrize(("has_model", "reference"), [(True, "net"), (False, "large")])
+def test_init_proposes_a_label_free_guarantee_for_loose_photos(has_model, reference):
+    write_photos("my photos", classes=("train", "test"))
+    if has_model:
+        write_graph()
+
+    Path("coe.yaml").write_text(proposal(Path()))
+    file = coe.open(".").file
+
+    assert (file.data.file, file.is_label_free, file.reference) == ("my photos/test", True, reference)
