@@ -17,10 +17,12 @@ import numpy as np
 import pytest
 import torch
 
+from coe.data import images
 from coe.deploy import gpu_check
 from coe.deploy.profile import _Measurement, measured_on
 from coe.errors import Unavailable
 from coe.members.devices import CPU, Device
+from coe.members.image_options import with_fast_preprocessing
 from coe.members.shorthand import member_from
 from coe.router.queries import DeviceLost
 from coe.serving.member import answering, loaded, loaded_on
@@ -68,6 +70,18 @@ def test_a_model_of_the_hub_answers_on_a_gpu_as_its_pipeline(tmp_path: Path, req
     runner = loaded(pool, placement(), str(tmp_path), WHOLE)  # which compares the two
     assert (runner.inner._task.device, runner.inner._task.dtype) == ("cuda", torch.float16)
     assert runner.memory_gib() > 0
+
+
+def test_images_are_normalized_on_a_gpu_as_on_a_cpu(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    tiny_models.vit(tmp_path / "m")
+    request.getfixturevalue("gpu")
+    member = with_fast_preprocessing(member_from("net", {"transformers": "m", "precision": "float16"}, tmp_path))
+    pool = Pool(classes=tiny_models.NAMES, input_shape=(1,), input_dtype="picture", members=(member,))
+    batch = np.array([[images.made_up(number)] for number in range(3)], dtype=object)
+
+    on_gpu = loaded(pool, placement(), str(tmp_path), WHOLE)
+
+    assert on_gpu.predict(batch) == pytest.approx(loaded_on(CPU, member, pool, tmp_path).predict(batch), abs=0.02)
 
 
 @pytest.mark.usefixtures("gpu")

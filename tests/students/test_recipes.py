@@ -146,6 +146,19 @@ def test_image_networks_in_int8(tmp_path):
     assert 0 < np.abs(theirs - ours).mean() < 0.1
 
 
+def test_the_int8_student_of_a_torch_model_preprocesses_photos_like_it(tmp_path):
+    (tmp_path / "photo_net.py").write_text(
+        "import torch\nfrom torch import nn\n\ndef net():\n    torch.manual_seed(0)\n"
+        "    return nn.Sequential(nn.Conv2d(3, 4, 3), nn.ReLU(), nn.Flatten(), nn.Linear(144, 3))\n"
+    )
+    entry = {"torch": "photo_net:net", "resize": 40, "crop": 8, "mean": 0.5, "std": 0.25}
+    files = np.array([images.made_up(number % 4) for number in range(8)], dtype=object)[:, None]
+
+    theirs, ours = distill(tmp_path, entry, files, "int8", input_dtype="picture")
+
+    assert 0 < np.abs(theirs - ours).max() < 0.01
+
+
 def test_int8_is_calibrated_in_the_layout_that_the_graph_reads(tmp_path):
     import torch
 
