@@ -79,7 +79,7 @@ def test_ledger_report_matches_the_dashboard(tmp_path: Path, tighten: bool) -> N
     assert so_far is not None
     assert so_far.says == report.audits.says
     text = render_text(report)
-    assert "Shadow audits" in text
+    assert "Audits" in text
     assert '<section id="audits"' in render_html(report)
     assert report.audits.says.split(" with ")[0] in " ".join(text.split())
     usage = sum(line.usd for line in report.usage_lines if "large" in line.name)

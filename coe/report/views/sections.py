@@ -344,7 +344,7 @@ def _audits(report: Report) -> Section:
     """The last tier's answers to early queries, the bounds from them, and their cost."""
     a = report.audits
     if a is None:
-        return Section("audits", "Shadow audits")
+        return Section("audits", "Audits")
     tones: dict[str, Tone] = {"kept": "good", "open": "plain", "drift": "bad"}
     cells = (
         formatting.number(a.observed, 0),
@@ -373,7 +373,7 @@ def _audits(report: Report) -> Section:
         if a.drift_since_s is None
         else (f"{a.says}.", f"First detected at {formatting.moment(a.drift_since_s)}.")
     )
-    return Section("audits", "Shadow audits", Table(titles, "rrrrrrlrr", (TableRow(cells, tones[a.verdict]),)), says)
+    return Section("audits", "Audits", Table(titles, "rrrrrrlrr", (TableRow(cells, tones[a.verdict]),)), says)
 
 
 def _latency(report: Report) -> Section:
