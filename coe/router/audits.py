@@ -147,9 +147,10 @@ class AuditSampler:
 
     def affordable_fraction(self, now_s: float) -> float:
         """Return the factor on the audit probability that brings the spending back to the budget, for `tighten`."""
-        # The last two terms keep a short burst or a single call from lowering the probability abruptly.
-        halving_usd = max(HALVING_AUDITS * self.usd_per_audit, self._budget.capacity_usd, 2 * self._max_call_usd)
-        return math.exp2(-self._budget.overdraft_usd(now_s) / halving_usd)
+        # The second term keeps a single large call from lowering the probability abruptly.
+        halving_usd = max(HALVING_AUDITS * self.usd_per_audit, 2 * self._max_call_usd)
+        overdraft_usd = self._budget.overdraft_usd(now_s)
+        return math.exp2(-overdraft_usd / halving_usd) if overdraft_usd else 1.0
 
     def reserve_on_credit(self) -> None:
         """Reserve the planned cost of one audit, even if that overdraws the budget."""

@@ -1,0 +1,258 @@
+"""Measure the drift alert and the controller behind `tighten`.
+
+    python -m benchmarks.classifiers.drift [--streams FOLDER] [--seeds N]
+
+By default, it measures the delay after a rise in disagreement, counts false alerts, and runs hostile traffic against
+the bound in `coe.router.tightening`. `--streams` replays real tables in time order: a reference model and its student
+are trained on the first period, the gate is certified on the second, and the rest is resampled to a million queries.
+
+It drives the classes of the service without its queues, so the reference has unlimited capacity.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections import deque
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+
+from coe.cascade.change_detection import audits_to_detect
+from coe.cascade.counts import loss_upper_bound
+from coe.report.sums.drift import AuditCounts, DriftAlert
+from coe.router.tightening import GateController, excess_bound
+from coe.types import BoolArray, FloatArray
+
+DELTA = 0.05
+AUDITED = 0.02
+
+# --- The alert ---
+
+QUERIES_PER_S = 100
+EARLY = 0.95
+AUDITS_PER_DAY = round(QUERIES_PER_S * EARLY * AUDITED * 86_400)
+THRESHOLD = 0.02
+HEALTHY = 0.0106
+DELAY_RUNS = 100
+
+
+def alert_times(alert: DriftAlert, disagreement: float, audits: int, rng: np.random.Generator) -> Iterator[int]:
+    """Feed audits to an alert, and yield their count each time it fires."""
+
+    def add(observed: int, differing: int) -> None:
+        early = observed + int(rng.negative_binomial(observed, AUDITED))
+        answers = early + int(rng.negative_binomial(early, EARLY))
+        alert.add(AuditCounts(0.0, 0.0, answers, early, observed, differing), THRESHOLD, may_clear=True)
+
+    # Agreeing audits only lower the evidence, so a run of them can be added at once.
+    count = 0
+    while count < audits:
+        agreeing = int(rng.geometric(disagreement / EARLY)) - 1
+        if agreeing:
+            add(agreeing, 0)
+
+        was_firing = alert.since_s is not None
+        add(1, 1)
+        count += agreeing + 1
+        if not was_firing and alert.since_s is not None:
+            yield count
+
+
+def measure_alert(rng: np.random.Generator) -> None:
+    """Print the delays after healthy periods of several lengths, and the false alerts of a year."""
+    minutes_per_audit = 24 * 60 / AUDITS_PER_DAY
+    for healthy_days in (1, 30, 365):
+        healthy = DriftAlert.with_head_start(DELTA)
+        false_alerts = list(alert_times(healthy, HEALTHY, healthy_days * AUDITS_PER_DAY, rng))
+        print(f"{healthy_days} days at {HEALTHY:.2%}: {len(false_alerts)} false alerts")
+
+        for drifted in (0.025, 0.033, 0.04, 0.2):
+            delays = [next(alert_times(deepcopy(healthy), drifted, 10**9, rng)) for _ in range(DELAY_RUNS)]
+            minutes = np.array(delays) * minutes_per_audit
+            forecast = audits_to_detect(drifted, THRESHOLD, EARLY) * minutes_per_audit
+            print(
+                f"  then {drifted:.1%}: mean {minutes.mean():.0f} min, max {minutes.max():.0f}, forecast {forecast:.0f}"
+            )
+
+    false_alerts = list(alert_times(DriftAlert.with_head_start(DELTA), THRESHOLD, 365 * AUDITS_PER_DAY, rng))
+    print(f"365 days at the threshold of {THRESHOLD:.0%}: {len(false_alerts)} false alerts")
+
+
+# --- The bound ---
+
+HOSTILE_LIMIT = 0.002
+"""A low limit and short runs leave the bound the least room."""
+HOSTILE_QUERIES = 2000
+HOSTILE_RUNS = 500
+MIN_PROBABILITY = 0.1
+
+
+@dataclass(frozen=True)
+class Adversary:
+    """Traffic that watches the controller. Its differing answers always have the highest score so far.
+
+    Attributes:
+        differs: Whether the next answer differs, given the percentage that is withheld.
+        probability: The next audit probability, given the same.
+        hidden_audits: The number of differing audits whose results are held back.
+    """
+
+    differs: Callable[[int], bool] = lambda _percent: True
+    probability: Callable[[int], float] = lambda _percent: MIN_PROBABILITY
+    hidden_audits: int = 0
+
+
+ADVERSARIES = {
+    "every answer differs": Adversary(),
+    "pauses before the gates close": Adversary(differs=lambda percent: percent < 90),
+    "ten results always late": Adversary(hidden_audits=10),
+    "changing audit probability": Adversary(probability=lambda percent: MIN_PROBABILITY if percent % 4 else 1.0),
+}
+
+
+def largest_excess(adversary: Adversary, rng: np.random.Generator) -> float:
+    """Return the most differing answers beyond the limit at any time of one run."""
+    controller = GateController(HOSTILE_LIMIT, rng, lambda _percent: None)
+    in_flight: deque[float] = deque()
+    excess = 0.0
+    largest = 0.0
+
+    for number, draw in enumerate(rng.random(HOSTILE_QUERIES).tolist()):
+        differs = adversary.differs(controller.withheld_percent)
+        probability = adversary.probability(controller.withheld_percent)
+        is_served = not controller.withholds(0, (number if differs else 0,))
+        controller.count_answer()
+
+        if is_served and differs and draw < probability:
+            in_flight.append(probability)
+        if len(in_flight) > adversary.hidden_audits:
+            controller.count_difference(in_flight.popleft())
+
+        excess += (is_served and differs) - HOSTILE_LIMIT
+        largest = max(largest, excess)
+
+    return largest
+
+
+def measure_bound(rng: np.random.Generator) -> None:
+    """Print how often each adversary exceeds the bound."""
+    for name, adversary in ADVERSARIES.items():
+        bound = excess_bound(MIN_PROBABILITY, adversary.hidden_audits + 1, DELTA)
+        excess = np.array([largest_excess(adversary, rng) for _ in range(HOSTILE_RUNS)])
+        print(f"{name}: mean excess {excess.mean():.0f}, bound {bound:.0f}, exceeded in {(excess > bound).mean():.1%}")
+
+
+# --- Real streams ---
+
+QUERIES = 1_000_000
+AUDIT_DELAY_QUERIES = 200
+PERIOD_ENDS = {"flights": (49_928, 77_803), "bank": (9_000, 18_000), "weather": (3_650, 9_125)}
+"""The rows at which each table's training period and certification period end."""
+LIMITS = {"boosting": 0.02, "forest": 0.01}
+"""The limit on the disagreement with each reference model."""
+
+
+def student_results(path: Path, reference_kind: str, training_end: int) -> tuple[FloatArray, BoolArray]:
+    """Return the student's confidence in each row, and whether its answer differs from the reference's."""
+    import pandas as pd
+    from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor, RandomForestClassifier
+
+    table = pd.read_csv(path)
+    features = pd.get_dummies(table.drop(columns=["time", "label"])).to_numpy(np.float32)
+
+    reference = HistGradientBoostingClassifier(random_state=0)
+    if reference_kind == "forest":
+        reference = RandomForestClassifier(30, min_samples_leaf=10, random_state=0)
+    reference.fit(features[:training_end], table["label"][:training_end])
+    taught = reference.predict_proba(features)[:, 1]
+
+    student = HistGradientBoostingRegressor(max_iter=20, learning_rate=0.4, max_leaf_nodes=16, random_state=0)
+    learned = student.fit(features[:training_end], taught[:training_end]).predict(features)
+    return np.abs(learned - 0.5), (learned > 0.5) != (taught > 0.5)
+
+
+def certified_threshold(scores: FloatArray, differs: BoolArray, limit: float) -> float:
+    """Test thresholds from the safest down, and return the last one that passes."""
+    certified = np.inf
+    for threshold in np.linspace(0.5, 0.0, 201):
+        if loss_upper_bound(int(differs[scores >= threshold].sum()), len(scores), DELTA) > limit:
+            break
+        certified = float(threshold)
+    return certified
+
+
+def served_early(
+    scores: FloatArray, differs: BoolArray, threshold: float, limit: float, rng: np.random.Generator
+) -> BoolArray:
+    """Return which queries get the student's answer under the controller."""
+    controller = GateController(limit, rng, lambda _percent: None)
+    would_be_caught = (differs & (rng.random(len(scores)) < AUDITED)).tolist()
+    is_early: list[bool] = []
+
+    for number, score in enumerate(scores.tolist()):
+        is_early.append(score >= threshold and not controller.withholds(0, (score,)))
+        controller.count_answer()
+
+        audited = number - AUDIT_DELAY_QUERIES
+        if audited >= 0 and would_be_caught[audited] and is_early[audited]:
+            controller.count_difference(AUDITED)
+
+    return np.array(is_early)
+
+
+def measure_stream(folder: Path, name: str, reference_kind: str, seeds: int) -> None:
+    """Print the disagreement and the reference calls, audits included, without and with the controller."""
+    limit = LIMITS[reference_kind]
+    training_end, certification_end = PERIOD_ENDS[name]
+    scores, differs = student_results(folder / f"{name}.csv.gz", reference_kind, training_end)
+    certification = slice(training_end, certification_end)
+    threshold = certified_threshold(scores[certification], differs[certification], limit)
+
+    results = []  # (seeds, policies, figures)
+    for seed in range(seeds):
+        # Neighboring rows are mixed, so that the copies of one row do not arrive as a burst.
+        rng = np.random.default_rng(seed)
+        periods = np.array_split(np.arange(certification_end, len(scores)), 100)
+        rows = np.concatenate([rng.choice(period, QUERIES // len(periods)) for period in periods])
+
+        policies = (scores[rows] >= threshold, served_early(scores[rows], differs[rows], threshold, limit, rng))
+        results.append([((early & differs[rows]).mean(), 1 - (1 - AUDITED) * early.mean()) for early in policies])
+
+    static, controlled = np.mean(results, axis=0)
+    _, worst = np.max(results, axis=0)
+    print(
+        f"{name}, {reference_kind}, limit {limit:.0%}: disagreement {static[0]:.2%} -> {controlled[0]:.2%} "
+        f"(max {worst[0]:.2%}), reference calls {static[1]:.1%} -> {controlled[1]:.1%} (max {worst[1]:.1%}); "
+        f"the best fixed gate in hindsight calls {calls_in_hindsight(scores[rows], differs[rows], limit):.1%}"
+    )
+
+
+def calls_in_hindsight(scores: FloatArray, differs: BoolArray, limit: float) -> float:
+    """Return the reference calls, audits included, of the fixed threshold that just meets the limit."""
+    disagreement = np.cumsum(differs[np.argsort(-scores)]) / len(scores)
+    return 1 - (1 - AUDITED) * float((disagreement <= limit).mean())
+
+
+def main() -> None:
+    """Run the parts that the command line selects."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--streams", type=Path, help="a folder with the tables; see benchmarks/README.md")
+    parser.add_argument("--tables", nargs="+", choices=list(PERIOD_ENDS), default=list(PERIOD_ENDS))
+    parser.add_argument("--seeds", type=int, default=5)
+    args = parser.parse_args()
+
+    if args.streams is None:
+        measure_alert(np.random.default_rng(0))
+        measure_bound(np.random.default_rng(0))
+        return
+
+    for name in args.tables:
+        for reference_kind in LIMITS:
+            measure_stream(args.streams, name, reference_kind, args.seeds)
+
+
+if __name__ == "__main__":
+    main()
