@@ -55,6 +55,8 @@ class AuditQueue:
         self._waiting: deque[Query] = deque()
         self._in_flight: dict[int, Query] = {}
         """The audits that were sent and have no result yet, by `id`."""
+        self._is_batch_running = False
+        """Whether a batch's task is running, which outlasts its last result."""
         self._batch_timer: asyncio.TimerHandle | None = None
         self._is_closed = False
 
@@ -139,7 +141,7 @@ class AuditQueue:
 
     def send_if_due(self) -> None:
         """Send a batch if one is due and the last tier has spare capacity. Call this whenever either may change."""
-        if not self._waiting or self._in_flight or self._is_closed:
+        if not self._waiting or self._is_batch_running or self._is_closed:
             return
 
         if len(self._waiting) < self._batch_size:
@@ -152,6 +154,7 @@ class AuditQueue:
         if self._last_tier.has_spare_capacity or (self.controller is not None and self._last_tier.has_headroom):
             audits = self._pop_batch()
             self._in_flight = {id(audit): audit for audit in audits}
+            self._is_batch_running = True
             self._context.tasks.start(self._run_batch(audits))
 
     def on_result(self, audit: Query, last_tier_answer: Answer | None) -> None:
@@ -202,6 +205,7 @@ class AuditQueue:
             await self._last_tier.audit(audits)
         finally:
             self._drop_unfinished()
+            self._is_batch_running = False
             self.send_if_due()
 
     def _drop_unfinished(self) -> None:

@@ -56,7 +56,7 @@ def test_drift_only_raises_an_alert_by_default(tmp_path: Path) -> None:
     assert view.audits.verdict == "drift"
     assert view.audits.observed == view.audits.differing == 160
     assert view.audits.usd == pytest.approx(view.window("all").calls[-1].usd)
-    assert view.alarms[0].startswith("Drift: The last tier now disagrees")
+    assert view.alarms[0].startswith("Drift: The planned cascade's disagreement")
     assert view.window("all").tiers[1].answers == 0
     metrics = service.totals.metrics().decode()
     assert 'coe_certificate_drift{router="replica-1"} 1.0' in metrics

@@ -102,6 +102,7 @@ def test_limit_holds_while_the_alert_fires_and_savings_return() -> None:
         assert flagged == 0
         assert service.audits.verdict == "drift"
         assert 50 < service.audits.strictness < 100
+        assert {"drift", "tightened"} <= {alert.kind for alert in service.active.totals.view().alerts}
 
         await service.send(3000, 0.0)
         assert service.audits.drift_since_s is None

@@ -28,6 +28,8 @@ from coe.ledger import read_ledger
 from coe.project.classifiers.load_test import drive
 from coe.report.live.view import LiveView
 from coe.report.summarise import summarise
+from coe.serving.cluster_reader import ClusterReader
+from coe.serving.drift_state import DriftState
 from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, Audits, Fleet, Plan
 from coe.types.records import Answer, Audit, BatchRun, Bench, NodeSpan
@@ -132,6 +134,19 @@ def test_members_are_called_straight(live: Live) -> None:
         if sample.name == "coe_router_calls_total"
     }
     assert made["direct"] > 10 * made["serve"]
+
+
+def test_drift_state_is_stored_beside_the_ledger_and_in_ray(live: Live, bench: Bench) -> None:
+    def audits_in_ray() -> int:
+        keys = [path.stem.removeprefix(".drift-") for path in live.ledger.glob(".drift-*.json")]
+        content = ClusterReader("coe").load_drift_state(keys[0]) if keys else None
+        blocks = DriftState.model_validate_json(content).window.blocks if content else []
+        return sum(block.observed for block in blocks)
+
+    deadline = time.monotonic() + 120
+    while not audits_in_ray():
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
 
 
 def test_requests_bypass_serve(live: Live) -> None:

@@ -8,6 +8,7 @@ from coe.report import formatting
 from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
 from coe.report.live.types import Alert, AlertKind, LiveView, LiveWindow
 from coe.report.pricing.timeline import is_autoscaled
+from coe.report.sums.audits import Audited
 from coe.report.sums.running_totals import RunningTotals, Sums
 from coe.types.base import significant
 
@@ -32,6 +33,9 @@ def alerts(
 
     hour = view.window("hour")
     minute = view.window("minute")
+    if view.audits is not None and view.audits.strictness:
+        yield Alert(kind="tightened", text=_describe_tightening(view.audits, minute))
+
     for kind, problem in _query_problems(running, hour):
         yield Alert(kind=kind, text=f"{problem}. {_cause(running, hour, minute, raised, pending)}")
 
@@ -53,6 +57,18 @@ def alerts(
             exception = f"; last exception: {raised[row.member]}" if row.member in raised else ""
             text = f"{count} calls to {row.member} on {row.node_type} failed or were late{exception}."
             yield Alert(kind="failed_calls", subject=row.member, text=text)
+
+
+def _describe_tightening(audits: Audited, minute: LiveWindow) -> str:
+    text = (
+        f"`tighten` escalates {audits.strictness}% of the early answers to keep the disagreement below "
+        f"{formatting.percent(audits.alarm_above, 2)}, so the last tier has more load than planned. "
+    )
+    if any(tier.fallback for tier in minute.tiers):
+        text += "It cannot take them all; the rest are answered early and marked as degraded. "
+    if audits.failed:
+        text += "Failed audits count as differing. "
+    return text + "Next: if this lasts, add recent rows to the data, then run coe check"
 
 
 def _query_problems(running: RunningTotals, hour: LiveWindow) -> Iterator[tuple[AlertKind, str]]:

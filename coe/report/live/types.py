@@ -24,6 +24,7 @@ AlertKind = Literal[
     "pending_replicas",
     "routers",
     "self_check",
+    "tightened",
     "unpriced_requests",
 ]
 

@@ -34,6 +34,8 @@ from coe.types.sums import HourSums, audit_terms
 Verdict = Literal["kept", "open", "drift"]
 
 WITHHELD_OUTCOMES = ("withheld_same", "withheld_differs", "withheld_skipped")
+TOLERATED_LOST_SHARE = 0.2
+"""The share of skipped and failed audits above which the bounds come with a warning."""
 
 
 class Audited(FrozenModel):
@@ -144,17 +146,19 @@ class AuditSums:
         self._update_window_and_alert(outcomes, now_s, self.settings)
 
     def _update_window_and_alert(self, outcomes: Counter[str], now_s: float, settings: Auditing) -> None:
+        withheld = sum(outcomes[outcome] for outcome in WITHHELD_OUTCOMES)
         served = self._since_last_audit
         served.end_s = now_s
         served.observed = outcomes["same"] + outcomes["differs"]
         served.differing = outcomes["differs"]
+        served.lost = outcomes.total() - withheld - served.observed
         if self._cascade.shadow_of is not None:  # No answer is early, and each that would have been is audited.
             served.early = served.observed
         self._since_last_audit = AuditCounts(now_s, now_s)
 
         # The planned gates would also have given the withheld answers, of which the outcomes are a sample.
         planned = served
-        if withheld := sum(outcomes[outcome] for outcome in WITHHELD_OUTCOMES):
+        if withheld:
             planned = replace(
                 served,
                 early=served.early + round(withheld / settings.share),
@@ -221,7 +225,7 @@ class AuditSums:
             by_class=tuple((number, *counts) for number, counts in sorted(self._by_class.items())),
             says="",
         )
-        return figures.model_copy(update={"says": ". ".join(_sentences(figures, settings))})
+        return figures.model_copy(update={"says": ". ".join(_sentences(figures, window, settings))})
 
 
 def audited(cascade: Cascade, records: Iterable[Record], usd: float) -> Audited | None:
@@ -252,12 +256,17 @@ def _when(record: Auditing | Answer | Audit) -> tuple[float, int]:
     return record.done_s, 1 if isinstance(record, Answer) else 2
 
 
-def _sentences(audits: Audited, settings: Auditing) -> Iterator[str]:
+def _sentences(audits: Audited, window: AuditCounts, settings: Auditing) -> Iterator[str]:
     if audits.verdict == "drift":
         threshold = formatting.percent(audits.alarm_above, 2)
-        yield f"The last tier now disagrees with the planned cascade on more than {threshold} of all queries"
+        yield f"The planned cascade's disagreement with the last tier rose above {threshold} of all queries"
 
     yield _describe_window(audits)
+
+    sampled = window.observed + window.lost
+    if window.observed and window.lost > TOLERATED_LOST_SHARE * sampled:
+        share = formatting.percent(window.lost / sampled, 0)
+        yield f"Audits were skipped or failed for {share} of the sample, so busy periods may be underrepresented"
 
     if audits.is_broken and audits.promised is not None:
         yield f"The certified limit of {formatting.percent(audits.promised, 2)} does not hold for these queries"

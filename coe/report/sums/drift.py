@@ -39,6 +39,8 @@ class AuditCounts:
     early: int = 0
     observed: int = 0
     differing: int = 0
+    lost: int = 0
+    """Sampled answers whose audit was skipped or failed."""
 
     def merge(self, later: AuditCounts) -> None:
         """Add the counts of the following period."""
@@ -47,6 +49,7 @@ class AuditCounts:
         self.early += later.early
         self.observed += later.observed
         self.differing += later.differing
+        self.lost += later.lost
 
     @property
     def early_share(self) -> float | None:

@@ -360,8 +360,8 @@ def _audits(report: Report) -> Section:
     titles = (
         "audited",
         "differing",
-        "rate",
-        "anytime-valid bounds",
+        "recent rate",
+        "recent bounds",
         "allowed",
         "alert above",
         "status",
@@ -371,7 +371,7 @@ def _audits(report: Report) -> Section:
     says = (
         (f"{a.says}.",)
         if a.drift_since_s is None
-        else (f"{a.says}.", f"First detected at {formatting.moment(a.drift_since_s)}.")
+        else (f"{a.says}.", f"Drift detected at {formatting.moment(a.drift_since_s)}.")
     )
     return Section("audits", "Audits", Table(titles, "rrrrrrlrr", (TableRow(cells, tones[a.verdict]),)), says)
 

@@ -95,14 +95,14 @@ METRICS = {
     ),
     "coe_audit_cost_usd_total": counter("Cost of audits in USD, included in the usage cost."),
     "coe_audit_disagreement_ratio": gauge(
-        "Share of all queries that the last tier answers differently: the observed rate and its anytime-valid bounds.",
+        "Share of all queries that the last tier answers differently: the rate and bounds in the latest audits.",
         "bound",
     ),
     "coe_certificate_drift": gauge("1 if audits detect drift from the calibration data."),
     "coe_certificate_broken": gauge(
         "1 if audits contradict the certificate. Applies only to certificates that bound disagreement."
     ),
-    "coe_audit_strictness": gauge("Number of steps by which drift has tightened the thresholds of early tiers."),
+    "coe_audit_strictness": gauge("Percentage of early answers that `tighten` escalates; 0 with the planned gates."),
     # The ledger
     "coe_ledger_records_total": counter(
         "Ledger records. lost: could not be written and no longer fit in memory.", "status"
