@@ -319,8 +319,8 @@ class PlanCosts(FrozenModel):
     stats: CascadeStats
     cost: PredictedCost
     allocation_lines: tuple[CostLine, ...]
-    baseline: Baseline | None
-    month: Month | None
+    baseline: Baseline | None = None
+    month: Month | None = None
     loads: tuple[LoadPoint, ...]
 
 

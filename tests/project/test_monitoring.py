@@ -87,6 +87,8 @@ def test_shadow_mode_has_the_capacity_and_reports_the_changed_answers(tmp_path: 
     assert str(project.check()).startswith("Shadow mode: ")
     assert coe.monthly(live_plan(plan)).saved_usd == coe.monthly(live).saved_usd
 
+    assert coe.Plan.model_validate(plan.model_dump(mode="json", exclude_none=True)) == plan, "as routers receive it"
+
     run = serve(project, 1000)
     table = drifted(project)
     expected = table.answers[run.item, 1]

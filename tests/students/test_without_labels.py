@@ -168,7 +168,7 @@ def test_audits_are_on_by_default_and_can_be_turned_off(folder):
 
     project = coe.open(folder)
     assert audits(project)["usd_per_hour"] == pytest.approx(0.02 * project.plan().cost.usd_per_hour_allocation)
-    assert "2% of the early answers are audited by large" in project.check().details()
+    assert "Audits: large rechecks" in str(project.check())
     assert audits(changed(folder, "timings:", "service: {audits: null}\ntimings:")) is None
 
 
