@@ -10,10 +10,11 @@ import pytest
 
 from coe.cascade.evaluate import route
 from coe.report.sums.audits import AuditSums
+from coe.router.audit_queue import AuditQueue
 from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
-from coe.router.queries import MemberReply
+from coe.router.queries import MemberReply, Query
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Placement, Plan, Tier
 from coe.types.records import Answer, Audit, BatchRun, Record
@@ -259,6 +260,21 @@ def test_auditing_resumes_after_a_call_hangs() -> None:
     router.faults["large"] = hangs_once
     router.serve([0.0] * 11 + [30.0] * 5, linger_s=60.0, is_idle=False)
     assert [a.outcome == "failed" for a in router.audits] == [True] * 11 + [False] * 5
+    assert "dropped" not in router.outcomes()
+
+
+def test_no_audit_is_dropped_if_a_replica_becomes_idle_right_after_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
+    on_result = AuditQueue.on_result
+
+    def on_result_and_idle_replica(queue: AuditQueue, audit: Query, answer: Answer | None) -> None:
+        on_result(queue, audit, answer)
+        queue.send_if_due()
+
+    monkeypatch.setattr(AuditQueue, "on_result", on_result_and_idle_replica)
+    router = Router(plan(replicas=4), ALL, TABLE.rows(route(plan().cascade, TABLE).tier == 0))
+    router.serve([0.0] * 60)
+
+    assert "same" in router.outcomes()
     assert "dropped" not in router.outcomes()
 
 

@@ -136,7 +136,8 @@ def test_members_are_called_straight(live: Live) -> None:
     assert made["direct"] > 10 * made["serve"]
 
 
-def test_drift_state_is_stored_beside_the_ledger_and_in_ray(live: Live, bench: Bench) -> None:
+@pytest.mark.usefixtures("bench")
+def test_drift_state_is_stored_beside_the_ledger_and_in_ray(live: Live) -> None:
     def audits_in_ray() -> int:
         keys = [path.stem.removeprefix(".drift-") for path in live.ledger.glob(".drift-*.json")]
         content = ClusterReader("coe").load_drift_state(keys[0]) if keys else None
