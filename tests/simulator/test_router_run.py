@@ -231,8 +231,8 @@ def test_early_decisions_save_calls_and_time() -> None:
     late = run_compiled(eager, profiles, SAMPLE, came)
     assert early.figures.saved_items > 0
     assert early.figures.latency_p50_s < late.figures.latency_p50_s
-    made = sum(r.items for r in early.records if isinstance(r, BatchRun) and r.member == "small" and r.busy_s > 0)
-    assert made < len(answers_of(early))
+    skipped = {(r.member, r.busy_s) for r in early.records if isinstance(r, BatchRun) and r.status == "skipped"}
+    assert skipped == {("small", 0.0)}
 
 
 def test_the_same_seed_gives_the_same_ledger_byte_for_byte() -> None:
