@@ -35,7 +35,7 @@ GPU_HEALTH_S = 2.0
 SHUTDOWN_POLL_S = 0.2
 SHUTDOWN_S = 10.0
 """Seconds that a stopping replica has to finish its work; batches take far less."""
-_ROUTER_SETTINGS = {"ledger_dir", "ledger", "tracing", "access", "scaling", "audits"}
+_ROUTER_SETTINGS = {"ledger_dir", "ledger", "tracing", "access", "scaling"}
 """The arguments that a router reads only when it starts."""
 
 
@@ -102,7 +102,11 @@ def application_on(
         ray_actor_options=places.router_options(routers, args.scaling) | _environment(args, ROUTER),
         max_replicas_per_node=1 if plan.router.shares_node and routers > 1 else None,
         **common,
-        user_config={"plan": plan.model_dump(mode="json", exclude_none=True)},
+        # Audits are sized for the plan, so they change with it, and without a restart.
+        user_config={
+            "plan": plan.model_dump(mode="json", exclude_none=True),
+            "audits": None if args.audits is None else args.audits.model_dump(mode="json"),
+        },
     )
     settings = args.model_dump(mode="json", include=_ROUTER_SETTINGS) | {"has_peers": routers > 1}
     return versioned(deployment, args.code.get(ROUTER), _questions(plan), settings).bind(

@@ -110,7 +110,7 @@ class Router(V2Methods):
         # The active plan and its connections, which `reconfigure` replaces.
         self._pool = self._new_connection_pool(plan)
         self._pool_task: asyncio.Task[None] | None = None
-        self._active = self._new_active_plan(plan)
+        self._active = self._new_active_plan(plan, audits)
         self._retire_tasks: set[asyncio.Task[None]] = set()
 
         self._starting = Starting(handles.keys() - deployments_allowed_at_zero(plan, scaling), self._running_replicas)
@@ -138,7 +138,7 @@ class Router(V2Methods):
             router=self._replica_id,
         )
 
-    def _new_active_plan(self, plan: Plan) -> ActivePlan:
+    def _new_active_plan(self, plan: Plan, audits: Audits | None) -> ActivePlan:
         tracing = None
         if self._tracer_provider is not None:
             from coe.serving.tracing import QueryTracing
@@ -146,8 +146,8 @@ class Router(V2Methods):
             tracing = QueryTracing(self._tracer_provider.get_tracer("coe"), now_s)
 
         sampler = None
-        if self._audits is not None:
-            sampler = AuditSampler(self._audits, plan, np.random.default_rng(), now_s())
+        if audits is not None:
+            sampler = AuditSampler(audits, plan, np.random.default_rng(), now_s())
 
         autoscaled = []
         demand = None
@@ -366,7 +366,8 @@ class Router(V2Methods):
             self._start_and_check_alive()
 
         plan = _plan_from_config(config) or self._deployed_plan
-        if plan.fingerprint() == self._active.plan.fingerprint():
+        audits = _audits_from_config(config or {}, self._audits)
+        if plan.fingerprint() == self._active.plan.fingerprint() and audits == self._audits:
             return
 
         added = {p.deployment for p in deployed_placements(plan, self._scaling)} - self._handles.keys()
@@ -377,7 +378,8 @@ class Router(V2Methods):
         old_pool = self._pool
         if added:
             self._add_deployments(plan, added)
-        self._switch_to(self._new_active_plan(plan), old_pool)
+        self._switch_to(self._new_active_plan(plan, audits), old_pool)
+        self._audits = audits
 
     def _add_deployments(self, plan: Plan, added: Collection[str]) -> None:
         """Create handles for new deployments, and a new connection pool that includes them."""
@@ -499,9 +501,16 @@ def _plan_from_config(config: dict[str, Any] | None) -> Plan | None:
     """Return the plan in a `user_config`, or None if the config is empty."""
     if not config:
         return None
-    if set(config) != {"plan"}:
-        raise InvalidInput(Problem("user_config", "must have one key, 'plan'", ", ".join(config)))
+    if set(config) - {"audits"} != {"plan"}:
+        raise InvalidInput(Problem("user_config", "must have one key, 'plan', besides 'audits'", ", ".join(config)))
     return Plan.model_validate(config["plan"])
+
+
+def _audits_from_config(config: dict[str, Any], current: Audits | None) -> Audits | None:
+    """Return the audits in a `user_config`, or the current ones if it does not mention any."""
+    if "audits" not in config:
+        return current
+    return None if config["audits"] is None else Audits.model_validate(config["audits"])
 
 
 def _validate_live_change(
