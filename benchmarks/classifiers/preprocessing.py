@@ -64,7 +64,7 @@ def mean_ms(functions: Sequence[Callable[[Any], object]], files: Sequence[bytes]
     count = max(1, TIMED_BYTES * len(files) // sum(map(len, files)))
     seconds = [0.0] * len(functions)
     for position in range(count):
-        row = [files[position * len(files) // count]]
+        row = np.array([files[position * len(files) // count]], dtype=object)
         for number, function in enumerate(functions):
             started_s = time.process_time()
             function(row)

@@ -301,6 +301,8 @@ def extras(plan: AnyPlan) -> list[str]:
     needed |= {"students"} if "encoder" in runners else set()
     needed |= {extra for member in members for extra in extras_of(member, plan.pool)}
     needed |= {"onnx" for member in members if member.engine in ("onnxruntime", "tensorrt")}
+    if (plan.pool.is_picture or plan.pool.is_pixels) and "transformers" not in needed:  # which includes Pillow
+        needed.add("images")
     return sorted(needed | ({"torch"} if gate_files(plan) else set()))
 
 

@@ -12,6 +12,7 @@ from PIL import Image
 
 import coe
 from coe.cost.estimate import CoreTimes
+from coe.deploy.node_groups import extras
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.runners import function_runner
@@ -95,6 +96,7 @@ def test_check_prices_fast_preprocessing_as_it_is_planned_after_opting_in(monkey
     estimate = re.search(r"`preprocessing: fast` .* for an estimated \$([\d,]+)", text)[1]
     assert estimate == f"{monthly(fast.plan).usd:,.0f}"
     assert "`preprocessing: fast`" not in str(fast)
+    assert extras(fast.plan) == ["images", "onnx"]
     assert "confirm it with `resize: [28, 28]` in its entry, or add `resize: 32`" in text
 
 
