@@ -51,7 +51,7 @@ def main() -> None:
         for cloud, path, mean_per_s in product(args.cloud, traces, args.load):
             load = read_load(path, LoadSettings(file=path.name, mean=mean_per_s, zero_is_gap=True))
             inputs = service.inputs(cloud, args.precision, load.peak_per_s)
-            months = {kind: month_of(cascades, inputs, load, scaling) for kind, cascades in service.candidates.items()}
+            months = {kind: month_of(cascade, inputs, load, scaling) for kind, cascade in service.cascades.items()}
 
             for kind, month in months.items():
                 setting = {"cloud": cloud, "trace": path.stem, "mean images/s": f"{mean_per_s:,.0f}", "kind": kind}
@@ -77,12 +77,12 @@ def cost_figures(month: Month, single: Month) -> dict[str, float]:
     }
 
 
-def month_of(cascades: Sequence[Cascade], inputs: PlanningInputs, load: LoadCurve, scaling: Scaling) -> Month:
-    """Return the month of the cheapest of some cascades."""
-    peak_plan = cheapest_placement(cascades, inputs)
+def month_of(cascade: Cascade, inputs: PlanningInputs, load: LoadCurve, scaling: Scaling) -> Month:
+    """Return a cascade's month on its cheapest hardware."""
+    peak_plan = cheapest_placement([cascade], inputs)
     assert peak_plan is not None
 
-    month = plan_month(peak_plan, cascades, inputs, load, scaling).month
+    month = plan_month(peak_plan, [cascade], inputs, load, scaling).month
     assert month is not None
     return month
 

@@ -43,7 +43,7 @@ def compare(
 ) -> Iterator[dict[str, object]]:
     """Yield a row for the reference model, and one for each kind of cascade."""
     inputs = service.inputs(cloud, precision, rate_per_s)
-    plans = {kind: cheapest_placement(cascades, inputs) for kind, cascades in service.candidates.items()}
+    plans = {kind: cheapest_placement([cascade], inputs) for kind, cascade in service.cascades.items()}
     usd = {kind: HOURS_PER_MONTH * plan.cost.usd_per_hour_allocation for kind, plan in plans.items() if plan}
 
     for kind, plan in plans.items():

@@ -46,23 +46,25 @@ class ImageNetService:
     """The recorded predictions, and the cascades to compare with the reference model.
 
     Attributes:
-        candidates: The cascades by kind. ``single`` is the reference model, ``confidence`` escalates on a probability,
+        cascades: The cheapest by kind. ``single`` is the reference model, ``confidence`` escalates on a probability,
             and ``agreement`` escalates if an ensemble disagrees.
     """
 
     args: argparse.Namespace
     data: Data
-    candidates: dict[str, list[Cascade]]
+    cascades: dict[str, Cascade]
 
     @classmethod
     def load(cls, args: argparse.Namespace) -> ImageNetService:
         """Read the predictions, and search for the cascades."""
         data = loaded(args.data / "vision_imagenet", "top5", (), "", 0)
-        candidates = {"single": [Cascade(tiers=(Tier(members=(args.reference,)),))]}
+        cascades = {"single": Cascade(tiers=(Tier(members=(args.reference,)),))}
         for kind, rule in (("confidence", "score"), ("agreement", "vote")):
             front = searched(data, replace(SPACE, rules=(rule,), last_members=1))
-            candidates[kind] = _cheapest_by_size(accurate(front, args.reference, args.loss))
-        return cls(args, data, candidates)
+            points = sorted(accurate(front, args.reference, args.loss), key=lambda point: point.cost_per_1k)
+            if points:
+                cascades[kind] = points[0].cascade
+        return cls(args, data, cascades)
 
     def inputs(self, cloud: str, precision: Precision, rate_per_s: float) -> PlanningInputs:
         """Return what the planner needs to place a cascade in one cloud."""
@@ -96,11 +98,3 @@ def accurate(front: Front, reference: str, loss: float) -> list[FrontPoint]:
     accuracy = {point.cascade.members[0]: point.stats.accuracy for point in front.singles}
     min_accuracy = accuracy[reference] - loss + MARGIN
     return [point for point in front.points if len(point.cascade.tiers) > 1 and point.stats.accuracy >= min_accuracy]
-
-
-def _cheapest_by_size(points: list[FrontPoint]) -> list[Cascade]:
-    """Return the cheapest cascade for each number of models in the first tier."""
-    by_size: dict[int, Cascade] = {}
-    for point in sorted(points, key=lambda point: point.cost_per_1k):
-        by_size.setdefault(len(point.cascade.tiers[0].members), point.cascade)
-    return list(by_size.values())
