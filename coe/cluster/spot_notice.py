@@ -27,7 +27,8 @@ POLL_S = 2.0
 TIMEOUT_S = 2.0
 
 AWS_NOTICE_S = 120.0
-GOOGLE_NOTICE_S = 30.0
+GOOGLE_NOTICE_S = 10.0
+"""Google starts the shutdown together with the notice, and Docker kills its containers ten seconds later."""
 
 INSTANCE_ENV = "RAY_CLOUD_INSTANCE_ID"
 """The variable in which Ray's autoscaler gives a node the ID of its instance."""

@@ -116,7 +116,9 @@ def _wait_for_new_replicas(change: Changeover, notify: Callable[[str], None]) ->
 
 def is_serving(deployments: Sequence[Deployment], replicas: Mapping[str, int]) -> bool:
     """Return whether there are deployments, and each has a running replica unless it may scale to zero."""
-    return bool(deployments) and all(replicas.get(d.name) or not min_replicas(d) for d in deployments)
+    # A model may be running on its standby alone.
+    running = {d.name.partition("@")[0] for d in deployments if replicas.get(d.name)}
+    return bool(deployments) and all(d.name.partition("@")[0] in running or not min_replicas(d) for d in deployments)
 
 
 def replaces_replicas(running: Sequence[Deployment], new: Sequence[Deployment]) -> bool:

@@ -102,5 +102,5 @@ class WorkReport:
     def _limiting_key(self, placement: Placement) -> str:
         if configured_maximum(placement, self._scaling) is None:
             has_cost = self._scaling.max_cost is not None
-            return "service.scaling.max_cost" if has_cost else "promise.load or set service.scaling.max_replicas"
+            return "service.scaling.max_cost" if has_cost else "promise.load or set service.scaling.max_cost"
         return "service.scaling.max_replicas"

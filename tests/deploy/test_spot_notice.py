@@ -26,9 +26,9 @@ def test_the_deadline_on_aws_is_the_announced_time(metadata):
     assert READERS["aws"](metadata.url) == metadata.ends_s
 
 
-def test_the_deadline_on_google_cloud_is_within_thirty_seconds(metadata):
+def test_the_deadline_on_google_cloud_is_within_ten_seconds(metadata):
     metadata.ends_s = before_s = time.time()
-    assert before_s + 20 < READERS["gcp"](metadata.url) < time.time() + 30
+    assert before_s < READERS["gcp"](metadata.url) < time.time() + 10
 
 
 @pytest.mark.parametrize("provider", READERS)

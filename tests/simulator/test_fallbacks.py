@@ -18,11 +18,16 @@ from benchmarks.service.incidents import (
     share_in_time,
     write_project,
 )
+from coe.cluster.autoscaler import AutoscalerState, GroupState
+from coe.cluster.pending import DeploymentState
 from coe.deploy.node_groups import node_groups
 from coe.errors import InvalidInput
 from coe.project.classifiers.fleet_notes import absorbed_slowdown, cost_ceiling_line, fleet_notes
 from coe.report.summarise import summarise
+from coe.router.fleet import Fleet, FleetPolicy, Reading
 from coe.router.scaling import planned_rent_usd_per_hour
+from coe.serving.cluster_snapshot import ClusterSnapshot
+from coe.serving.shortages import Shortages
 from coe.simulator.router_run import run_routers
 from coe.types import Plan
 from coe.types.records import NodeSpan
@@ -127,6 +132,65 @@ def test_the_proposed_ceilings_work_when_copied(project):
     assert absorbed_slowdown(plan, Scaling()) < 3 <= absorbed_slowdown(plan, Scaling(max_cost=for_error))
     assert len(list(fleet_notes(plan, Scaling(max_cost=for_fallback)))) == 1
     assert "may be rejected" in cost_ceiling_line(plan, Scaling(max_cost="$2/h"))
+
+
+# --- The policy ---
+
+
+def test_replicas_that_never_start_are_replaced_without_any_error_from_the_cloud(project):
+    policy = FleetPolicy(Fleet.of(project.plan(), Scaling(node_start_s=100, upscale_delay_s=0, max_cost="3x")))
+
+    def standbys_at(now_s, planned_ready, standby_ready):
+        readings = {
+            f"small@{T4}": Reading(1, 0.1, 0.1),
+            f"large@{L4}": Reading(planned_ready, 1.6, 1.6),
+            f"large@{A10G}": Reading(standby_ready, 0.0, 1.6),
+        }
+        return policy.decide(now_s, readings)[f"large@{A10G}"]
+
+    steps = [(0, 1, 0), (1, 1, 0), (200, 1, 0), (220, 1, 0), (320, 1, 2), (400, 2, 2), (401, 3, 1)]
+    assert [standbys_at(*step) for step in steps] == [0, 0, 0, 2, 2, 1, 0]
+
+
+@pytest.mark.parametrize(("max_cost", "usd_per_hour"), [(None, 2.95), ("$5/h", 5.0)])
+def test_no_readings_make_the_policy_exceed_the_ceiling(project, max_cost, usd_per_hour):
+    plan = project.plan()
+    policy = FleetPolicy(Fleet.of(plan, Scaling(max_cost=max_cost, peak_window_s=100)))
+    random = np.random.default_rng(0)
+
+    targets = dict.fromkeys(policy.fleet.deployments, 0)
+    for now_s in range(0, 6000, 60):
+        readings = {}
+        for name, target in targets.items():
+            ready = int(random.integers(target + 1))
+            work = random.exponential(1.5)
+            readings[name] = Reading(ready, work, work, random.choice([None, ready]))
+
+        targets = policy.decide(now_s, readings)
+        rent = sum(targets[p.deployment] * plan.offer(p.node_type).usd_per_hour for p in plan.all_placements)
+        assert rent <= usd_per_hour
+
+
+@pytest.mark.parametrize(
+    ("group", "obtainable"),
+    [
+        pytest.param(GroupState("g6-xlarge", {}, failed_s=0), 1, id="by-name"),
+        pytest.param(GroupState("gpus", {"type": L4}, failed_s=0), 1, id="by-label"),
+        pytest.param(GroupState("g6-xlarge", {}, booting=1, failed_s=0), 2, id="one-node-is-booting"),
+        pytest.param(GroupState("g6-xlarge", {}, failed_s=-3600), None, id="old-failure"),
+        pytest.param(GroupState("g6-xlarge-spot", {}, failed_s=0), None, id="another-group"),
+    ],
+)
+def test_a_failed_launch_limits_the_deployments_of_its_group(project, group, obtainable):
+    waiting = DeploymentState({"type": L4}, pending=frozenset("ab"), placed=1)
+    snapshot = ClusterSnapshot(deployments={f"large@{L4}": waiting}, autoscaler=AutoscalerState(groups=(group,)))
+
+    shortages = Shortages(project.plan())
+    shortages.update(snapshot, 0)
+    assert not shortages.obtainable
+
+    shortages.update(snapshot, 10)
+    assert shortages.obtainable.get(f"large@{L4}") == obtainable
 
 
 # --- Incidents ---

@@ -233,14 +233,14 @@ class Plans:
 
         def compute() -> Plan:
             plan = self.with_month(self._choose_plan(cascades, conditions), cascades, conditions)
-            if conditions.scaling is not None and name == PLAN_FILE:
-                plan = with_standbys(plan, self._planning_inputs(plan, conditions), conditions.scaling)
 
             # Beside an explicit cascade, no other was tested.
             certified = () if self.project.file.cascade else cascades
             candidates = candidates_to_plot(self.cascades.candidate_front(), plan.cascade, certified)
 
             plan = self._with_monitoring(plan, conditions)
+            if conditions.scaling is not None and name == PLAN_FILE:
+                plan = with_standbys(plan, self._planning_inputs(plan, conditions), conditions.scaling)
             return plan.model_copy(update={"name": self.project.name, "inputs": inputs, "tried": candidates})
 
         if conditions.is_hypothetical or cascades[0].certificate is None:
