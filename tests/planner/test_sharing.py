@@ -28,9 +28,11 @@ from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import records_of, run_compiled
 from coe.simulator.month_planning import plan_month
 from coe.simulator.router_run import run_routers
+from coe.simulator.standbys import with_standbys
 from coe.types import Cascade, Plan, Prices, Profiles, Scaling, Tier
 from coe.types.loads import LoadCurve
 from coe.types.records import Answer
+from coe.types.scenarios import Failures, Scenario, Shortage, Slowdown
 from tests import factories
 from tests.shared_replica_case import CASCADE, ENSEMBLE, PREPROCESSING, PRICES, PROFILES, TABLE, gpu_profile, plan_of
 
@@ -167,3 +169,20 @@ def test_both_simulators_route_as_evaluated_and_bill_each_model():
         assert [row.member for row in calls] == [PREPROCESSING, *ENSEMBLE, "large"]
         for row in calls[:-1]:
             assert row.usd_per_1k == pytest.approx(row.usd_per_1k_predicted, rel=0.2)
+
+
+def test_models_that_share_replicas_share_a_standby():
+    plan = plan_of(rate_per_s=20.0, pins=pins_of({name: {"shared": True} for name in ENSEMBLE}))
+    planned = plan.offer(plan.placements[0].node_type)
+    prices = Prices(offers=(planned, planned.model_copy(update={"node_type": "spare"})))
+    scaling = Scaling(max_cost="9x", upscale_delay_s=0, look_back_s=4)
+    plan = with_standbys(plan, PlanningInputs(plan.pool, SAMPLE, PROFILES, prices, plan.workload), scaling)
+
+    failures = Failures(
+        shortages=(Shortage(node_type=planned.node_type),), slowdowns=(Slowdown(member=ENSEMBLE[1], factor=20),)
+    )
+    scenario = Scenario(scaling=scaling, failures=failures, node_start_s=1)
+    run = run_routers(plan, PROFILES, SAMPLE, np.arange(0, 50, 0.05), scenario)
+
+    billed = {row.member for row in summarise(plan, run.records).calls if row.node_type == "spare" and row.usd}
+    assert billed >= {PREPROCESSING, *ENSEMBLE}

@@ -215,7 +215,7 @@ def test_without_a_ceiling_of_its_own_a_fallback_costs_no_more_than_the_plan(pro
     assert peak_usd_per_hour(run) <= planned_rent_usd_per_hour(project.plan())
 
 
-@pytest.mark.parametrize("spot", [0.7, 1.0])
+@pytest.mark.parametrize("spot", [0.7, pytest.param(1.0, marks=pytest.mark.slow)])
 def test_on_demand_nodes_replace_spot_nodes_until_those_return(tmp_path, spot):
     project = open_project(tmp_path, {"spot": spot}, machines=ON_SPOT["machines"])
     run = serve(project, sold_out(SPOT_L4, lost=3), "3x")
@@ -230,6 +230,7 @@ def test_a_slow_model_costs_dollars_up_to_the_ceiling(project):
     assert 5 < peak_usd_per_hour(serve(project, slower(6), "$6/h")) <= 6
 
 
+@pytest.mark.slow
 def test_the_stated_error_is_what_the_fleet_absorbs(project):
     factor = absorbed_slowdown(project.plan(), Scaling())
 

@@ -93,7 +93,7 @@ def timeline_plot(timeline: Timeline | None) -> str:
 
 def _steadiest_first(points: Sequence[Interval]) -> list[str]:
     """Return the instance types in the order of a stack in which the lower layers move least."""
-    names = sorted({name for point in points for name in point.nodes})
+    names = sorted({name for point in points for name, count in point.nodes.items() if count})
     counts = {name: [point.nodes.get(name, 0.0) for point in points] for name in names}
     return sorted(names, key=lambda name: round(max(counts[name]) - min(counts[name]), 2))
 
