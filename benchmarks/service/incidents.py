@@ -53,12 +53,14 @@ class Incident:
     Attributes:
         failures: What goes wrong.
         settings: The keys of `coe.yaml` that differ from those of `write_project`.
-        load_before: The load until the event, relative to the peak that follows.
+        load_before: The load until the event, relative to the peak.
+        load_after: The load from then on.
     """
 
     failures: Failures
     settings: Mapping[str, Any] = field(default_factory=dict)
     load_before: float = 1.0
+    load_after: float = 1.0
 
 
 ON_SPOT = {"machines": [f"aws/{T4}", f"aws/{L4}", {f"aws/{SPOT_L4}": 0.35}], "promise": {"spot": 1.0}}
@@ -73,6 +75,12 @@ INCIDENTS = {
             losses=(NodeLoss(node_type=SPOT_L4, at_s=START_S),) * 5,
         ),
         ON_SPOT,
+    ),
+    "only node lost": Incident(
+        Failures(losses=(NodeLoss(node_type=L4, at_s=START_S),)),
+        {"service": {"degraded": "reject"}},
+        load_before=0.125,
+        load_after=0.125,
     ),
     "twice as slow": Incident(Failures(slowdowns=(Slowdown(member="large", factor=2.0, from_s=START_S),))),
 }
@@ -107,7 +115,8 @@ def simulate(project: coe.Project, incident: Incident) -> RouterRun:
     """Serve Poisson arrivals before, during and after an incident."""
     random = np.random.default_rng(0)
     arrival_s = random.exponential(1 / PEAK_PER_S, int(PEAK_PER_S * DURATION_S)).cumsum()
-    arrival_s = arrival_s[(arrival_s >= START_S) | (random.random(len(arrival_s)) < incident.load_before)]
+    load = np.where(arrival_s < START_S, incident.load_before, incident.load_after)
+    arrival_s = arrival_s[random.random(len(arrival_s)) < load]
 
     scenario = Scenario(failures=incident.failures).with_scaling(project.file.service.scaling)
     return run_routers(project.plan(), project.profiles(), project.predictions(), arrival_s, scenario)

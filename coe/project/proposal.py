@@ -91,8 +91,9 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
         "# An example: set your own latency SLO and load. Better still, name an export of it: `load: traffic.csv`.",
         f"promise: {{{guarantee}, p99: {latency}, load: {{mean: 30/s, peak: 100/s}}}}",
         "# Nodes follow the load. If an estimate is wrong or an instance type is sold out, the rent may reach 3 times",
-        "# that of the planned peak; or write dollars, such as $5/h. Without this line, the fleet is fixed.",
-        "service: {scaling: {max_cost: 3x}}",
+        "# that of the planned peak; or write dollars, such as $5/h. Without `scaling`, the fleet is fixed.",
+        "# If a model is down, the queries that need it get 503; with `degraded: answer`, an uncertified answer.",
+        "service: {scaling: {max_cost: 3x}, degraded: reject}",
     ]
 
 
