@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
+from statistics import fmean
 from typing import Any
 
+from coe.cost.estimate import CoreTimes
 from coe.data.images import BadPicture
 from coe.members.base import Batch, Checked
 
@@ -62,3 +65,24 @@ class StepTimer:
             item = step.apply(item)
             self._step_s[step.key] += time.process_time() - start_s
         return item
+
+
+def with_common_step_times(times: Sequence[CoreTimes]) -> list[CoreTimes]:
+    """Scale each model's time beside a GPU to the mean times of its steps over all models.
+
+    Otherwise noise could make the same decoding cheaper in the baseline than in the cascade, or the reverse.
+    """
+    step_s = [_host_step_s(model_times) for model_times in times]
+
+    scaled = []
+    for model_times, own_s in zip(times, step_s, strict=True):
+        common_s = sum(fmean(other_s[key] for other_s in step_s if key in other_s) for key in own_s)
+        factor = common_s / sum(own_s.values()) if any(own_s.values()) else 1.0
+        scaled.append(model_times.model_copy(update={"host_item_s": factor * model_times.host_item_s}))
+    return scaled
+
+
+def _host_step_s(times: CoreTimes) -> dict[str, float]:
+    if not times.step_shares or not times.host_item_s or not times.host_share:
+        return {}
+    return {key: times.host_item_s * share / times.host_share for key, share in times.step_shares.items()}

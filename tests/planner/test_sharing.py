@@ -12,6 +12,7 @@ from pydantic import TypeAdapter
 from coe.cascade.evaluate import route
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.space import Space
+from coe.cost.estimate import CoreTimes
 from coe.cost.shared_replicas import replica_profile
 from coe.deploy.deployment_packages import file_references
 from coe.errors import InvalidInput
@@ -19,6 +20,7 @@ from coe.planner.call_prices import call_prices
 from coe.planner.candidates import PlanningInputs
 from coe.planner.pins import Pin
 from coe.planner.sharing import sharing_choices
+from coe.profiling.steps import with_common_step_times
 from coe.project.classifiers.local_plan import on_this_machine
 from coe.project.classifiers.placement_key import parse_placement, plan_as_yaml
 from coe.project.entries import Places
@@ -72,6 +74,16 @@ def test_a_shared_replica_decodes_once_and_resizes_once_per_geometry():
 )
 def test_pins_narrow_the_choice_of_groups(placement, choices):
     assert [list(groups.values()) for groups in sharing_choices(CASCADE, PROFILES, pins_of(placement))] == choices
+
+
+def test_noise_does_not_give_one_step_different_times_in_different_models():
+    def timed(member, host_item_s, step):
+        fields = {"seconds": {1: 0.1}, "memory_gib": 1, "load_s": 0, "uses_gpu": True, "machine": "", "code": ""}
+        return CoreTimes(member=member, host_item_s=host_item_s, host_share=0.5, step_shares={step: 0.5}, **fields)
+
+    times = [timed("small", 0.06, "decode"), timed("large", 0.04, "decode"), timed("other", 0.01, "tokenize")]
+
+    assert [model.host_item_s for model in with_common_step_times(times)] == pytest.approx([0.05, 0.05, 0.01])
 
 
 def test_staged_tiers_and_models_without_common_steps_do_not_share():

@@ -28,6 +28,7 @@ from coe.profiling.estimate import ON_GPU, core_times, library_versions
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.quote import MIN_RUNS, WARM_UP_RUNS
+from coe.profiling.steps import with_common_step_times
 from coe.profiling.threads import ThreadSpeedups, may_gain_from_threads, measure_thread_speedups, thread_counts
 from coe.profiling.timing_sample import SAMPLE_ROWS, lengths, sample_fingerprint, timing_sample
 from coe.project.cache import digest
@@ -73,11 +74,15 @@ class CpuTimer:
             hardware: The instance types for which profiles will be estimated from these times.
         """
         has_gpus = bool(hardware.real_gpus)
-        return {
+        times = {
             member.name: self.time_model(member, versions[member.name], for_gpus=has_gpus and member.runner in ON_GPU)
             for member in self.pool.members
             if hosted_model(member, hardware.prices) is None
         }
+
+        # The other models may have been timed by an earlier release, and new costs would start a new search.
+        fast = [times[name] for name in times if self.pool.member(name).preprocessing == "fast"]
+        return times | {model_times.member: model_times for model_times in with_common_step_times(fast)}
 
     @cached_property
     def rows_fingerprint(self) -> str:
