@@ -243,19 +243,26 @@ def default_audits(plan: Plan) -> Audits | None:
 def with_alert_threshold(audits: Audits, plan: Plan, predictions: PredictionTable) -> Audits:
     """Return the settings with `alarm_above` filled in, unless they or the certificate already give a threshold.
 
-    The new threshold is an upper confidence bound on the share of answers that differ from the last tier's, measured on
-    the rows that the cascade was certified on. With `tighten`, that bound becomes the controller's target instead, so
-    that traffic like those rows keeps the planned gates.
+    See `measured_threshold`.
     """
-    cascade = plan.cascade
-    if audits.alarm_above is not None or audits_can_refute(cascade):
+    if audits.alarm_above is not None or audits_can_refute(plan.cascade):
         return audits
 
+    threshold = measured_threshold(plan.cascade, predictions, audits.delta, tighten=audits.tighten)
+    return audits.model_copy(update={"alarm_above": threshold})
+
+
+def measured_threshold(cascade: Cascade, predictions: PredictionTable, delta: float, *, tighten: bool) -> float:
+    """Return an alert threshold from an upper confidence bound on the disagreement on the certification rows.
+
+    With `tighten`, that bound becomes the controller's target, so that traffic like those rows keeps the planned gates.
+    """
     split = "certification" if cascade.certificate is None else cascade.certificate.split
-    _, _, upper_bound = disagreement_bound(cascade, predictions.split(split), audits.delta)
-    if audits.tighten and upper_bound < TARGET_FRACTION:
-        upper_bound /= TARGET_FRACTION
-    return audits.model_copy(update={"alarm_above": upper_bound})
+    _, _, upper_bound = disagreement_bound(cascade, predictions.split(split), delta)
+
+    if tighten and upper_bound < TARGET_FRACTION:
+        return upper_bound / TARGET_FRACTION
+    return upper_bound
 
 
 def alert_threshold(audits: Audits, cascade: Cascade) -> float:

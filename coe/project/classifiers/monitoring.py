@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from coe.cascade.audit_forecast import disagreement_bound
-from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.project.file import AuditSettings, ProjectFile
 from coe.report.findings.monitoring import NOT_MONITORED, live_plan, needs_monitoring
 from coe.report.formatting import duration
 from coe.report.money import dollars, monthly
 from coe.router.audit_sizing import AuditForecast, forecast_audits, sized_share, sized_usd_per_hour
-from coe.router.audits import audits_can_refute, default_audits, with_alert_threshold
+from coe.router.audits import audits_can_refute, default_audits, measured_threshold, with_alert_threshold
 from coe.types import Audits, Plan
 from coe.types.base import significant
 from coe.types.tables import PredictionTable
@@ -26,7 +24,7 @@ def audits_of(file: ProjectFile, plan: Plan, predictions: PredictionTable) -> Au
     settings = file.service.audits or AuditSettings()
     values = settings.model_dump()
     if is_shadow or settings.share is None:
-        threshold = settings.alarm_above or _default_threshold(plan, predictions, settings.delta)
+        threshold = settings.alarm_above or _default_threshold(plan, predictions, settings)
         values["alarm_above"] = threshold
         values["share"] = 1.0 if is_shadow else sized_share(plan, threshold)
 
@@ -37,14 +35,14 @@ def audits_of(file: ProjectFile, plan: Plan, predictions: PredictionTable) -> Au
     return Audits.model_validate(values)
 
 
-def _default_threshold(plan: Plan, predictions: PredictionTable, delta: float) -> float:
+def _default_threshold(plan: Plan, predictions: PredictionTable, settings: AuditSettings) -> float:
     """Return the allowed loss, or more if the cascade differed more often when its accuracy was certified."""
     allowed_loss = plan.workload.max_accuracy_loss
     if audits_can_refute(plan.cascade):
         return allowed_loss
 
-    _, _, upper_bound = disagreement_bound(plan.cascade, predictions.split(CERTIFICATION_SPLIT), delta)
-    return max(allowed_loss, upper_bound)
+    measured = measured_threshold(plan.cascade, predictions, settings.delta, tighten=settings.tighten)
+    return max(allowed_loss, measured)
 
 
 def audit_forecast(plan: Plan, audits: Audits | None, predictions: PredictionTable) -> AuditForecast | None:
