@@ -60,7 +60,7 @@ def test_every_file_that_is_left_out_is_counted(tmp_path):
 
 
 def test_heic_is_named_if_there_is_nothing_else(tmp_path):
-    header = b"\0\0\0\x1cftypheic" + bytes(32)
+    header = b"\0\0\0\x1cftypheic" + bytes(range(256))
     (tmp_path / "1.HEIC").write_bytes(header)
 
     with pytest.raises(InvalidInput, match="HEIC is not supported"):

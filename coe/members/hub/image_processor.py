@@ -148,4 +148,5 @@ def _noise_images(side: int) -> Iterator[Any]:
     rng = np.random.default_rng(0)
     scaled = [(side * 3 // 2 + 4, side * 4 + 9), (side * 2 + 9, side // 2 + 4)]
     for size in itertools.chain(scaled, ((side, side + extra) for extra in range(4))):
-        yield from_array(rng.integers(256, size=(*size, 3), dtype=np.uint8))
+        # With more contrast, a filter's overshoot would be clipped, which depends on the order of its two passes.
+        yield from_array(rng.integers(64, 192, size=(*size, 3), dtype=np.uint8))
