@@ -14,6 +14,8 @@ Calibration changes no answer, so it may use the certification split. The scales
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from coe.cascade.evaluate import ModelOutputs, route
@@ -21,8 +23,11 @@ from coe.types import Cascade, FloatArray, IntArray, Probabilities, Workload
 from coe.types.cascades import ProbabilityScale
 from coe.types.tables import Outputs, PredictionTable
 
-_SMOOTHING = 1e-4
-"""The probability mass that is spread evenly over all classes, to keep the logarithms finite."""
+_SMOOTHINGS = (1e-4, 1e-8, 1e-16, 1e-32)
+"""The values of `ProbabilityScale.smoothing` to try. Labels are too noisy for this choice, and get the first.
+
+A student of hard answers is so confident that its ranking of most rows lies in probabilities below the first value.
+"""
 
 _MIN_ROWS_PER_SHIFT = 10
 """With fewer rows per class than this, only the slope is fitted."""
@@ -45,7 +50,7 @@ def fitted_scales(cascade: Cascade, sample: PredictionTable) -> tuple[Probabilit
     A tier that answers none of the rows gets the identity.
     """
     one_hot = sample.labels[:, None] == np.arange(len(sample.classes))
-    return _fit_tiers(cascade, sample, one_hot.astype(np.float32), sample.weights)
+    return _fit_tiers(cascade, sample, one_hot.astype(np.float32), sample.weights, _SMOOTHINGS[:1])
 
 
 def scales_to_reference(
@@ -66,7 +71,7 @@ def scales_to_reference(
     row_weights = np.where(has_voted, 1.0 if weights is None else weights, 0.0)
 
     scales = []
-    for index, scale in enumerate(_fit_tiers(cascade, sample, targets, row_weights)):
+    for index, scale in enumerate(_fit_tiers(cascade, sample, targets, row_weights, _SMOOTHINGS)):
         voters = cascade.voters(index)
         reference_voter = voters.index(reference) if reference in voters else None
         scales.append(scale.model_copy(update={"reference_voter": reference_voter}))
@@ -75,7 +80,7 @@ def scales_to_reference(
 
 
 def _fit_tiers(
-    cascade: Cascade, sample: ModelOutputs, targets: Probabilities, weights: FloatArray
+    cascade: Cascade, sample: ModelOutputs, targets: Probabilities, weights: FloatArray, smoothings: Sequence[float]
 ) -> tuple[ProbabilityScale, ...]:
     """Fit each tier to the targets, of shape (rows, classes), on the rows that it answers."""
     routing = route(cascade, sample)
@@ -85,8 +90,15 @@ def _fit_tiers(
         rows = np.flatnonzero((routing.tier == index) & (routing.answer >= 0))
         outputs = sample.outputs(cascade.voters(index)).rows(rows)
         probs = _dense_probabilities(outputs, targets.shape[1])
-        log_probs = np.log(_smoothed_mean(outputs.answers, probs))
-        scales.append(_fit_scale(_ScalingLoss(log_probs, targets[rows], weights[rows])))
+
+        fits = []
+        for smoothing in smoothings:
+            log_probs = np.log(_smoothed_mean(outputs.answers, probs, smoothing))
+            loss, scale = _fit_scale(_ScalingLoss(log_probs, targets[rows], weights[rows]))
+            fits.append((loss, scale.model_copy(update={"smoothing": smoothing})))
+
+        _, best_scale = min(fits, key=lambda fit: fit[0])
+        scales.append(best_scale)
 
     return tuple(scales)
 
@@ -99,7 +111,7 @@ def calibrated_probabilities(scale: ProbabilityScale, answers: IntArray, probs: 
         answers: The votes, of shape (items, voters). Negative values are abstentions or missing votes.
         probs: The voters' probabilities, of shape (items, voters, classes).
     """
-    log_probs = np.log(_smoothed_mean(answers, probs))
+    log_probs = np.log(_smoothed_mean(answers, probs, scale.smoothing))
     calibrated = _softmax(scale.slope * log_probs + np.array(scale.shifts or (0.0,)))
 
     if scale.reference_voter is not None:
@@ -108,7 +120,7 @@ def calibrated_probabilities(scale: ProbabilityScale, answers: IntArray, probs: 
     return calibrated
 
 
-def _smoothed_mean(answers: IntArray, probs: Probabilities) -> FloatArray:
+def _smoothed_mean(answers: IntArray, probs: Probabilities, smoothing: float) -> FloatArray:
     """Average the probabilities of the members that voted. An item without any vote gets the uniform distribution."""
     classes = probs.shape[2]
     has_voted = (answers >= 0)[:, :, None]
@@ -117,7 +129,7 @@ def _smoothed_mean(answers: IntArray, probs: Probabilities) -> FloatArray:
     total = np.where(has_voted, probs, 0).sum(axis=1, dtype=np.float64)
     mean = np.where(votes > 0, total / np.maximum(votes, 1), 1 / classes)
 
-    smoothed: FloatArray = (1 - _SMOOTHING) * np.maximum(mean, 0) + _SMOOTHING / classes
+    smoothed: FloatArray = (1 - smoothing) * np.maximum(mean, 0) + smoothing / classes
     return smoothed
 
 
@@ -196,8 +208,8 @@ class _ScalingLoss:
         return _softmax(params[0] * self._log_probs + shifts)
 
 
-def _fit_scale(loss: _ScalingLoss) -> ProbabilityScale:
-    """Minimize the loss with Newton's method and a backtracking line search."""
+def _fit_scale(loss: _ScalingLoss) -> tuple[float, ProbabilityScale]:
+    """Minimize the loss with Newton's method and a backtracking line search. Return the minimum and its scale."""
     params = loss.identity
     value = loss.value(params)
 
@@ -215,4 +227,4 @@ def _fit_scale(loss: _ScalingLoss) -> ProbabilityScale:
         params = params - step
         value = new_value
 
-    return ProbabilityScale(slope=max(float(params[0]), 0.0), shifts=tuple(params[1:].tolist()))
+    return value, ProbabilityScale(slope=max(float(params[0]), 0.0), shifts=tuple(params[1:].tolist()))

@@ -575,10 +575,12 @@ class Cascade(ExtendedModel):
 class ProbabilityScale(ExtendedModel):
     """The way from the votes of a tier to calibrated probabilities: see `coe.cascade.class_probabilities`."""
 
-    added: ClassVar[tuple[str, ...]] = ("reference_voter",)
+    added: ClassVar[tuple[str, ...]] = ("smoothing", "reference_voter")
     slope: NotNegative = 1.0
     shifts: tuple[float, ...] = ()
     """One for each class; empty for none."""
+    smoothing: OpenFraction = 1e-4
+    """The probability mass that is spread evenly over all classes, to keep the logarithms finite."""
     reference_voter: Count | None = None
     """The index of the voter whose probabilities are returned unchanged whenever it has voted."""
 

@@ -116,3 +116,16 @@ def test_without_labels_all_tiers_give_the_reference_probabilities(carry: int) -
         votes = table.outputs(cascade.voters(tier))
         given = calibrated_probabilities(scales[tier], votes.answers, votes.probs)
         np.testing.assert_allclose(given, table.probs[:, 3], rtol=0, atol=tolerance)
+
+
+def test_the_ranking_of_an_overconfident_student_is_kept() -> None:
+    table = factories.table(n=2000, classes=2)
+    reference_probs = np.random.default_rng(0).dirichlet([4, 4], len(table))
+    sharp = reference_probs**20
+    probs = np.stack([sharp / sharp.sum(axis=1, keepdims=True)] * 3 + [reference_probs], axis=1)
+    table = replace(table, probs=probs.astype(np.float32), answers=probs.argmax(axis=2))
+
+    student = table.members[:1]
+    (scale,) = scales_to_reference(Cascade(tiers=(Tier(members=student),)), table, "large", classes=2)
+    votes = table.outputs(student)
+    np.testing.assert_allclose(calibrated_probabilities(scale, votes.answers, votes.probs), reference_probs, atol=0.02)

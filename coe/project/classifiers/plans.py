@@ -210,7 +210,7 @@ class Plans:
         if plan.month is not None or not (has_spare_nodes or has_larger_baseline):
             return None
 
-        if plan.cascade != plan.cascade.unmonitored:
+        if plan.cascade.has_audit_tier:
             cascades = [plan.cascade]
 
         def compute() -> Plan:

@@ -87,7 +87,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits),
         audits=forecast,
         monitoring=monitoring_line(file, plan, forecast),
-        daily_cycle=None if refusal else stages.plans.with_daily_cycle(plan, cascades, conditions),
+        daily_cycle=None if refusal or plan.after_shadow else stages.plans.with_daily_cycle(plan, cascades, conditions),
     )
 
 

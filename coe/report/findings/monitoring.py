@@ -32,15 +32,16 @@ def live_plan(plan: Plan) -> Plan:
 def shadow_findings(plan: Plan, usage: Usage, audits: Audited | None) -> Iterator[str]:
     """Yield what a cascade in shadow mode would have changed and saved. `usage` must cover the time of the audits."""
     reference = plan.cascade.shadow_of
-    if reference is None or audits is None or not usage.answers:
+    compared = usage.answers - usage.totals.degraded  # The reference model did not give the degraded answers.
+    if reference is None or audits is None or not compared:
         return
 
     live = live_plan(plan)
     planned_reach = live.stats.calls.get(reference, 0.0)
-    reach = max(0.0, 1 - audits.observed / usage.answers)
+    reach = max(0.0, 1 - audits.observed / compared)
     yield (
-        f"The cascade would have changed {audits.differing:,} of {usage.answers:,} answers "
-        f"({formatting.percent(audits.differing / usage.answers, 2)}), and called {reference} for about "
+        f"The cascade would have changed {audits.differing:,} of {compared:,} answers "
+        f"({formatting.percent(audits.differing / compared, 2)}), and called {reference} for about "
         f"{formatting.percent(reach)} (planned: {formatting.percent(planned_reach)})."
     )
 

@@ -116,7 +116,10 @@ class AuditSums:
         """Count a record; those that are neither answers nor audits change nothing."""
         if isinstance(record, Auditing):
             if audit_terms(self.settings) != audit_terms(record):
+                outcomes = self._outcomes
                 self._begin(record.at_s, record.delta)
+                if self._cascade.shadow_of is not None:  # Its report compares these counts with all answers.
+                    self._outcomes = outcomes
             self.settings = record
         elif isinstance(record, Answer):
             if record.status == "ok" and record.answer != MISSING_VOTE:
