@@ -8,7 +8,7 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.report.findings.against_plan import best_single, metered_costs, planned_and_metered, tier_rows
 from coe.report.findings.headline import verdict
 from coe.report.findings.latency import bucketed_latency, exact_latency, running_latency
-from coe.report.findings.monitoring import NOT_MONITORED, needs_monitoring, shadow_findings
+from coe.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings
 from coe.report.findings.notes import client_notes, cluster_notes, report_notes, router_notes
 from coe.report.findings.precision import precision_notes
 from coe.report.findings.promises import check_promises
@@ -144,7 +144,7 @@ def _assemble(
 
     notes = list(report_notes(served_plan, usage, bill, served, latency))
     if quality.audits is None and needs_monitoring(plan):
-        notes.append(f"{NOT_MONITORED} To detect drift, add `monitoring: audits` to coe.yaml.")
+        notes.append(f"{not_monitored(plan)} To detect drift, add `monitoring: audits` to coe.yaml.")
 
     return Report(
         plan=plan.name,

@@ -8,7 +8,7 @@ import pytest
 
 import coe
 from coe.project.classifiers.serve_config import project_serve_config
-from coe.report.findings.monitoring import NOT_MONITORED, live_plan
+from coe.report.findings.monitoring import live_plan
 from coe.report.summarise import summarise
 from coe.simulator.router_run import run_routers
 from coe.types.records import Answer
@@ -35,6 +35,7 @@ machines: [aws/c7i.large]
 timings: {small: {core: {1: 0.2 ms, 64: 0.5 ms}}, large: {core: {1: 50 ms, 4: 200 ms}}}
 promise: {accuracy: within 2% of large, p99: 5 s, load: 100/s}
 """
+NOT_MONITORED = "Live accuracy is not monitored."
 GATED = "cascade: [{ask: small, answer_if: confidence >= 0.55}, large]\n"
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coe.project.file import AuditSettings, ProjectFile
-from coe.report.findings.monitoring import NOT_MONITORED, live_plan, needs_monitoring
+from coe.report.findings.monitoring import live_plan, needs_monitoring, not_monitored
 from coe.report.formatting import duration
 from coe.report.money import dollars, monthly
 from coe.router.audit_sizing import AuditForecast, forecast_audits, sized_share, sized_usd_per_hour
@@ -66,10 +66,12 @@ def monitoring_line(file: ProjectFile, plan: Plan, forecast: AuditForecast | Non
 
     if not file.asks_for_audits:
         remedy = "remove `service.audits`, and add" if "audits" in file.service.model_fields_set else "add"
-        return f"{NOT_MONITORED} To detect drift, {remedy} `monitoring: audits`."
+        return f"{not_monitored(plan)} To detect drift, {remedy} `monitoring: audits`."
     if reference in plan.cascade.members:
-        return f"{NOT_MONITORED} Audits need {reference} in a later tier."
-    return f"{NOT_MONITORED} Audits need a replica of {reference}, which cannot be placed on these instance types."
+        return f"{not_monitored(plan)} Audits need {reference} in a later tier."
+    return (
+        f"{not_monitored(plan)} Audits need a replica of {reference}, which cannot be placed on these instance types."
+    )
 
 
 def _audits_line(plan: Plan, forecast: AuditForecast) -> str:

@@ -14,7 +14,10 @@ from coe.router.audit_sizing import audit_fees_usd
 from coe.router.audits import usd_per_audit
 from coe.types import Plan
 
-NOT_MONITORED = "Live accuracy is not monitored."
+
+def not_monitored(plan: Plan) -> str:
+    """Return the sentence for a plan without audits."""
+    return f"Live {plan.workload.measure} is not monitored."
 
 
 def needs_monitoring(plan: Plan) -> bool:

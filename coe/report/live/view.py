@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from coe.report import formatting
 from coe.report.findings.against_plan import rule_in_words
 from coe.report.findings.headline import below_headline, headline
-from coe.report.findings.monitoring import NOT_MONITORED, needs_monitoring, shadow_findings
+from coe.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings
 from coe.report.findings.notes import hourly_load_notes
 from coe.report.findings.quality import claimed
 from coe.report.live.alerts import alerts
@@ -67,7 +67,7 @@ def live_view(
     audits = audits or audits_so_far(running)
     accuracy = _accuracy_in_words(plan)
     if audits is None and needs_monitoring(plan):
-        accuracy += f". {NOT_MONITORED}"
+        accuracy += f". {not_monitored(plan)}"
 
     view = LiveView(
         plan=plan.name,
