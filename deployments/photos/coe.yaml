@@ -8,5 +8,5 @@ preprocessing: fast
 cascade:
   - {ask: [mobilenet, efficientnet, resnet], answer_if: all agree}
   - large
-machines: [aws/c7i.2xlarge]
-promise: {differs: at most 10% from large, p99: 5 s, load: 50/s}
+machines: [{here: {accelerators_per_node: 0, usd_per_hour: 0.10}}]     # this machine's CPUs
+promise: {differs: at most 10% from large, p99: 30 s, load: 1.2/s}

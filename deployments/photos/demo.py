@@ -20,11 +20,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import numpy as np
 import psutil
-import yaml
 from scipy.stats import binomtest
 
 import coe
@@ -44,7 +42,7 @@ MIN_DATA_PHOTOS = 200
 MAX_DATA_PHOTOS = 400
 WARM_UP_PHOTOS = 6
 RATE_PER_S = 1.2
-"""The load on this machine. One slow core can serve the large model alone at this rate."""
+"""The load of `coe.yaml`. One slow core can serve the large model alone at this rate."""
 IDLE_S = 5.0
 START_S = 600.0
 STOP_S = 30.0
@@ -89,17 +87,13 @@ def run(paths: Sequence[Path]) -> None:
     project = coe.open(HERE, log_step)
     with quiet_solver():
         check = project.check()
-    print(f"\n{check}\n", flush=True)
+    print("", *check.tiers(), check.accuracy(), "", sep="\n", flush=True)
     if check.refusal:
         raise Unavailable(f"the cascade is not certified on these photos; raise `differs` in {HERE / 'coe.yaml'}")
 
     log("serving the cascade with `serve run`")
-    with TemporaryDirectory() as scratch:
-        folder = Path(scratch) / HERE.name
-        with quiet_solver():
-            planned_cpu_s = local_copy(folder).estimate().cpu_time.total_s
-        serve = str(Path(sys.executable).with_name("serve"))
-        cascade = measure([serve, "run", "coe.serve:app", f"project={folder}"], new_photos)
+    serve = str(Path(sys.executable).with_name("serve"))
+    cascade = measure([serve, "run", "coe.serve:app", f"project={HERE}"], new_photos)
 
     log("serving the large model with plain Ray Serve")
     large = project.pool.member("large")
@@ -107,7 +101,7 @@ def run(paths: Sequence[Path]) -> None:
         [sys.executable, str(HERE / "plain_serve.py"), str(large.model), large.options["revision"]], new_photos
     )
 
-    print(f"\n{summary(plain, cascade, planned_cpu_s)}")
+    print(f"\n{summary(plain, cascade, check.cpu_time.total_s)}")
 
 
 def write_data(paths: Sequence[Path]) -> None:
@@ -122,17 +116,6 @@ def write_data(paths: Sequence[Path]) -> None:
         path.unlink()
     for number, path in enumerate(paths):
         shutil.copyfile(path, DATA / f"demo-{number:03}.jpg")
-
-
-def local_copy(folder: Path) -> coe.Project:
-    """Copy the project with its cached results, and set it to serve a light load on this machine's CPUs."""
-    shutil.copytree(HERE, folder, ignore=shutil.ignore_patterns(CACHE.name))
-
-    settings = yaml.safe_load((HERE / "coe.yaml").read_text())
-    settings["machines"] = [{"here": {"accelerators_per_node": 0, "usd_per_hour": 0.1}}]
-    settings["promise"] |= {"load": f"{RATE_PER_S}/s", "p99": "30 s"}
-    (folder / "coe.yaml").write_text(yaml.safe_dump(settings, sort_keys=False))
-    return coe.open(folder)
 
 
 def measure(command: Sequence[str], photos: Sequence[bytes]) -> Measurement:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -12,7 +13,12 @@ from PIL import Image
 
 import coe
 from coe.data.dataset import DataSet
+from coe.project.classifiers.bottlenecks import bottleneck_notes
 from coe.project.classifiers.payloads import payload_of
+from coe.project.classifiers.plans import Conditions
+from coe.types import BatchTiming, Cascade, Plan, Prices, Profiles, Tier
+from coe.types.workloads import Payload
+from tests import factories, plan_case
 
 MODEL = "def large(images):\n    return ['a'] * len(images)\n"
 
@@ -55,6 +61,24 @@ def test_arrays_count_with_the_size_of_their_json_or_their_tensor() -> None:
 def test_small_queries_have_no_payload() -> None:
     assert payload_of(rows(np.ones((5, 64), np.float32)), None) is None
     assert payload_of(rows(np.array([["a short review"]], dtype=object)), None) is None
+
+
+@pytest.mark.parametrize(("decoding_s", "is_named"), [(0.04, True), (0.001, False)])
+def test_preprocessing_is_named_only_if_it_needs_more_nodes(decoding_s: float, is_named: bool) -> None:
+    total_s = decoding_s + 0.001
+    timing = BatchTiming(batch_size=1, latency_p50_s=total_s, latency_p99_s=total_s, host_s=decoding_s)
+    profiles = Profiles(profiles=(factories.profile("large", "T4", 1.0).model_copy(update={"timings": (timing,)}),))
+    workload = factories.workload(rate_per_s=200.0, payload=Payload(request_bytes=10**5, item_bytes=10**5))
+    conditions = Conditions(Prices(offers=(factories.offer(),)), workload, profiles=profiles)
+
+    def solve(cascades: list[Cascade], given: Conditions) -> Plan:
+        return plan_case.planned(cascades[0], profiles=given.profiles, prices=given.prices, workload=given.workload)
+
+    plans: Any = SimpleNamespace(unsimulated_plan=solve, timings=SimpleNamespace(profiles=lambda: profiles))
+    plan = solve([Cascade(tiers=(Tier(members=("large",)),))], conditions)
+
+    warnings = [note for note in bottleneck_notes(plans, plan, conditions) if isinstance(note, str)]
+    assert [warning.partition(":")[0] for warning in warnings] == ["Preprocessing sets the bill"] * is_named
 
 
 @pytest.mark.slow

@@ -19,8 +19,13 @@ _SAMPLED_ARRAYS = 16
 def payload_of(data: DataSet, request_format: RequestFormat | None) -> Payload | None:
     """Return the mean size of a query, or None if queries are small.
 
-    By default, image files are assumed to arrive as they are, and everything else as JSON.
+    By default, images are assumed to arrive in binary form, and everything else as JSON. If the models take pixels,
+    that form is a tensor, because the sizes of the files are no longer known.
     """
+    if request_format is None:
+        has_images = data.is_picture or (data.found is not None and data.found.has_images)
+        request_format = "binary" if has_images else "json"
+
     if data.is_picture:
         payload = _file_payload(data, request_format)
     elif data.is_text or data.columns:
@@ -30,7 +35,7 @@ def payload_of(data: DataSet, request_format: RequestFormat | None) -> Payload |
     return payload if payload.request_bytes > SMALL_BYTES else None
 
 
-def _file_payload(data: DataSet, request_format: RequestFormat | None) -> Payload:
+def _file_payload(data: DataSet, request_format: RequestFormat) -> Payload:
     file_bytes = round(fmean(map(len, data.x.flat)))
     if request_format == "json":
         return Payload(encoding="base64", request_bytes=4 * math.ceil(file_bytes / 3), item_bytes=file_bytes)
@@ -47,7 +52,7 @@ def _text_payload(data: DataSet) -> Payload:
     return Payload(encoding="json", request_bytes=utf8_bytes, item_bytes=4 * length)
 
 
-def _array_payload(data: DataSet, request_format: RequestFormat | None) -> Payload:
+def _array_payload(data: DataSet, request_format: RequestFormat) -> Payload:
     tensor_bytes = data.x[0].size * np.dtype(np.float32).itemsize
     if request_format == "binary":
         return Payload(encoding="binary", request_bytes=tensor_bytes, item_bytes=tensor_bytes)
