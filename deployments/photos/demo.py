@@ -13,6 +13,7 @@ import os
 import shutil
 import signal
 import socket
+import statistics
 import subprocess
 import sys
 import time
@@ -21,6 +22,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import httpx
 import numpy as np
 import psutil
 from scipy.stats import binomtest
@@ -36,6 +38,7 @@ HERE = Path(__file__).resolve().parent
 DATA = HERE / "images"
 CACHE = HERE / ".cache"
 ADDRESS = ("127.0.0.1", 8000)
+URL = "http://{}:{}".format(*ADDRESS)
 
 NEW_PHOTOS = 100
 MIN_DATA_PHOTOS = 200
@@ -43,16 +46,16 @@ MAX_DATA_PHOTOS = 400
 WARM_UP_PHOTOS = 6
 RATE_PER_S = 1.2
 """The load of `coe.yaml`. One slow core can serve the large model alone at this rate."""
-IDLE_S = 5.0
+IDLE_SAMPLES = 7
 START_S = 600.0
 STOP_S = 30.0
 
 
 @dataclass(frozen=True)
 class Measurement:
-    """A service's answers to the new photos as class indices, and its CPU time per query."""
+    """A service's answers to the new photos, and its CPU time per query."""
 
-    answers: list[int]
+    answers: list[str]
     cpu_s: float
 
 
@@ -120,7 +123,7 @@ def write_data(paths: Sequence[Path]) -> None:
 
 def measure(command: Sequence[str], photos: Sequence[bytes]) -> Measurement:
     """Run a service, and measure the CPU time that the photos add to that of its idle replicas and proxy."""
-    with running(command, photos[0]) as server:
+    with running(command) as server:
         post(photos[:WARM_UP_PHOTOS])
         processes = serving_processes(server.children(recursive=True))
         if not processes:
@@ -129,52 +132,69 @@ def measure(command: Sequence[str], photos: Sequence[bytes]) -> Measurement:
             )
 
         meter = CpuMeter(processes)
-        time.sleep(IDLE_S)
-        idle_cores = meter.cores()
-
-        meter = CpuMeter(processes)
         answers = post(photos)
-        cpu_s = (meter.cores() - idle_cores) * meter.elapsed_s() / len(photos)
+        busy_cores = meter.cores()
+        elapsed_s = meter.elapsed_s()
+        idle_cores = statistics.median(cores_in_one_second(processes) for _ in range(IDLE_SAMPLES))
+
+    log(f"  {len(processes)} processes used {busy_cores:.2f} cores, and {idle_cores:.2f} while idle")
 
     if len(answers) < len(photos):
         raise Unavailable(f"the service answered only {len(answers)} of {len(photos)} queries; is this machine busy?")
-    return Measurement(answers, cpu_s)
+    return Measurement(answers, (busy_cores - idle_cores) * elapsed_s / len(photos))
 
 
-def post(photos: Sequence[bytes]) -> list[int]:
-    """Post the files with Poisson arrivals, and return the classes of those that are answered, in order."""
-    classes: dict[int, int] = {}
+def cores_in_one_second(processes: Sequence[psutil.Process]) -> float:
+    """Return the number of cores that the processes keep busy during the next second."""
+    meter = CpuMeter(processes)
+    time.sleep(1)
+    return meter.cores()
+
+
+def post(photos: Sequence[bytes]) -> list[str]:
+    """Post the files with Poisson arrivals, and return the classes of those that are answered as planned, in order."""
+    classes: dict[int, str] = {}
 
     def record_response(number: int, status: int, body: bytes, _latency_s: float) -> None:
         if status == 200:
-            classes[number] = json.loads(body)["answers"][0]["class"]
+            (result,) = json.loads(body)["answers"]
+            if not result.get("degraded"):
+                classes[number] = result["answer"]
 
     requests = [request_bytes("/predict", photo, "image/jpeg") for photo in photos]
     due_s = np.cumsum(np.random.default_rng(0).exponential(1 / RATE_PER_S, len(photos)))
-    open_loop("http://{}:{}".format(*ADDRESS), requests, due_s, take=record_response)
+    open_loop(URL, requests, due_s, take=record_response)
     return [classes[number] for number in sorted(classes)]
 
 
 @contextmanager
-def running(command: Sequence[str], probe: bytes) -> Iterator[psutil.Process]:
-    """Start a server, wait until it classifies a photo, and stop it with all its processes afterward."""
+def running(command: Sequence[str]) -> Iterator[psutil.Process]:
+    """Start a server, wait until all its models are ready, and stop it with all its processes afterward."""
     require_free_port()
     CACHE.mkdir(exist_ok=True)
     log_path = CACHE / "server.log"
 
     environment = os.environ | {"COE_AGREE": "1", "CUDA_VISIBLE_DEVICES": ""}
-    with log_path.open("w") as output:
+    with log_path.open("a") as output:
         server = psutil.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment)
 
     try:
         deadline_s = time.monotonic() + START_S
-        while not post([probe]):
+        while not is_ready():
             if server.poll() is not None or time.monotonic() > deadline_s:
                 raise Unavailable(f"the service did not start; see {log_path}")
             time.sleep(1)
         yield server
     finally:
         stop(server)
+
+
+def is_ready() -> bool:
+    """Return whether the service passes its readiness probe."""
+    try:
+        return httpx.get(f"{URL}/readyz", trust_env=False).is_success
+    except httpx.HTTPError:
+        return False
 
 
 def stop(server: psutil.Process) -> None:

@@ -32,15 +32,18 @@ class Classifier:
         self._pipeline.model.requires_grad_(requires_grad=False)
 
     @serve.batch(max_batch_size=MAX_BATCH_SIZE, batch_wait_timeout_s=0.01)
-    async def classify(self, files: list[bytes]) -> list[int]:
-        """Return the class index of each image."""
+    async def classify(self, files: list[bytes]) -> list[str]:
+        """Return the class of each image."""
         images = [ImageOps.exif_transpose(Image.open(io.BytesIO(file))).convert("RGB") for file in files]
         inputs = self._pipeline.image_processor(images, return_tensors="pt")
-        return list(self._pipeline.model(**inputs).logits.argmax(dim=1).tolist())
+        model = self._pipeline.model
+        return [model.config.id2label[index] for index in model(**inputs).logits.argmax(dim=1).tolist()]
 
     async def __call__(self, request: Request) -> dict[str, Any]:
-        """Classify the image in a request's body."""
-        return {"answers": [{"class": await self.classify(await request.body())}]}
+        """Classify the image in a request's body. Any GET request is a readiness probe."""
+        if request.method == "GET":
+            return {"status": "ready"}
+        return {"answers": [{"answer": await self.classify(await request.body())}]}
 
 
 if __name__ == "__main__":

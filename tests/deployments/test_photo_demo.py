@@ -58,7 +58,9 @@ def test_copies_of_a_photo_count_once(tmp_path):
 
 
 def test_summary_compares_times_and_answers():
-    text = demo.summary(demo.Measurement([0] * 100, 0.4), demo.Measurement([1] + [0] * 99, 0.1), planned_cpu_s=0.11)
+    text = demo.summary(
+        demo.Measurement(["cat"] * 100, 0.4), demo.Measurement(["dog"] + ["cat"] * 99, 0.1), planned_cpu_s=0.11
+    )
 
     assert "takes 25% of" in text
     assert "1 of 100 photos: 1.0% (95% interval: 0.0% to 5.4%)" in text
