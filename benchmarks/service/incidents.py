@@ -1,7 +1,7 @@
 """What an autoscaled service answers and pays during an incident, in the simulator with the service's own policy.
 
 `small` runs beside the router on a T4. A quarter of the queries need `large`, which takes 400 ms on an L4 or an A10G.
-Each incident is compared with the same arrivals without it. To add one, add an entry to `INCIDENTS`.
+A shortage lasts 20 minutes, and a run 38. To add an incident, add an entry to `INCIDENTS`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import tempfile
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -29,9 +29,9 @@ SPOT_L4 = "g6.xlarge-spot"
 
 PEAK_PER_S = 16.0
 SLO_S = 5.0
-START_S = 300.0
-END_S = START_S + 3600.0
-DURATION_S = END_S + 1500.0
+START_S = 60.0
+END_S = START_S + 1200.0
+DURATION_S = END_S + 1020.0
 GRACE_S = 120.0
 
 MODELS = '''
@@ -156,7 +156,7 @@ def measure(name: str, max_cost: str | None) -> dict[str, object]:
     with tempfile.TemporaryDirectory() as folder:
         project = write_project(Path(folder), incident.settings, {"max_cost": max_cost})
         run = simulate(project, incident)
-        calm = simulate(project, replace(incident, failures=Failures()))
+        planned_usd = project.plan().cost.usd_per_hour_allocation * run.figures.duration_s / 3600
 
     scaling = project.file.service.scaling
     assert scaling is not None
@@ -167,7 +167,7 @@ def measure(name: str, max_cost: str | None) -> dict[str, object]:
         "in time, from the event": f"{share_in_time(run, START_S):.1%}",
         "from 2 min after a node's start": f"{share_in_time(run, recovered_s):.2%}",
         "rent": f"${rent_usd(run):.2f}",
-        "rent without the incident": f"${rent_usd(calm):.2f}",
+        "rent of the planned fleet": f"${planned_usd:.2f}",
         "highest rent per hour": f"${peak_usd_per_hour(run):.2f}",
     }
 
@@ -180,7 +180,12 @@ def main() -> None:
     args = parser.parse_args()
 
     names = [args.only] if args.only else list(INCIDENTS)
-    publish("incidents", [measure(name, max_cost) for name in names for max_cost in ("3x", None)], args.out)
+    rows = []
+    for max_cost in ("3x", None):
+        for name in names:
+            rows.append(measure(name, max_cost))
+            print(rows[-1], flush=True)
+    publish("incidents", rows, args.out)
 
 
 if __name__ == "__main__":

@@ -253,7 +253,9 @@ class Plans:
         if conditions.load is not None:
             key["load"] = digest(conditions.load, conditions.load.bin_s, conditions.load.rate_per_s.tobytes().hex())
         if conditions.scaling is not None:
-            key["scaling"] = digest(conditions.scaling.fingerprint(), can_choose_floor(conditions.scaling), "standbys")
+            key["scaling"] = digest(conditions.scaling.fingerprint(), can_choose_floor(conditions.scaling))
+        if (scaling := self.project.file.service.scaling) is not None and scaling.max_cost is not None:
+            key["standbys"] = "required"  # A plan that an earlier release has stored has none.
         return self.project.cache.get(
             name, key, compute=compute, read=lambda path: files.read(path, Plan), write=files.write
         )
