@@ -1,6 +1,6 @@
 """Measure the drift alert and the controller behind `tighten`.
 
-    python -m benchmarks.classifiers.drift [--streams FOLDER] [--seeds N]
+    python -m benchmarks.classifiers.drift [--streams FOLDER] [--seeds N] [--breach FACTOR]
 
 By default, it measures the delay after a rise in disagreement, counts false alerts, and runs hostile traffic against
 the bound in `coe.router.tightening`. `--streams` replays real tables in time order: a reference model and its student
@@ -203,13 +203,15 @@ def served_early(
     return np.array(is_early)
 
 
-def measure_stream(folder: Path, name: str, reference_kind: str, seeds: int) -> None:
+def measure_stream(folder: Path, name: str, reference_kind: str, seeds: int, breach: float | None) -> None:
     """Print the disagreement and the reference calls, audits included, without and with the controller."""
     limit = LIMITS[reference_kind]
     training_end, certification_end = PERIOD_ENDS[name]
     scores, differs = student_results(folder / f"{name}.csv.gz", reference_kind, training_end)
     certification = slice(training_end, certification_end)
     threshold = certified_threshold(scores[certification], differs[certification], limit)
+    if breach is not None:
+        limit = float((differs & (scores >= threshold))[certification_end:].mean()) / breach
 
     results = []  # (seeds, policies, figures)
     for seed in range(seeds):
@@ -224,7 +226,7 @@ def measure_stream(folder: Path, name: str, reference_kind: str, seeds: int) -> 
     static, controlled = np.mean(results, axis=0)
     _, worst = np.max(results, axis=0)
     print(
-        f"{name}, {reference_kind}, limit {limit:.0%}: disagreement {static[0]:.2%} -> {controlled[0]:.2%} "
+        f"{name}, {reference_kind}, limit {limit:.2%}: disagreement {static[0]:.2%} -> {controlled[0]:.2%} "
         f"(max {worst[0]:.2%}), reference calls {static[1]:.1%} -> {controlled[1]:.1%} (max {worst[1]:.1%}); "
         f"the best fixed gate in hindsight calls {calls_in_hindsight(scores[rows], differs[rows], limit):.1%}"
     )
@@ -242,6 +244,7 @@ def main() -> None:
     parser.add_argument("--streams", type=Path, help="a folder with the tables; see benchmarks/README.md")
     parser.add_argument("--tables", nargs="+", choices=list(PERIOD_ENDS), default=list(PERIOD_ENDS))
     parser.add_argument("--seeds", type=int, default=5)
+    parser.add_argument("--breach", type=float, help="lower each limit until the gate exceeds it by this factor")
     args = parser.parse_args()
 
     if args.streams is None:
@@ -251,7 +254,7 @@ def main() -> None:
 
     for name in args.tables:
         for reference_kind in LIMITS:
-            measure_stream(args.streams, name, reference_kind, args.seeds)
+            measure_stream(args.streams, name, reference_kind, args.seeds, args.breach)
 
 
 if __name__ == "__main__":
