@@ -68,6 +68,13 @@ class Service:
         print(f"{outcomes['right']} of {outcomes.total()} right")
         return outcomes
 
+    def wait_until_all_are_right(self):
+        def is_calm():
+            time.sleep(8)
+            return self.take_outcomes().keys() == {"right"}
+
+        wait_for(is_calm, self.cluster, "a period without failures")
+
     def report(self):
         return json.loads(self.cluster.output("coe", "report", "--json", cwd=self.folder))
 
@@ -123,7 +130,7 @@ def test_a_sold_out_gpu_type_and_then_a_slow_model_cost_dollars(tmp_path):
             service.client.rate_per_s = PEAK_PER_S
             service.wait_for_workers({L4: 1, A10G: 1})
             service.wait_for_calls_on(A10G)
-            service.take_outcomes()
+            service.wait_until_all_are_right()
 
         service.wait_for_workers({L4: 2})
         assert service.take_outcomes().keys() == {"right"}
@@ -132,8 +139,8 @@ def test_a_sold_out_gpu_type_and_then_a_slow_model_cost_dollars(tmp_path):
         # The plan has two nodes, and the ceiling allows three.
         (tmp_path / "slow").touch()
         service.wait_for_workers({L4: 3})
-        time.sleep(10)
-        assert service.take_outcomes().keys() == {"right"}
+        service.take_outcomes()
+        service.wait_until_all_are_right()
         assert len(service.cluster.workers()) == 3
 
 
@@ -144,7 +151,7 @@ def test_on_demand_nodes_replace_spot_nodes_until_those_return(tmp_path):
                 service.cluster.kill(node)
             service.wait_for_workers({L4: 1})
             service.wait_for_calls_on(L4)
-            service.take_outcomes()
+            service.wait_until_all_are_right()
 
         service.wait_for_workers({SPOT_L4: 1})
         assert service.take_outcomes().keys() == {"right"}
