@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from coe.errors import InvalidInput, Problem, Remedy
+from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.members.image_geometry import INTERPOLATIONS, Geometry, Size
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool
@@ -53,7 +53,7 @@ def read_geometry(member: Member, pool: Pool, input_size: Size | None = None) ->
         InvalidInput: A key is missing or invalid, or the items are not image files.
     """
     options = image_options(member)
-    where = f"model '{member.name}'"
+    where = model_location(member.name)
 
     if unknown := sorted(options.keys() - set(IMAGE_OPTIONS)):
         raise InvalidInput(Problem(where, f"image takes the keys {', '.join(IMAGE_OPTIONS)}", ", ".join(unknown)))
