@@ -85,7 +85,7 @@ groups:
           description: "Free disk space on the router nodes. Records are buffered in memory, and are lost once the buffer is full."
       # Every other alert of the dashboard. Those about the last hour last that long.
       - alert: CoeDashboardAlert
-        expr: max by (job, kind, subject) (coe_alerts{kind!="pending_replicas"}) > 0
+        expr: max by (job, kind, subject) (coe_alerts{kind!~"drift|pending_replicas"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "The dashboard has an alert: {{ $labels.kind }} {{ $labels.subject }}"

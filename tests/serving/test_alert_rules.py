@@ -16,6 +16,7 @@ from coe.serving.pending_alerts import OverdueReplicas
 from coe.types import MISSING_VOTE
 from coe.types.records import Answer
 from tests import report_case as case
+from tests.serving.live_case import AUDITS
 
 pytestmark = pytest.mark.system
 
@@ -23,7 +24,7 @@ RULES = Path(__file__).parents[2] / "deployments/grafana/alerts.yaml"
 MINUTES = 5
 
 
-def scrapes(*, every_fourth=(), alerts=(), overdue=()):
+def scrapes(*, every_fourth=(), alerts=(), overdue=(), audits=None):
     """Yield the metrics after each minute of one query a second. `every_fourth` changes some of the answers."""
     running = RunningTotals(case.plan(), case.EPOCH_S)
     for second in range(60 * MINUTES + 1):
@@ -32,7 +33,7 @@ def scrapes(*, every_fourth=(), alerts=(), overdue=()):
         running.add(answer if second % 4 else answer._replace(**dict(every_fourth)), now_s)
 
         if second % 60 == 0:
-            view = live_view(running, now_s, router="r1").with_alerts(alerts)
+            view = live_view(running, now_s, router="r1", audits=audits).with_alerts(alerts)
             yield exposition(running, view) + fleet_exposition(running, dict(overdue), "r1")
 
 
@@ -86,7 +87,7 @@ def test_answers_fire_their_rules(assert_firing, every_fourth, rules):
 def test_every_kind_of_dashboard_alert_fires_once(assert_firing):
     alerts = [Alert(kind=kind, text="") for kind in get_args(AlertKind)]
     overdue = {"large@a100-node": OverdueReplicas("large@a100-node", "a100-node", 1, "")}
+    audits = AUDITS.model_copy(update={"verdict": "drift"})
 
-    assert_firing(
-        scrapes(alerts=alerts, overdue=overdue), {"CoeDashboardAlert": len(alerts) - 1, "CoeReplicasPending": 1}
-    )
+    expected = {"CoeDrift": 1, "CoeReplicasPending": 1, "CoeDashboardAlert": len(alerts) - 2}
+    assert_firing(scrapes(alerts=alerts, overdue=overdue, audits=audits), expected)
