@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -17,6 +18,8 @@ from coe.utils import private_api
 
 TIMEOUT_S = 10.0
 MAX_REASON_CHARS = 200
+RECENT_FAILURE_S = 120.0
+"""Ray keeps listing failed launches, but retries within seconds. An older failure is therefore over."""
 
 NO_AUTOSCALER = "the cluster cannot grow, because Ray's autoscaler (v2) is not running"
 
@@ -50,7 +53,7 @@ class AutoscalerState:
     Attributes:
         infeasible: The label selectors of the requests for which no group can add a node, as values by key.
         starting: The groups of the nodes that have been requested and have not joined yet.
-        failures: The cloud's error for the latest failed launch, by group. Ray often leaves it empty.
+        failures: The cloud's error for a recently failed launch, by group. Ray often leaves it empty.
         groups: The groups that have booting nodes or failed launches.
     """
 
@@ -101,7 +104,8 @@ def parse_cluster_status(status: Any) -> AutoscalerState | None:
     )
     starting = (*state.pending_instance_requests, *state.pending_instances)
     failed = sorted(state.failed_instance_requests, key=lambda request: request.failed_ts)
-    failures = {request.ray_node_type_name: request.reason[:MAX_REASON_CHARS] for request in failed}
+    recent = [request for request in failed if time.time() - request.failed_ts < RECENT_FAILURE_S]
+    failures = {request.ray_node_type_name: request.reason[:MAX_REASON_CHARS] for request in recent}
 
     labels = {node.ray_node_type_name: node.labels for node in status.cluster_resource_state.node_states if node.labels}
     booting = Counter(node.ray_node_type_name for node in state.pending_instances)

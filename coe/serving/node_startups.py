@@ -33,20 +33,27 @@ class NodeStartups:
         self._previous: ClusterSnapshot | None = None
         self._requested_s: dict[str, float] = {}
         """When each pending replica began to wait; minus infinity if that was before the first snapshot."""
+        self._joined_s: dict[str, float] = {}
+        """When each live node first appeared."""
         self._durations_s: dict[str, deque[float]] = {}  # by instance type
 
     def update(self, snapshot: ClusterSnapshot, now_s: float) -> None:
         """Time the nodes on which replicas have stopped waiting, and note the replicas that wait now."""
+        self._joined_s = {entry.node.id: self._joined_s.get(entry.node.id, now_s) for entry in snapshot.nodes}
         if self._previous is not None:
             self._time_new_nodes(self._previous, snapshot)
 
         first_seen_s = -math.inf if self._previous is None else now_s
+        latest_join_s = max(self._unused_nodes(snapshot).values(), default=-math.inf)
+
         requested_s = {}
         for deployment in snapshot.deployments.values():
             # Waiting for a sold-out type, or for a higher node limit, is not start-up.
             is_blocked = snapshot.autoscaler is not None and snapshot.autoscaler.is_blocked(deployment.selector)
             for replica in deployment.pending:
-                requested_s[replica] = now_s if is_blocked else self._requested_s.get(replica, first_seen_s)
+                since_s = self._requested_s.get(replica, first_seen_s)
+                may_have_node = latest_join_s > since_s  # a replica stays pending for a while after its node has joined
+                requested_s[replica] = now_s if is_blocked and not may_have_node else since_s
 
         self._requested_s = requested_s
         self._previous = snapshot
@@ -55,9 +62,13 @@ class NodeStartups:
         """Return the times of each instance type that has started a node."""
         return tuple(map(self._summarize, self._durations_s))
 
+    def _unused_nodes(self, snapshot: ClusterSnapshot) -> dict[str, float]:
+        """Return the joining time of each live node that has no replica in a snapshot."""
+        used = snapshot.foreign_nodes.union(*(deployment.nodes for deployment in snapshot.deployments.values()))
+        return {node: joined_s for node, joined_s in self._joined_s.items() if node not in used}
+
     def _time_new_nodes(self, previous: ClusterSnapshot, snapshot: ClusterSnapshot) -> None:
-        used = {node for deployment in previous.deployments.values() for node in deployment.nodes}
-        joined_s = {entry.node.id: entry.start_s for entry in snapshot.nodes if entry.node.id not in used}
+        joined_s = self._unused_nodes(previous)
 
         for name in self._node_type_of.keys() & previous.deployments.keys() & snapshot.deployments.keys():
             placed = previous.deployments[name].pending - snapshot.deployments[name].pending

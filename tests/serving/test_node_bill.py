@@ -240,12 +240,13 @@ def test_overdue_replicas_show_on_the_dashboard_and_in_the_metrics():
 
 def test_a_nodes_startup_is_timed_without_the_wait_for_capacity():
     totals = LiveTotals(case.plan(), lambda: 2000.0, "router")
+    failing = AutoscalerState(failures=(("a100", ""),))
     history = {
         0: snapshot(pending=["requested earlier"]),
         50: snapshot(node("a", 40), ours="a"),
         100: snapshot(node("a", 40), ours="a", pending=["r1"]),
-        400: snapshot(node("a", 40), ours="a", pending=["r1"], autoscaler=AutoscalerState(failures=(("a100", ""),))),
-        1200: snapshot(node("a", 40), node("b", 1190), ours="a", pending=["r1"]),
+        400: snapshot(node("a", 40), ours="a", pending=["r1"], autoscaler=failing),
+        1190: snapshot(node("a", 40), node("b", 1190), ours="a", pending=["r1"], autoscaler=failing),
         1210: snapshot(node("a", 40), node("b", 1190), ours="ab"),
     }
     for at_s, state in history.items():
