@@ -46,6 +46,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
 PACKAGES: Mapping[str, tuple[str, ...]] = {
     "llm_placement": ("pulp",),
     "placement": ("pulp",),
+    "preprocessing": ("timm", "transformers"),
     "students": ("lightgbm",),
 }
 """Packages that a benchmark needs beyond those of `make demo`."""
