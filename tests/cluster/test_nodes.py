@@ -17,6 +17,7 @@ from coe.deploy import service
 from coe.errors import InvalidInput
 from coe.serving.occupancy import reserved_cpus
 from coe.types import Placement, Plan, PlannedNodes, RouterPlacement, Scaling
+from tests import factories
 from tests.cluster.nodes_case import node
 
 
@@ -124,7 +125,9 @@ def shared_plan(counts: dict[str, int], replicas: int = 1, *, routers: int = 1) 
     node_type = next(iter(counts))
     placement = Placement.model_construct(member="large", node_type=node_type, replicas=replicas, share=1.0, api=None)
     router = RouterPlacement(node_type=node_type, replicas=routers, vcpus=1)
-    return plan_on(counts).model_copy(update={"router": router, "placements": (placement,)})
+    return plan_on(counts).model_copy(
+        update={"router": router, "placements": (placement,), "workload": factories.workload()}
+    )
 
 
 def test_one_gpu_machine_is_a_whole_cluster() -> None:
