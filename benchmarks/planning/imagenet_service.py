@@ -1,6 +1,6 @@
 """The service that the GPU benchmarks plan: ImageNet models on JPEG files, with the same offers and SLO for all.
 
-Each cloud is planned separately, on its on-demand instance types with one GPU. Speeds are the estimates of `coe check`
+Each cloud is planned separately, at the on-demand prices of its `OFFERS`. Speeds are the estimates of `coe check`
 for eager torch. Both sides receive, decode and resize every file, and the models of a tier may share that work.
 
 Cascades are searched on one split of the recorded predictions, and placed with their reach on the rest. They are not
@@ -23,7 +23,12 @@ from coe.types import Cascade, Front, FrontPoint, Member, Pool, Prices, Tier, Wo
 from coe.types.variants import Precision
 from coe.types.workloads import Payload
 
-CLOUDS = ("aws", "gcp", "lambda")
+OFFERS = {
+    "aws": ("g4dn.xlarge", "g6.xlarge"),
+    "gcp": ("g2-standard-4-us-central1", "g2-standard-8-us-central1"),
+    "lambda": ("gpu_1x_gh200",),
+}
+"""The instance types of each cloud. With all of AWS's, proving one plan optimal takes minutes."""
 JPEG_BYTES = 110_000
 SPACE = Space(most_cells=2e10)
 MARGIN = 0.002
@@ -33,7 +38,7 @@ MARGIN = 0.002
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the options that `ImageNetService` reads."""
     parser.add_argument("--data", type=Path, required=True, help="the folder of the data sets")
-    parser.add_argument("--cloud", nargs="+", choices=CLOUDS, default=CLOUDS)
+    parser.add_argument("--cloud", nargs="+", choices=list(OFFERS), default=list(OFFERS))
     parser.add_argument("--reference", default="keras/nasnetlarge")
     parser.add_argument("--loss", type=float, default=0.005, help="allowed accuracy loss (0.005)")
     parser.add_argument("--latency", type=float, default=0.5, help="p99 latency SLO in seconds (0.5)")
@@ -73,8 +78,8 @@ class ImageNetService:
         members = tuple(Member(name=name, runner="table") for name in table.members)
         pool = Pool(classes=table.classes, input_shape=(1,), members=members)
 
-        offers = hardware(args.data).prices.offers
-        prices = Prices(offers=tuple(o for o in offers if o.provider == cloud and o.accelerators_per_node <= 1))
+        price_list = hardware(args.data).prices
+        prices = Prices(offers=tuple(map(price_list.offer, OFFERS[cloud])))
         profiles = as_served(args.data, prices, precision, args.decoding)
 
         workload = Workload(
