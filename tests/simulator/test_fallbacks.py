@@ -107,6 +107,11 @@ def test_there_is_no_fallback_against_the_users_terms(tmp_path, settings):
     assert open_project(tmp_path, **settings).plan().standbys == ()
 
 
+@pytest.mark.slow
+def test_the_check_states_the_ceiling(project):
+    assert "\nCeiling: $2.94 per hour, enough for the peak if models take up to 1." in str(project.check())
+
+
 def test_node_groups_grow_as_far_as_the_ceiling_allows(project):
     def sizes(scaling):
         return {g.offer.node_type: (g.count, g.count + g.more) for g in node_groups(project.plan(), scaling=scaling)}

@@ -17,7 +17,7 @@ from coe.errors import Command
 from coe.planner.cpu_time import CpuTime
 from coe.project.classifiers.cheaper_model import CheaperModel, serve_anyway_advice
 from coe.project.classifiers.instance_notes import CheaperTypes
-from coe.project.classifiers.notes import Note, Tip, UnusedGpu
+from coe.project.classifiers.notes import Ceiling, Note, Tip, UnusedGpu
 from coe.project.classifiers.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.recall_text import agreement_lines, recall_lines
 from coe.project.classifiers.simpler_option import SimplerOption
@@ -246,6 +246,7 @@ class Check:
             yield f"Nodes, autoscaled: {node_ranges(month.autoscaled)}."
         else:
             yield f"Nodes, running 24/7: {node_list(plan)}."
+        yield from (note.text for note in self.notes if isinstance(note, Ceiling))
 
         if self.cheaper_types is not None and (tip := self.cheaper_types.tip(plan)) != self.best_tip:
             yield str(tip)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 
-from coe.project.classifiers.notes import Note, Remark
+from coe.project.classifiers.notes import Ceiling, Note, Remark
 from coe.report.money import timing_error_factors
 from coe.router.fleet import Fleet
 from coe.router.scaling import (
@@ -30,7 +30,8 @@ def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
     if all(placement.api is not None for placement in plan.placements):
         return
 
-    yield cost_ceiling_line(plan, scaling)
+    line = cost_ceiling_line(plan, scaling)
+    yield line if _cuts_plan(plan, scaling) else Ceiling(line)
 
     fleet = Fleet.of(plan, scaling)
     for standby in plan.standbys:
@@ -46,14 +47,16 @@ def cost_ceiling_line(plan: Plan, scaling: Scaling) -> str:
     """Describe the highest rent, and how much slower than planned the models can be within it."""
     ceiling = ceiling_usd_per_hour(plan, scaling)
     planned = planned_rent_usd_per_hour(plan)
-    if scaling.max_cost is not None and ceiling < planned - USD_TOLERANCE:
+    if _cuts_plan(plan, scaling):
         return (
             f"service.scaling.max_cost allows ${ceiling:,.2f} per hour, but the peak load needs ${planned:,.2f}, so "
             f"queries may be rejected. The costs shown are for the whole plan. To allow it, {_remedy(plan, planned)}."
         )
 
     factor = math.floor(10 * absorbed_slowdown(plan, scaling) + 0.01) / 10
-    text = f"Ceiling: ${ceiling:,.2f} per hour, enough for the peak if models take {factor:g}x their planned time."
+    text = (
+        f"Ceiling: ${ceiling:,.2f} per hour, enough for the peak if models take up to {factor:g}x their planned time."
+    )
 
     errors = timing_error_factors(plan)
     fleet = Fleet.of(plan, scaling)
@@ -69,6 +72,10 @@ def cost_ceiling_line(plan: Plan, scaling: Scaling) -> str:
 
     in_place = " in place of any `max_replicas`" if scaling.max_replicas is not None else ""
     return f"{text}: {_remedy(plan, fleet.rent_usd_per_hour(replicas))}{in_place}."
+
+
+def _cuts_plan(plan: Plan, scaling: Scaling) -> bool:
+    return ceiling_usd_per_hour(plan, scaling) < planned_rent_usd_per_hour(plan) - USD_TOLERANCE
 
 
 def absorbed_slowdown(plan: Plan, scaling: Scaling) -> float:

@@ -39,5 +39,10 @@ class UnusedGpu(Remark):
     machine: str
 
 
+@dataclass(frozen=True)
+class Ceiling(Remark):
+    """The highest rent of an autoscaled fleet. `coe check` shows it below the nodes."""
+
+
 Note = str | Remark
 """A plain string is a warning that needs action."""
