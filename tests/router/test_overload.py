@@ -96,7 +96,7 @@ def test_a_full_last_tier_rejects_only_the_hard_items_of_later_requests() -> Non
     service.faults["large"] = service.slow(0.15)
 
     async def talk() -> None:
-        many = {f"bulk{number}": np.array(hard[:1], dtype=np.float32) for number in range(100)}
+        many = {f"bulk{number}": np.array(hard[:1], dtype=np.float32) for number in range(300)}
         bulk = asyncio.ensure_future(service.core.predict(many))
         await asyncio.sleep(0.7)
 
