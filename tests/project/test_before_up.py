@@ -63,7 +63,7 @@ def test_port_in_use_is_rejected(tmp_path: Path, taken: int) -> None:
     with pytest.raises(InvalidInput, match=told):
         kind_of(project(tmp_path / "routes", "http://127.0.0.1:9", taken)).up(local=True)
     (tmp_path / "classifier").mkdir()
-    write_quick_starter(tmp_path / "classifier")
+    write_unmonitored_starter(tmp_path / "classifier")
     with (tmp_path / "classifier/coe.yaml").open("a") as file:
         file.write(f"\nservice: {{port: {taken}}}\n")
     with pytest.raises(InvalidInput, match=told):
@@ -78,6 +78,12 @@ def test_the_projects_own_service_keeps_its_port(tmp_path: Path, taken: int, mon
     monkeypatch.setattr(rollout, "running", lambda _: state.model_copy(update={"url": "http://127.0.0.1:1"}))
     with pytest.raises(InvalidInput, match="is already in use"):
         rollout.refuse_taken_ports(found)
+
+
+def write_unmonitored_starter(folder: Path) -> None:
+    """Write the starter without audits, which cannot be sized for a substituted plan of other models."""
+    write_quick_starter(folder)
+    changed(folder, ("monitoring: audits", ""))
 
 
 def changed(folder: Path, *changes: tuple[str, str]) -> coe.Project:
@@ -121,7 +127,7 @@ def test_missing_keys_tokens_and_judges_are_named_at_once(tmp_path: Path) -> Non
 def test_the_settings_of_a_classifier_are_checked_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, service: str, why: str
 ) -> None:
-    write_quick_starter(tmp_path)
+    write_unmonitored_starter(tmp_path)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
     with (tmp_path / "coe.yaml").open("a") as file:
         file.write(f"\nservice: {{port: {local_cluster.free_port()}, {service}}}\n")
@@ -134,7 +140,7 @@ def test_service_listens_publicly_only_with_tokens_and_routers_off_the_head(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A router listens on the service's address, and the proxy on the head must reach it."""
-    write_quick_starter(tmp_path)
+    write_unmonitored_starter(tmp_path)
     (tmp_path / "tokens.yaml").touch()
     (tmp_path / ".coe").mkdir()
     label = {NODE_TYPE_LABEL: aws_plan().router.node_type}
@@ -178,7 +184,7 @@ def test_service_listens_publicly_only_with_tokens_and_routers_off_the_head(
 
 def test_error_lists_missing_and_available_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ray names an accelerator in a label or in a resource. Self-hosted servers need our label; cascades do not."""
-    write_quick_starter(tmp_path)
+    write_unmonitored_starter(tmp_path)
     plan = aws_plan()
     types = {plan.offer(n.node_type).accelerator: n.node_type for n in plan.nodes}
     (card,) = [name for name in types if not name.startswith("CPU")][:1]
@@ -287,7 +293,7 @@ def test_only_a_cluster_that_was_started_for_a_failed_deployment_ends(
 
 @pytest.mark.slow
 def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write_quick_starter(tmp_path)
+    write_unmonitored_starter(tmp_path)
     (tmp_path / ".coe").mkdir()
     plan = aws_plan()
     dearer = plan.model_copy(update={"workload": plan.workload.model_copy(update={"rate_per_s": 7.0})})

@@ -110,13 +110,8 @@ class Plans:
 
     def unmonitored_plan(self) -> Plan:
         """Return `plan` without an audit tier or shadow mode, which only a service needs."""
-        cascades = self.cascades.certified()
-        conditions = self.conditions(None, None)
-        if not conditions.has_audits and not conditions.is_shadow:
-            return self.plan_for(cascades, conditions)
-        return self._cached_plan(
-            UNMONITORED_PLAN_FILE, cascades, replace(conditions, has_audits=False, is_shadow=False)
-        )
+        conditions = replace(self.conditions(None, None), has_audits=False, is_shadow=False)
+        return self._cached_plan(UNMONITORED_PLAN_FILE, self.cascades.certified(), conditions)
 
     def conditions(self, load: Load, what_if: WhatIf) -> Conditions:
         """Return the project's prices, requirements and pins, after applying the overrides."""

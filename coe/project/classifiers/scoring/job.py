@@ -51,7 +51,9 @@ def run_job(
     output = ResultFile(destination, source, escapes_formulas=options.escape_formulas, in_parts=options.parts)
     output.check_place()
     scoring = ScoringProject(project, source, options)
-    plan = project.stages.plans.unmonitored_plan() if scoring.uses_certified else None
+    plan = project.plan() if scoring.uses_certified else None
+    if plan is not None and plan.cascade != plan.cascade.unmonitored:
+        plan = project.stages.plans.unmonitored_plan()
 
     project.progress(f"reading {source.name}", 0, 1)
     sample = PilotRows.read(scoring, options.seed)
