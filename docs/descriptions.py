@@ -109,5 +109,5 @@ VARIABLES = {
     "XDG_CONFIG_HOME": "The parent of the `coe` folder with your confirmations; `~/.config` by default.",
 }
 
-INTERNAL_VARIABLES = {"COE_CALL_S", "COE_CLUSTER_ID", "COE_FOLDER", "COE_RELEASE", "COE_SERVER_ID"}
+INTERNAL_VARIABLES = {"COE_CALL_S", "COE_CLUSTER_ID", "COE_CONTENT", "COE_FOLDER", "COE_RELEASE", "COE_SERVER_ID"}
 """Variables that `coe` sets for its own processes."""

@@ -108,7 +108,12 @@ HEAVY = {
         "coe/scoring/",
         "deployments/",
     ),
-    "scipy.optimize": ("coe/planner/milp.py", "coe/profiling/roofline.py", "coe/methods/temperature_scaling.py"),
+    "scipy.optimize": (
+        "coe/planner/milp.py",
+        "coe/profiling/roofline.py",
+        "coe/methods/temperature_scaling.py",
+        "coe/project/load/subtotals.py",
+    ),
     "typer": ("coe/cli/",),
     "sklearn": (
         "coe/classifier/",
