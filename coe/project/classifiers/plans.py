@@ -117,6 +117,7 @@ class Plans:
         """Return the project's prices, requirements and pins, after applying the overrides."""
         project = self.project
         prices, workload = apply_changes(in_numbers(what_if or {}), self.prices, self.requirements.workload(load))
+        workload = workload.model_copy(update={"payload": self.requirements.payload})
         pins = parse_placement(project.file.placement, prices, self.timings.profiles(), location(project, "placement"))
 
         # Another load is another peak of the same shape.

@@ -36,7 +36,8 @@ class Requirements:
         return project_load(self._project)
 
     @cached_property
-    def _payload(self) -> Payload | None:
+    def payload(self) -> Payload | None:
+        """The size of a query. It needs the data, so plans add it to the result of `workload`."""
         return payload_of(self._students.data, self._project.file.service.request_format)
 
     def workload(self, load: Load = None) -> Workload:
@@ -52,7 +53,6 @@ class Requirements:
         changes: dict[str, object] = {
             "router_s_per_query": file.service.router_time,
             "rejects_degraded": file.service.degraded == "reject",
-            "payload": self._payload,
             "mistake_usd": self._error_costs_usd(),
         }
         if load is not None:
