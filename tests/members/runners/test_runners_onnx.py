@@ -108,7 +108,7 @@ def ragged(path: Path) -> None:
         ({"model": "a:b"}, "got model 'a:b'"),
         (
             {"options": {"threads": 4}},
-            "takes the options output, output_name, classes, gaps, leading_zeros, white, channels, mean, std, got threads",
+            "takes the options output, output_name, classes, gaps, leading_zeros, resize, .*, mean, std, got threads",
         ),
         ({"options": {"output": "votes"}}, "output must be logits or probabilities, got votes"),
         ({"options": {"output_name": "y"}}, "the graph has no output 'y', got logits"),
