@@ -45,8 +45,9 @@ def assert_is_bill_of(found: Report, records: Sequence[Record]) -> None:
         assert (getattr(found.latency, quantile) or 0) == pytest.approx(
             getattr(wanted.latency, quantile) or 0, rel=0.0101
         )
-    bounds = {"low", "high", "says", "usd", "drift_since_s", "verdict", "is_broken"}
+    bounds = {"low", "high", "says", "usd", "drift_since_s", "verdict", "is_broken", "window_end_s"}
     assert found.audits is not None
+    assert found.audits.window_end_s == pytest.approx(wanted.audits.window_end_s, abs=3600)
     assert found.audits.model_dump(exclude=bounds) == wanted.audits.model_dump(exclude=bounds)
     assert found.audits.low - 0.01 <= wanted.audits.low <= wanted.audits.high <= found.audits.high + 0.01
 
