@@ -177,10 +177,9 @@ def test_profiles_that_end_below_the_plans_batches_are_refused() -> None:
 
 def test_queries_that_nobody_answers_have_failed() -> None:
     silent = factories.table(n=400, missing=1.0, probs=False)
-    found = run_compiled(
-        PLAN.model_copy(update={"cascade": factories.cascade(rule="vote", quorum=3)}), PROFILES, silent, arrivals()
-    )
-    answers = [r for r in records_of(PLAN, SAMPLE, found) if isinstance(r, Answer)]
+    plan = PLAN.model_copy(update={"cascade": factories.cascade(rule="vote", quorum=3)})
+    found = run_compiled(plan, PROFILES, silent, arrivals())
+    answers = [r for r in records_of(plan, silent, found) if isinstance(r, Answer)]
     assert {a.status for a in answers} == {"failed"}
 
 
