@@ -8,14 +8,14 @@ from functools import cached_property
 
 import numpy as np
 
-from coe.cascade.evaluate import deciding_scores, route
+from coe.cascade.evaluate import deciding_scores
 from coe.planner.columns import call_fee_usd
 from coe.router.shared_calls import split_call
 from coe.simulator import compiled_engine
 from coe.simulator.arrivals import check_warm_up, stream
 from coe.simulator.compiled_engine import Outcome
 from coe.simulator.figures import RunTotals, Simulated, figures, placements_of
-from coe.simulator.network import Network, QueryLoad, items_of, load_of, network_of
+from coe.simulator.network import Network, QueryLoad, as_evaluated, items_of, load_of, network_of
 from coe.types import MISSING_VOTE, FloatArray, IntArray, Plan, Profiles
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
 from coe.types.tables import PredictionTable
@@ -139,7 +139,7 @@ def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator
         yield from split_call(call, p)
 
     load = run.load
-    routing = route(plan.cascade, table)
+    routing = as_evaluated(plan, load.routing)
     scores = deciding_scores(plan.cascade, table, routing)
     for q in np.argsort(run.outcome.done_s, kind="stable"):
         item = load.item[q]

@@ -193,3 +193,10 @@ def as_called(plan: Plan, routing: Routing) -> Routing:
     if len(columns) == len(plan.cascade.members):
         return routing
     return replace(routing, asked=np.ascontiguousarray(routing.asked[:, columns]))
+
+
+def as_evaluated(plan: Plan, routing: Routing) -> Routing:
+    """Undo `as_called`: return a routing whose `asked` has a column for each model of the cascade."""
+    lead_of = {member: placement.member for placement in plan.placements for member in placement.members}
+    columns = [plan.lead_members.index(lead_of[member]) for member in plan.cascade.members]
+    return replace(routing, asked=routing.asked[:, columns])
