@@ -1,4 +1,4 @@
-# Written by coe from plan f958de6059a2 (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan d2dc0ea43170 (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Deploy it with this command, which also creates the Secret digits-tokens and a disruption budget:
@@ -380,11 +380,11 @@ spec:
           inputs:
             models: a5f5ed64d0437039b0cbca9fa078ae91d175282264593d74633b2fdc6cee0bf0
             cascades: cfa62163db899db7bbc10116c27958ff539018cbc0a1fa49446c670044b523b4
-            profiles.yaml: ab1c8d8a01a6728fc084d19e62427067154518f8625f570764acd2d7a6751308
+            profiles.yaml: de871e0a4bedffd3c9a08cef1177e789b9cb480f0ded3a77c470236ba75ee1ea
             predictions.npz: 7abc7a25161ffe55d3cea2af1f94c3045276ebe6e2ecf412d2cb1e8f34b2f9c1
             prices: f0f93754cbcc2279d8e2776659e0ae2db9d79d57ba7ac68349e034dd9612c02f
             promise: 9fe9dd1beb098acf2c6206007017dfee4b61f0912eae79d7661b8864807240da
-            placement: 41b4afde318dec207a5c05b22e9dc488e3aa6cfa803e9027fe9b1b8da006920d
+            placement: 2ac9de6a857f4e550356978f0e7562c7de331a94defd116a99c4aa5a30d790f5
         ledger_dir: ~/.coe/digits/ledger
         ledger:
           kind: ledger_limits
@@ -421,11 +421,11 @@ spec:
           labels:
             coe.dev/service: digits
             coe_project: digits
-            coe.dev/revision: rb2a2a45ae769
+            coe.dev/revision: rcf8314b46df8
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:cf01e9915df0
+            image: coe-digits:a9c8e400bf73
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -505,7 +505,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:cf01e9915df0
+            image: coe-digits:a9c8e400bf73
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

@@ -1,7 +1,7 @@
-# Written by coe from plan f958de6059a2 (digits): Ray Serve config for serve run and serve deploy
+# Written by coe from plan d2dc0ea43170 (digits): Ray Serve config for serve run and serve deploy
 # conv + recurrent + dense, then large: $1.331 per hour at 50 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: f958de6059a2bba4d455c38e391ab3bdcd1d5f552255cc91e087db4d11bf52ac
+# Plan: d2dc0ea43170ed23ae5ef95066b530df994c267f18f70084428a711407847ff6
 # Run it with: serve run serve.yaml
 # This stops all applications deployed from another config file, including other users'. `coe up` does not.
 # The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
@@ -376,11 +376,11 @@ applications:
       inputs:
         models: a5f5ed64d0437039b0cbca9fa078ae91d175282264593d74633b2fdc6cee0bf0
         cascades: cfa62163db899db7bbc10116c27958ff539018cbc0a1fa49446c670044b523b4
-        profiles.yaml: ab1c8d8a01a6728fc084d19e62427067154518f8625f570764acd2d7a6751308
+        profiles.yaml: de871e0a4bedffd3c9a08cef1177e789b9cb480f0ded3a77c470236ba75ee1ea
         predictions.npz: 7abc7a25161ffe55d3cea2af1f94c3045276ebe6e2ecf412d2cb1e8f34b2f9c1
         prices: f0f93754cbcc2279d8e2776659e0ae2db9d79d57ba7ac68349e034dd9612c02f
         promise: 9fe9dd1beb098acf2c6206007017dfee4b61f0912eae79d7661b8864807240da
-        placement: 41b4afde318dec207a5c05b22e9dc488e3aa6cfa803e9027fe9b1b8da006920d
+        placement: 2ac9de6a857f4e550356978f0e7562c7de331a94defd116a99c4aa5a30d790f5
     ledger_dir: ~/.coe/digits/ledger
     ledger:
       kind: ledger_limits
