@@ -127,7 +127,7 @@ def run_routers(deployment):
         for router, totals in enumerate(own):
             for record in deployment.seen_by(router, minute):
                 totals.add(record, now_s)
-                shared[router].record(record, now_s)
+                shared[router].record(record)
             shared[router].publish(now_s)
 
         for asking, asked in permutations(range(deployment.routers), 2):
