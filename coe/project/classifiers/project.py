@@ -76,6 +76,8 @@ class ClassifierProject(ProjectFolder):
     def workload(self, load: Load = None) -> Workload:
         """Return the load and requirements from `promise`, with the reference model resolved to its name.
 
+        It does not include the size of a query, which `plan` adds from the data.
+
         Args:
             load: Overrides the planned load, such as ``"400/s"``.
         """
