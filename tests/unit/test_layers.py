@@ -47,8 +47,8 @@ IMPORTS = {
     "project": "errors utils types storage llm data web ledger cost cascade planner router report gateway.routes simulator "
     "servers.planning methods members students profiling scoring cluster servers serving gateway deploy",
     "classifier": "errors types storage data cost cascade members students profiling project",
-    "cli": "errors types releases storage data web ledger cost cascade planner router report gateway.routes simulator "
-    "servers.planning methods members profiling serving gateway deploy project",
+    "cli": "errors utils types releases storage data web ledger cost cascade planner router report gateway.routes "
+    "simulator servers.planning methods members profiling serving gateway deploy project",
     "serve": "errors serving deploy project cli",
     "__main__": "cli",
 }
