@@ -16,8 +16,17 @@ from coe.deploy import local_cluster
 from coe.deploy.connection import _showing, token_settings
 from coe.deploy.local_cluster import ClusterState, free_port, port_problem, token_of
 from coe.errors import Unavailable
+from coe.utils.private_api import stop_long_polls
 
 THEIRS = "b" * 64
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _disconnect_from_ray():
+    """Close the connection that the serving tests leave open. With this module's tokens, its calls would hang."""
+    if ray.is_initialized():
+        stop_long_polls()
+        ray.shutdown()
 
 
 @pytest.fixture(autouse=True)
