@@ -1,6 +1,6 @@
 """The record of a project's certification attempts. Attempts on the same rows share one error budget.
 
-`.coe/looks.yaml` lists all attempts, and `.coe/tested-rows.json` the hashes of their rows. An attempt's level depends
+`.coe/looks.yaml` lists all attempts, and `.coe/samples.json` the hashes of their rows. An attempt's level depends
 only on the earlier attempts whose rows it reuses, so fresh rows get a fresh budget.
 
 Rows that cannot be compared are assumed to be the current ones. This applies to attempts without hashes, such as those
@@ -23,7 +23,7 @@ from coe.types.seen import UsedSample, UsedSamples
 from coe.types.tables import PredictionTable
 
 LOOKS_FILE = "looks.yaml"
-SAMPLES_FILE = "tested-rows.json"
+SAMPLES_FILE = "samples.json"
 MAX_CHANCE_OVERLAP = 0.02
 """The share of rows that two samples may have in common, since independent samples also contain some equal rows."""
 
