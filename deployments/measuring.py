@@ -1,4 +1,4 @@
-"""What the demos share: the CPU time of Ray's processes, and progress messages."""
+"""CPU time measurement and progress messages for the demos."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an autoscaled service answers and pays during an incident, in the simulator with the service's own policy.
+"""Simulate incidents with the service's own autoscaling policy, and report the timely answers and the rent.
 
 `small` runs beside the router on a T4. A quarter of the queries need `large`, which takes 400 ms on an L4 or an A10G.
 A shortage lasts 20 minutes, and a run 38. To add an incident, add an entry to `INCIDENTS`.

@@ -1,4 +1,4 @@
-"""What a folder of images contains, by file names alone: images, classes, and files that are left out."""
+"""Lists a folder's images, classes and ignored files, from their names alone."""
 
 from __future__ import annotations
 

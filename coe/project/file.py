@@ -326,7 +326,7 @@ class ServiceSettings(FrozenModel):
     from `REDIS_PASSWORD`.
     """
     request_format: RequestFormat | None = None
-    """What most clients send, for planning routers. By default, image files are `binary` and other inputs `json`."""
+    """The usual request format, for planning routers. By default, image files are `binary` and other inputs `json`."""
     router_time: Seconds | None = None
     """Measured router CPU time per query, for planning routers: the rate of `coe_router_cpu_seconds_total` divided by
     that of `coe_requests_total`.

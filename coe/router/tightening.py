@@ -59,7 +59,7 @@ def excess_bound(probability: float, unknown_audits: int, delta: float) -> float
 
 @dataclass(slots=True)
 class DebtChange:
-    """What a router has added to the debt and repaid in some period."""
+    """One router's change of the debt during a period."""
 
     answers: float = 0.0
     """The net change, which may be negative."""

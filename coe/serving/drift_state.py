@@ -33,7 +33,7 @@ CLOSE_TIMEOUT_S = 2.0
 
 
 class DriftState(FrozenModel):
-    """What a service has learned from its audits until `at_s`."""
+    """A checkpoint of the audit window, the drift alert and the debt, taken at `at_s`."""
 
     at_s: float
     window: AuditWindow

@@ -17,7 +17,7 @@ FORGET_AFTER_S = 600.0
 
 
 class Observation(NamedTuple):
-    """What Serve shows a deployment's policy."""
+    """The state of a deployment, as Ray Serve passes it to the autoscaling policy."""
 
     at_s: float
     target: int

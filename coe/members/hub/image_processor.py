@@ -30,7 +30,7 @@ TOLERANCE = 3.5 / 255
 
 
 class Transform(NamedTuple):
-    """What a processor computes."""
+    """The resize, crop and normalization of a Hugging Face image processor."""
 
     geometry: Geometry
     normalization: Normalization

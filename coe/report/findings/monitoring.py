@@ -1,4 +1,4 @@
-"""What reports and the dashboard say about shadow mode, and about services without audits."""
+"""Notes on shadow mode and on missing audits, for reports and the dashboard."""
 
 from __future__ import annotations
 

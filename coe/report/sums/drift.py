@@ -1,4 +1,4 @@
-"""What audits say about the present: bounds for a recent window, and the state of the drift alert.
+"""Bounds on the disagreement in a recent window of audits, and the state of the drift alert.
 
 Both concern the *disagreement*, the share of all queries on which the last tier would have answered differently:
 
