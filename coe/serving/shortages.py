@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coe.cluster.autoscaler import AutoscalerState
+from coe.cluster.autoscaler import RECENT_FAILURE_S, AutoscalerState
 from coe.cluster.nodes import is_selected
 from coe.cluster.pending import DeploymentState
 from coe.router.scaling import replicas_per_node
@@ -11,8 +11,6 @@ from coe.types import Placement, Plan
 
 CONFIRM_S = 5.0
 """The time for which a shortage must last. A single reading may fall between the end of one node and the next."""
-RECENT_FAILURE_S = 120.0
-"""The time for which a failed launch counts. Ray retries far more often while replicas wait."""
 
 
 class Shortages:
