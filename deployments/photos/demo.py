@@ -21,6 +21,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import httpx
 import numpy as np
@@ -53,10 +54,11 @@ STOP_S = 30.0
 
 @dataclass(frozen=True)
 class Measurement:
-    """A service's answers to the new photos, and its CPU time per query."""
+    """A service's answers to the new photos, its CPU time per query, and the number of photos that escalated."""
 
     answers: list[str]
     cpu_s: float
+    escalated: int = 0
 
 
 def main() -> int:
@@ -104,7 +106,7 @@ def run(paths: Sequence[Path]) -> None:
         [sys.executable, str(HERE / "plain_serve.py"), str(large.model), large.options["revision"]], new_photos
     )
 
-    print(f"\n{summary(plain, cascade, check.cpu_time.total_s)}")
+    print(f"\n{summary(plain, cascade, check.cpu_time.total_s, check.plan.stats.reach[-1])}")
 
 
 def write_data(paths: Sequence[Path]) -> None:
@@ -141,7 +143,12 @@ def measure(command: Sequence[str], photos: Sequence[bytes]) -> Measurement:
 
     if len(answers) < len(photos):
         raise Unavailable(f"the service answered only {len(answers)} of {len(photos)} queries; is this machine busy?")
-    return Measurement(answers, (busy_cores - idle_cores) * elapsed_s / len(photos))
+
+    return Measurement(
+        answers=[result["answer"] for result in answers],
+        cpu_s=(busy_cores - idle_cores) * elapsed_s / len(photos),
+        escalated=sum(result.get("tier", 1) > 1 for result in answers),
+    )
 
 
 def cores_in_one_second(processes: Sequence[psutil.Process]) -> float:
@@ -151,20 +158,20 @@ def cores_in_one_second(processes: Sequence[psutil.Process]) -> float:
     return meter.cores()
 
 
-def post(photos: Sequence[bytes]) -> list[str]:
-    """Post the files with Poisson arrivals, and return the classes of those that are answered as planned, in order."""
-    classes: dict[int, str] = {}
+def post(photos: Sequence[bytes]) -> list[dict[str, Any]]:
+    """Post the files with Poisson arrivals, and return the results of those that are answered as planned, in order."""
+    results: dict[int, dict[str, Any]] = {}
 
     def record_response(number: int, status: int, body: bytes, _latency_s: float) -> None:
         if status == 200:
             (result,) = json.loads(body)["answers"]
             if not result.get("degraded"):
-                classes[number] = result["answer"]
+                results[number] = result
 
     requests = [request_bytes("/predict", photo, "image/jpeg") for photo in photos]
     due_s = np.cumsum(np.random.default_rng(0).exponential(1 / RATE_PER_S, len(photos)))
     open_loop(URL, requests, due_s, take=record_response)
-    return [classes[number] for number in sorted(classes)]
+    return [results[number] for number in sorted(results)]
 
 
 @contextmanager
@@ -219,7 +226,7 @@ def require_free_port() -> None:
         raise Unavailable(f"port {ADDRESS[1]} is in use; stop the service that listens on it") from None
 
 
-def summary(plain: Measurement, cascade: Measurement, planned_cpu_s: float) -> str:
+def summary(plain: Measurement, cascade: Measurement, planned_cpu_s: float, planned_reach: float) -> str:
     """Return the table of CPU times, and the share of the cascade's answers that differ from the large model's."""
     count = len(plain.answers)
     differing = int(np.not_equal(cascade.answers, plain.answers).sum())
@@ -230,6 +237,7 @@ def summary(plain: Measurement, cascade: Measurement, planned_cpu_s: float) -> s
         f"{'':<38}{'measured':>10}{'planned':>10}",
         f"  {'the large model, plain Ray Serve':<36}{1000 * plain.cpu_s:7.0f} ms",
         f"  {'the cascade, served by coe':<36}{1000 * cascade.cpu_s:7.0f} ms{1000 * planned_cpu_s:7.0f} ms",
+        f"  {'photos that escalate':<36}{cascade.escalated / count:10.0%}{planned_reach:10.0%}",
         f"The cascade takes {cascade.cpu_s / plain.cpu_s:.0%} of the large model's time.",
         f"It differs from the large model on {differing} of {count} photos: {differing / count:.1%} "
         f"(95% interval: {interval.low:.1%} to {interval.high:.1%}).",

@@ -10,7 +10,6 @@ import pytest
 from coe.errors import InvalidInput, Unavailable
 from deployments.photos import demo, sample_images
 
-
 @pytest.fixture
 def downloads(monkeypatch):
     """Serve an archive with two photos in place of GitHub, and return the requested URLs."""
@@ -28,7 +27,6 @@ def downloads(monkeypatch):
     monkeypatch.setattr(httpx, "get", get)
     return urls
 
-
 def test_photos_are_downloaded_once(tmp_path, monkeypatch, downloads):
     monkeypatch.setattr(sample_images, "SHA256", hashlib.sha256(b"onetwo").hexdigest())
 
@@ -38,14 +36,12 @@ def test_photos_are_downloaded_once(tmp_path, monkeypatch, downloads):
     assert sorted(path.name for path in (tmp_path / "photos").iterdir()) == ["a.JPEG", "b.JPEG"]
     assert len(downloads) == 1
 
-
 @pytest.mark.usefixtures("downloads")
 def test_other_photos_than_the_pinned_ones_are_not_written(tmp_path):
     with pytest.raises(Unavailable, match="PHOTOS=FOLDER"):
         sample_images.download(tmp_path / "photos")
 
     assert not (tmp_path / "photos").exists()
-
 
 def test_copies_of_a_photo_count_once(tmp_path):
     (tmp_path / "cats").mkdir()
@@ -56,11 +52,12 @@ def test_copies_of_a_photo_count_once(tmp_path):
     with pytest.raises(InvalidInput, match="3 different JPEG files"):
         sample_images.choose(tmp_path, 3, 9)
 
-
 def test_summary_compares_times_and_answers():
-    text = demo.summary(
-        demo.Measurement(["cat"] * 100, 0.4), demo.Measurement(["dog"] + ["cat"] * 99, 0.1), planned_cpu_s=0.11
-    )
+    plain = demo.Measurement(["cat"] * 100, 0.4)
+    cascade = demo.Measurement(["dog"] + ["cat"] * 99, 0.1, escalated=20)
 
+    text = demo.summary(plain, cascade, planned_cpu_s=0.11, planned_reach=0.15)
+
+    assert "photos that escalate 20% 15%" in " ".join(text.split())
     assert "takes 25% of" in text
     assert "1 of 100 photos: 1.0% (95% interval: 0.0% to 5.4%)" in text
