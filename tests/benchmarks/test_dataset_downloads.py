@@ -162,7 +162,7 @@ def test_every_folder_that_a_benchmark_reads_can_be_built():
 
 @pytest.mark.parametrize("data_set", build.DATA_SETS.values(), ids=build.DATA_SETS)
 def test_every_source_is_pinned_and_documented(data_set):
-    page = run.PAGE.read_text(encoding="utf-8")
+    page = (run.ROOT / "benchmarks/README.md").read_text(encoding="utf-8")
     files = data_set.read_pins()
 
     assert files

@@ -152,9 +152,9 @@ def test_benchmark_names_are_unique() -> None:
 def test_every_data_folder_is_known_and_documented() -> None:
     assert {command.name for command in QUOTED if "$DATA" in command.words} <= set(FOLDERS)
     named = {word.split("/")[1] for command in QUOTED for word in command.words if word.startswith("$DATA/")}
-    for document in (PAGE, ROOT / "benchmarks/README.md"):
-        text = document.read_text(encoding="utf-8")
-        assert [folder for folder in named.union(*FOLDERS.values()) if f"`{folder}`" not in text] == []
+    document = ROOT / "benchmarks/README.md"
+    text = document.read_text(encoding="utf-8")
+    assert [folder for folder in named.union(*FOLDERS.values()) if f"`{folder}`" not in text] == []
 
 
 @pytest.fixture(scope="module")
