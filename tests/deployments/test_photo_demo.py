@@ -10,6 +10,7 @@ import pytest
 from coe.errors import InvalidInput, Unavailable
 from deployments.photos import demo, sample_images
 
+
 @pytest.fixture
 def downloads(monkeypatch):
     """Serve an archive with two photos in place of GitHub, and return the requested URLs."""
@@ -27,6 +28,7 @@ def downloads(monkeypatch):
     monkeypatch.setattr(httpx, "get", get)
     return urls
 
+
 def test_photos_are_downloaded_once(tmp_path, monkeypatch, downloads):
     monkeypatch.setattr(sample_images, "SHA256", hashlib.sha256(b"onetwo").hexdigest())
 
@@ -36,12 +38,14 @@ def test_photos_are_downloaded_once(tmp_path, monkeypatch, downloads):
     assert sorted(path.name for path in (tmp_path / "photos").iterdir()) == ["a.JPEG", "b.JPEG"]
     assert len(downloads) == 1
 
+
 @pytest.mark.usefixtures("downloads")
 def test_other_photos_than_the_pinned_ones_are_not_written(tmp_path):
     with pytest.raises(Unavailable, match="PHOTOS=FOLDER"):
         sample_images.download(tmp_path / "photos")
 
     assert not (tmp_path / "photos").exists()
+
 
 def test_copies_of_a_photo_count_once(tmp_path):
     (tmp_path / "cats").mkdir()
@@ -51,6 +55,7 @@ def test_copies_of_a_photo_count_once(tmp_path):
     assert sorted(path.read_text() for path in sample_images.choose(tmp_path, 2, 9)) == ["one", "two"]
     with pytest.raises(InvalidInput, match="3 different JPEG files"):
         sample_images.choose(tmp_path, 3, 9)
+
 
 def test_summary_compares_times_and_answers():
     plain = demo.Measurement(["cat"] * 100, 0.4)
