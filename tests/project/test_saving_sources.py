@@ -9,6 +9,7 @@ import pandas as pd
 import pytest
 
 import coe
+from coe.cli.main import run
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.project.classifiers.baseline_engine import is_accelerated
 from coe.project.classifiers.cheaper_model import serve_anyway_advice
@@ -17,6 +18,7 @@ from coe.report.views.html import render_html
 from coe.report.views.text import render_text
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.trial import Trial
+from docs.recordings import copy_recording
 
 pytestmark = pytest.mark.slow
 
@@ -150,6 +152,20 @@ def test_the_report_shows_the_sources_with_a_plot(points):
     assert report.saving_breakdown.saved_usd == pytest.approx(coe.monthly(plan).saved_usd)
     assert "Sources of the planned saving" in render_text(report)
     assert "<svg class=waterfall" in render_html(report)
+
+
+def test_the_plot_has_room_for_a_source_that_exceeds_the_baseline(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    copy_recording("service")
+    page = tmp_path / "report.html"
+
+    assert run(["report", str(tmp_path), "--html", str(page)]) == 0
+
+    plot = re.search(r"<svg class=waterfall.*?</svg>", page.read_text(encoding="utf-8"))[0]
+    bars = re.findall(r'<rect x="([-\d.]+)%" y="\d+" width="([\d.]+)%"', plot)
+    left, width = np.array(bars, dtype=float).T
+    assert width.max() > width[0]
+    assert (left.min(), (left + width).max()) == pytest.approx((0, 100), abs=0.02)
 
 
 @pytest.mark.parametrize(

@@ -131,12 +131,16 @@ def _saving_sources(report: Report) -> str:
         rows.append((line.source, color, line.usd, line.usd + line.saved_usd, value))
     rows.append(("plan", "tier1", 0.0, breakdown.usd, dollars(breakdown.usd)))
 
-    widest_usd = max(max(start, end) for _, _, start, end, _ in rows)
+    # The running total falls below zero if a later step, such as autoscaling, takes back much of the saving.
+    ends_usd = [usd for _, _, start, end, _ in rows for usd in (start, end)]
+    lowest_usd = min(ends_usd)
+    range_usd = max(ends_usd) - lowest_usd
+
     shapes = []
     for number, (name, color, start_usd, end_usd, value) in enumerate(rows):
         top = number * WATERFALL_ROW_PX
-        left = 100 * max(0.0, min(start_usd, end_usd)) / widest_usd
-        width = 100 * abs(end_usd - start_usd) / widest_usd
+        left = 100 * (min(start_usd, end_usd) - lowest_usd) / range_usd
+        width = 100 * abs(end_usd - start_usd) / range_usd
         shapes.append(
             f'<text x="0" y="{top + 13}">{escape(name)}</text>'
             f'<text x="100%" y="{top + 13}" text-anchor="end" font-weight="650">{escape(value)}</text>'
