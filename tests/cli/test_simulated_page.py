@@ -67,5 +67,6 @@ def test_the_command_serves_the_dashboard_at_the_printed_address(starter, monkey
     assert run(["simulate", str(starter), "--page", "--load", "20/s"]) == 0
 
     assert "<html" in responses["page"].text
+    assert "not monitored" not in responses["figures"].text
     total = next(window for window in responses["figures"].json()["windows"] if window["name"] == "all")
     assert total["requests"] == pytest.approx(20 * 2 * CHUNK_S, rel=0.3)

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 import numpy as np
 import uvicorn
 
+from coe.report.live.view import SIMULATED_ROUTER
 from coe.router.queries import Unanswered
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
@@ -26,8 +27,6 @@ from coe.types.records import Answer, BatchRun, NodeSpan, Record
 from coe.web.clock import now_s
 
 PORT = 8000
-ROUTER_NAME = "simulated"
-"""The router's name on the dashboard."""
 CHUNK_S = 10.0
 """The length of traffic that is simulated at a time."""
 MIN_SLEEP_S = 0.05
@@ -52,7 +51,7 @@ class SimulatedTraffic:
 
         # The totals follow this clock while the history is recorded, and the real clock once it is None.
         self._history_clock_s: float | None = self._opened_s - chunks * CHUNK_S
-        self.totals = LiveTotals(trial.plan, self._now_s, ROUTER_NAME)
+        self.totals = LiveTotals(trial.plan, self._now_s, SIMULATED_ROUTER)
 
         for index in range(chunks):
             start_s = self._opened_s - (chunks - index) * CHUNK_S

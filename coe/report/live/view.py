@@ -34,6 +34,9 @@ PERIODS: dict[WindowName, str] = {"minute": "in the last minute", "hour": "in th
 MIN_MOMENT_S = 15.0
 """The shortest part of a minute that is plotted."""
 
+SIMULATED_ROUTER = "simulated"
+"""The router's name in `coe simulate --page`, which runs no audits even if the project has them."""
+
 
 def live_view(
     running: RunningTotals,
@@ -66,7 +69,7 @@ def live_view(
 
     audits = audits or audits_so_far(running)
     accuracy = _accuracy_in_words(plan)
-    if audits is None and needs_monitoring(plan):
+    if audits is None and needs_monitoring(plan) and router != SIMULATED_ROUTER:
         accuracy += f". {not_monitored(plan)}"
 
     view = LiveView(

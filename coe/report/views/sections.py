@@ -241,7 +241,7 @@ def _classes(report: Report) -> Section:
             return Section("classes", title)
         says = (
             "Unknown: these queries have no labels, and none were audited. "
-            f"Run {Command('bench')}, or set `service: {{audits: ...}}`."
+            f"Run {Command('bench')}, or set `monitoring: audits`."
         )
         return Section("classes", title, sentences=(says,))
     is_labelled, shown = report.classes[0].known_by == "labels", report.classes[:MAX_CLASSES]
