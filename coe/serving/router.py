@@ -220,6 +220,7 @@ class Router(V2Methods):
         details: bool = False,
         probabilities: bool = False,
         top_k: int | None = None,
+        partial: bool = False,
     ) -> dict[str, Any]:
         """Classify items for another deployment: ``serve.get_app_handle(name).predict.remote(items)``.
 
@@ -230,6 +231,7 @@ class Router(V2Methods):
             details: Whether to add each item's cost.
             probabilities: Whether to add each item's class probabilities.
             top_k: The number of most probable classes to add for each item.
+            partial: Whether an item with an invalid input gets an `error` instead of failing the call.
 
         Returns:
             The body that `/predict` responds with: ``{"answers": [...]}``.
@@ -239,7 +241,13 @@ class Router(V2Methods):
             NotAnswered: The service is overloaded, the caller is over a limit, or no model answered an item.
         """
         return await self._handle_api.predict(
-            items, token=token, timeout_s=timeout_s, details=details, probabilities=probabilities, top_k=top_k
+            items,
+            token=token,
+            timeout_s=timeout_s,
+            details=details,
+            probabilities=probabilities,
+            top_k=top_k,
+            partial=partial,
         )
 
     async def _answer(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:

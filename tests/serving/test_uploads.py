@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import io
 from collections.abc import Iterator
 from contextlib import suppress
@@ -59,10 +60,28 @@ def test_files_in_a_form_get_the_answers_that_they_get_alone(client: httpx.Clien
     assert len(set(alone)) > 1
 
 
+@pytest.mark.parametrize("side", [6, 620], ids=["small body", "large body"])
+def test_a_bad_file_fails_alone_in_a_form_and_in_a_partial_request(client: httpx.Client, side: int) -> None:
+    files = [b"no image", png(4), b"P6 20000 7000 255 ", png(side), png(5)[:-30]]
+    body = {"items": [{"input": base64.b64encode(file).decode()} for file in files]}
+    alone = [client.post("/predict?top_k=2", content=file).json()["answers"][0]["top"] for file in files[1::2]]
+
+    for response in (
+        client.post("/predict?top_k=2", files=[("file", file) for file in files]),
+        client.post("/predict?top_k=2&partial=1", json=body),
+    ):
+        answers = response.raise_for_status().json()["answers"]
+        assert [answer["top"] for answer in answers[1::2]] == alone
+        assert [set(answer) for answer in answers[::2]] == 3 * [{"id", "error"}]
+        assert "20000 x 7000 pixels" in answers[2]["error"]
+
+    assert client.post("/predict", json=body).status_code == 422
+
+
 @pytest.mark.parametrize(
     ("body", "content_type", "status", "message"),
     [
-        pytest.param(form(png(4), b"cat.jpg"), FORM_TYPE, 422, "form[1]", id="a text field"),
+        pytest.param(form(b"cat.jpg"), FORM_TYPE, 422, "form[0]", id="only a text field"),
         pytest.param(form(png(4), png(5))[:-12], FORM_TYPE, 422, "closing boundary", id="truncated"),
         pytest.param(form(), FORM_TYPE, 422, "one or more files", id="empty"),
         pytest.param(form(png(4)), "multipart/form-data", 422, "boundary", id="no boundary"),

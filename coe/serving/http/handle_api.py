@@ -21,6 +21,7 @@ from coe.errors import InvalidInput, NotAnswered, Problem
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http import predict_api
 from coe.serving.http.image_items import PictureReader
+from coe.serving.http.parsed_items import ParsedItems
 from coe.serving.http.protocol import Service, check_count, parsed_json, refused, status_of
 from coe.serving.http.top_classes import validate_top_k
 from coe.types import Pool
@@ -62,6 +63,7 @@ class HandleApi:
         details: bool = False,
         probabilities: bool = False,
         top_k: int | None = None,
+        partial: bool = False,
     ) -> dict[str, Any]:
         """Classify items and return the body that `/predict` would. See `Router.predict` for the arguments."""
         context = RequestContext(next(self._fresh_ids), ANONYMOUS_CLIENT, started_s=self._clock())
@@ -72,7 +74,7 @@ class HandleApi:
             self._admit(token, context)
             limit_s = _validate_timeout(timeout_s)
             top_k = validate_top_k("top_k", top_k)
-            queries = await self._parse(items)
+            queries = await self._parse(items, is_partial=partial)
 
             answers = context.answers = await self._service.ask(queries, limit_s)
             body = predict_api.response_body(
@@ -110,13 +112,13 @@ class HandleApi:
             raise InvalidToken(Problem("token", "must be a valid token of this service", remedy=remedy))
         raise NotAnswered(rejection.message, rejection.status, float(rejection.headers["Retry-After"]))
 
-    async def _parse(self, items: Any) -> dict[str, np.ndarray]:
+    async def _parse(self, items: Any, *, is_partial: bool) -> ParsedItems:
         """Validate the items of a call and return their arrays by id."""
         pool = self._service.plan.pool
         entries = _list_entries(items)
         check_count("items", len(entries), self._service.access.max_items)
 
-        def parse() -> dict[str, np.ndarray]:
+        def parse() -> ParsedItems:
             return predict_api.validate_items(
                 [*_normalize_entries(entries, pool, is_body=isinstance(items, Mapping))],
                 pool.input_shape,
@@ -125,6 +127,7 @@ class HandleApi:
                 is_text=pool.is_text,
                 records=self._service.records,
                 pictures=PictureReader.of(pool),
+                is_partial=is_partial,
             )
 
         is_large = pool.is_picture or len(entries) * math.prod(pool.input_shape) > MAX_NUMBERS_IN_EVENT_LOOP

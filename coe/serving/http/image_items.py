@@ -9,7 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.images import FORMATS, BadPicture, as_item, as_pixels, is_picture
+from coe.data.image_formats import FORMATS
+from coe.data.images import BadPicture, as_item, as_pixels, is_picture
+from coe.errors import InvalidInput
 from coe.serving.http import uploads
 from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
 from coe.types import Pool
@@ -40,13 +42,22 @@ class PictureReader:
         """True for a body that is no JSON object, and so is one image or a form of images."""
         return is_picture(body[:64]) or bool(_ASCII_IMAGE.match(body)) or not _OBJECT.match(body)
 
-    def file_items(self, body: bytes, boundary: bytes | None, max_items: int) -> list[np.ndarray]:
-        """Return the items of a body that is one file, or a form with this boundary. Raises `InvalidInput`."""
+    def file_items(self, body: bytes, boundary: bytes | None, max_items: int) -> list[np.ndarray | InvalidInput]:
+        """Return the items of a body that is one file, or a form with this boundary, with an error for each bad part.
+
+        Raises:
+            InvalidInput: The body is neither an image nor a valid form.
+        """
         if boundary is None or is_picture(body[:64]):
             return [self.item("body", body)]
 
-        files = uploads.form_files(body, boundary, max_items)
-        return [self._file_item(f"form[{number}]", content) for number, content in enumerate(files)]
+        results: list[np.ndarray | InvalidInput] = []
+        for number, content in enumerate(uploads.form_files(body, boundary, max_items)):
+            try:
+                results.append(self._file_item(f"form[{number}]", content))
+            except InvalidInput as error:
+                results.append(InvalidInput(error.problems))  # without the traceback, which holds the body
+        return results
 
     def takes(self, value: Any) -> bool:
         """False for pixels as numbers, where the models take those."""

@@ -30,6 +30,7 @@ from coe.router.queries import Unanswered
 from coe.serving.http import number_arrays, protocol
 from coe.serving.http.image_items import PictureReader, with_pictures
 from coe.serving.http.model_scores import ScoreFields, scores_of
+from coe.serving.http.parsed_items import PARTIAL, ParsedItems
 from coe.serving.http.protocol import (
     Handler,
     ObjectKeys,
@@ -86,17 +87,18 @@ class PredictForm:
             records=service.records,
             pictures=self._pictures,
             boundary=form_boundary(headers.get("content-type", "")),
+            is_partial=wants_details(request, "partial"),
         )
 
     def is_upload(self, body: bytes) -> bool:
         """Return whether a body is an image file or a form of them."""
         return self._pictures is not None and self._pictures.is_file(body)
 
-    def asked(self, question: dict[str, np.ndarray]) -> tuple[Mapping[str, np.ndarray], float]:
+    def asked(self, question: ParsedItems) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
         return question, self._timeout_s
 
-    def reply(self, question: dict[str, np.ndarray], answers: Sequence[Answer | Unanswered]) -> Reply:
+    def reply(self, question: ParsedItems, answers: Sequence[Answer | Unanswered]) -> Reply:
         """The answers in the order of the items; 503 where one of them has none."""
         content = response_body(
             question,
@@ -160,17 +162,27 @@ def parsed_items(
     records: RecordReader | None = None,
     pictures: PictureReader | None = None,
     boundary: bytes | None = None,
-) -> dict[str, np.ndarray]:
+    is_partial: bool = False,
+) -> ParsedItems:
     """Id -> float32 array of shape `input_shape`, or array (1,) of a text or record; items without an id get the next of
-    `fresh_ids`. `boundary` is that of a multipart form.
+    `fresh_ids`. `boundary` is that of a multipart form. In a form, or if `is_partial`, an invalid input fails alone.
 
     Raises `InvalidInput` naming the field of the first mistake, `TooLarge` for more than `max_items`.
     """
     if pictures is not None and pictures.is_file(body):
-        return {next(fresh_ids): item for item in pictures.file_items(body, boundary, max_items)}
+        return ParsedItems({next(fresh_ids): item for item in pictures.file_items(body, boundary, max_items)})
     are_numbers = not is_text and records is None and (pictures is None or pictures.shape is not None)
     items = BODY.check("body", parsed_json(body, with_arrays=are_numbers))["items"]
-    return validate_items(items, input_shape, fresh_ids, max_items, is_text=is_text, records=records, pictures=pictures)
+    return validate_items(
+        items,
+        input_shape,
+        fresh_ids,
+        max_items,
+        is_text=is_text,
+        records=records,
+        pictures=pictures,
+        is_partial=is_partial,
+    )
 
 
 def validate_items(
@@ -182,49 +194,64 @@ def validate_items(
     is_text: bool,
     records: RecordReader | None,
     pictures: PictureReader | None,
-) -> dict[str, np.ndarray]:
+    is_partial: bool = False,
+) -> ParsedItems:
     """Validate the `items` of a parsed request body and return their arrays by id, as `parsed_items` describes."""
     if not isinstance(items, list) or not items:
         found = f"{len(items)} items" if isinstance(items, list) else type(items).__name__
         raise refused("items", f"must be a list of 1 to {max_items} items", found)
     check_count("items", len(items), max_items)
-    parsed: dict[str, np.ndarray] = {}
+
+    results: dict[str, np.ndarray | InvalidInput] = {}
     shape = tuple(input_shape)
     for number, item in enumerate(items):
-        name, array = _parsed_item(f"items[{number}]", item, shape, is_text, records, pictures)
-        name = next(fresh_ids) if name is None else name
-        if name in parsed:
-            raise refused(f"items[{number}].id", "must be unique within a request", name)
-        parsed[name] = array
-    return parsed
+        where = f"items[{number}]"
+        name = _validate_keys(where, item) or next(fresh_ids)
+        if name in results:
+            raise refused(f"{where}.id", "must be unique within a request", name)
+
+        try:
+            results[name] = _parse_input(f"{where}.input", item["input"], shape, is_text, records, pictures)
+        except InvalidInput as error:
+            if not is_partial:
+                raise
+            results[name] = InvalidInput(error.problems)  # without the traceback, which holds the body
+    return ParsedItems(results)
 
 
-def _parsed_item(
+def _validate_keys(where: str, item: Any) -> str | None:
+    """Check an item's keys, and return its id if it has one."""
+    if type(item) is dict and item.keys() == ITEM.required:
+        return None
+
+    name: str | None = ITEM.check(where, item).get("id")
+    if name is not None:
+        check_id(f"{where}.id", name)
+    return name
+
+
+def _parse_input(
     where: str,
-    item: Any,
+    value: Any,
     shape: tuple[int, ...],
     is_text: bool,
     records: RecordReader | None,
     pictures: PictureReader | None,
-) -> tuple[str | None, np.ndarray]:
-    if type(item) is not dict or item.keys() != ITEM.required:
-        item = ITEM.check(where, item)
-    name = item.get("id")
-    if name is not None:
-        check_id(f"{where}.id", name)
+) -> np.ndarray:
     if records is not None:
-        return name, record_item(f"{where}.input", item["input"], records)
-    if pictures is not None and pictures.takes(item["input"]):
-        return name, pictures.item(f"{where}.input", item["input"])
+        return record_item(where, value, records)
+    if pictures is not None and pictures.takes(value):
+        return pictures.item(where, value)
     if is_text:
-        return name, text_item(f"{where}.input", item["input"])
-    if (row := number_arrays.finite_floats(item["input"])) is not None and row.shape == shape:
-        return name, row
-    array = numbers(f"{where}.input", item["input"])
+        return text_item(where, value)
+    if (row := number_arrays.finite_floats(value)) is not None and row.shape == shape:
+        return row
+
+    array = numbers(where, value)
     if array.shape != shape:
-        raise refused(f"{where}.input", f"must have shape {shape}", str(array.shape))
-    check_finite(f"{where}.input", array)
-    return name, array
+        raise refused(where, f"must have shape {shape}", str(array.shape))
+    check_finite(where, array)
+    return array
 
 
 def predict_schema(
@@ -246,7 +273,7 @@ def predict_schema(
 
 
 def response_body(
-    names: Iterable[str],
+    items: ParsedItems,
     answers: Sequence[Answer | Unanswered],
     pool: Pool,
     *,
@@ -256,7 +283,7 @@ def response_body(
 ) -> dict[str, Any]:
     """Return the body of a response, with each item's cost and class probabilities if they were requested."""
     classes = pool.classes
-    content = answer_body(names, answers, classes)
+    content = answer_body(items, answers, classes)
     if has_scores(pool):
         content = with_model_scores(content, answers, pool)
     if details:
@@ -265,6 +292,7 @@ def response_body(
         content = with_probabilities(content, answers, classes)
     if top_k is not None:
         content = with_top_classes(content, answers, classes, top_k)
+    content["answers"] = items.with_errors(content["answers"])
     return content
 
 
@@ -335,7 +363,7 @@ class Prediction(protocol.Cost, ScoreFields):
 
 
 class NoPrediction(protocol.Cost):
-    """An item that no model answered."""
+    """An item that no model answered, or an invalid item of a form or a partial request."""
 
     id: str
     error: str
@@ -400,6 +428,8 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
                 protocol.in_query("probabilities", protocol.PROBABILITIES),
                 protocol.header("X-Coe-Top-K", TOP_K),
                 protocol.in_query("top_k", TOP_K),
+                protocol.header("X-Coe-Partial", PARTIAL),
+                protocol.in_query("partial", PARTIAL),
             ],
         },
     )

@@ -1,0 +1,62 @@
+"""The only decoders of Pillow that coe uses, and the memory that they need.
+
+EPS is absent because it starts Ghostscript, and IPTC because it passes its content to any other decoder.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+_BYTES_PER_PIXEL = {
+    "JPEG": 8,
+    "PNG": 8,
+    "WEBP": 16,
+    "AVIF": 20,
+    "GIF": 8,
+    "BMP": 8,
+    "TIFF": 16,
+    "PPM": 16,
+    "JPEG2000": 28,
+}
+"""The peak memory of decoding. The image takes 4 bytes, a rotated or converted copy 4 more, and the codec the rest."""
+
+FORMATS = tuple(_BYTES_PER_PIXEL)
+"""The formats of data and requests."""
+
+DATA_FORMATS = (
+    *FORMATS,
+    *("BLP", "DIB", "CUR", "PCX", "DCX", "DDS", "FITS", "FLI", "FTEX", "GBR", "ICNS", "ICO", "IM", "IMT", "MCIDAS"),
+    *("MSP", "PCD", "PIXAR", "PSD", "QOI", "SGI", "SPIDER", "SUN", "TGA", "WMF", "XBM", "XPM", "XVTHUMB"),
+    *("HEIF", "JXL"),  # only if the program has registered a plugin
+)
+"""Data may also have rare formats, with a warning. Their decoders are unfit for untrusted files: several run in pure
+Python, or unpack more than the header declares.
+"""
+
+_START_OF_SCAN = b"\xff\xda"
+_COEFFICIENT_BYTES = 2
+
+
+def estimate_memory_bytes(picture: Any, content: bytes, full_pixels: int) -> int:
+    """Estimate the peak memory of decoding an image.
+
+    Args:
+        picture: A Pillow image in one of `FORMATS` that is not loaded yet. Its size is that of the selected scale.
+        content: Its file.
+        full_pixels: Its number of pixels at full scale.
+    """
+    name = "JPEG" if picture.format == "MPO" else picture.format
+    memory_bytes: int = _BYTES_PER_PIXEL[name] * picture.width * picture.height
+
+    # A JPEG with several scans keeps all its coefficients, at any scale.
+    if name == "JPEG" and not has_one_scan(picture, content):
+        samples = [horizontal * vertical for _, horizontal, vertical, _ in picture.layer]
+        memory_bytes += _COEFFICIENT_BYTES * full_pixels * sum(samples) // max(samples)
+    return memory_bytes
+
+
+def has_one_scan(jpeg: Any, content: bytes) -> bool:
+    """Return whether a JPEG is sequential, and the header of its first scan lists all channels."""
+    header_end = jpeg.fp.tell()
+    header_bytes = 8 + 2 * jpeg.layers
+    return not jpeg.info.get("progressive") and content.startswith(_START_OF_SCAN, header_end - header_bytes)
