@@ -58,6 +58,14 @@ def test_arrays_count_with_the_size_of_their_json_or_their_tensor() -> None:
     assert as_tensor.request_bytes == as_json.item_bytes == x[0].nbytes
 
 
+def test_the_workload_of_a_project_has_the_size_of_its_files(tmp_path: Path) -> None:
+    write_project(tmp_path, "aws/c7i.large", "10/s")
+    payload = coe.open(tmp_path).workload().payload
+
+    assert payload is not None
+    assert payload.request_bytes == round(np.mean([path.stat().st_size for path in tmp_path.rglob("*.png")]))
+
+
 def test_small_queries_have_no_payload() -> None:
     assert payload_of(rows(np.ones((5, 64), np.float32)), None) is None
     assert payload_of(rows(np.array([["a short review"]], dtype=object)), None) is None

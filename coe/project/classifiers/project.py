@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 
 from coe.data.dataset import DataSet
+from coe.errors import InvalidInput, Unavailable
 from coe.project.classifiers.check import Check
 from coe.project.classifiers.monitoring import audits_of
 from coe.project.classifiers.stages import Stages
@@ -76,12 +77,17 @@ class ClassifierProject(ProjectFolder):
     def workload(self, load: Load = None) -> Workload:
         """Return the load and requirements from `promise`, with the reference model resolved to its name.
 
-        It does not include the size of a query, which `plan` adds from the data.
+        It includes the mean size of a query if the data can be read.
 
         Args:
             load: Overrides the planned load, such as ``"400/s"``.
         """
-        return self.stages.requirements.workload(load)
+        workload = self.stages.requirements.workload(load)
+        try:
+            payload = self.stages.requirements.payload
+        except (InvalidInput, Unavailable):  # `predictions`, which every plan needs, raises the same error
+            return workload
+        return workload.model_copy(update={"payload": payload})
 
     def front(self) -> Front:
         """Search the cascades and return the Pareto front of cost and accuracy."""

@@ -9,7 +9,7 @@ from coe.data.labels import in_yaml
 from coe.errors import InvalidInput, Problem
 from coe.project.by_class import is_balanced, named
 from coe.project.classifiers.distillation import Distillation
-from coe.project.classifiers.inputs import promise_settings
+from coe.project.classifiers.inputs import Inputs, promise_settings
 from coe.project.classifiers.payloads import payload_of
 from coe.project.classifiers.predictions import Predictions
 from coe.project.folder import ProjectFolder, location
@@ -24,8 +24,11 @@ from coe.types.workloads import Payload
 class Requirements:
     """The load, the latency SLO, the accuracy guarantee and the costs of errors of a project."""
 
-    def __init__(self, project: ProjectFolder, students: Distillation, predictions: Predictions) -> None:
+    def __init__(
+        self, project: ProjectFolder, inputs: Inputs, students: Distillation, predictions: Predictions
+    ) -> None:
         self._project = project
+        self._inputs = inputs
         self._students = students
         self._predictions = predictions
 
@@ -37,8 +40,8 @@ class Requirements:
 
     @cached_property
     def payload(self) -> Payload | None:
-        """The size of a query. It needs the data, so plans add it to the result of `workload`."""
-        return payload_of(self._students.data, self._project.file.service.request_format)
+        """The size of a query. It needs the data, so `workload` leaves it out, but it runs no model."""
+        return payload_of(self._inputs.rows, self._project.file.service.request_format)
 
     def workload(self, load: Load = None) -> Workload:
         """Return the requirements, with the reference model resolved to its name and optionally another load."""

@@ -49,7 +49,7 @@ class Stages:
         students = Distillation(project, inputs, pricing)
         predictions = Predictions(project, inputs, pricing, students)
         timings = Timings(project, pricing, students, predictions)
-        requirements = Requirements(project, students, predictions)
+        requirements = Requirements(project, inputs, students, predictions)
         cascades = Cascades(project, pricing, students, predictions, timings, requirements)
         plans = Plans(project, pricing, students, predictions, timings, requirements, cascades)
         return cls(inputs, pricing, students, predictions, timings, requirements, cascades, plans)
