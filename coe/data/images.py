@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import io
 import re
-import threading
 import warnings
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -15,28 +14,28 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.data.image_formats import DATA_FORMATS, FORMATS, estimate_memory_bytes, has_one_scan
 from coe.errors import InvalidInput, Problem, Unavailable
 
-FORMATS = ("JPEG", "PNG", "WEBP", "AVIF", "GIF", "BMP", "TIFF", "PPM", "JPEG2000")
-"""The formats of items. Requests are kept from Pillow's other decoders, some of which start programs."""
 KEPT_FORMATS = ("JPEG", "MPO", "PNG", "WEBP")
 """The formats that a data set keeps as they are. It holds others as PNG, and its splits depend on those bytes."""
 ENDINGS = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".ppm", ".pgm", ".jfif", ".avif", ".jp2")
 """The usual endings of image files, by which they are recognised without Pillow."""
 HEIC_ENDINGS = (".heic", ".heif", ".hif")
 MAX_PIXELS = 120_000_000
-MAX_DECODED_PIXELS = 52_000_000
-"""The limit after scaled decoding, and for formats outside `KEPT_FORMATS`. It admits a 50-megapixel camera."""
+MAX_FAST_DECODING_BYTES = 256 * 2**20
+"""The memory limit for one image with scaled decoding."""
+MAX_DECODING_BYTES = 512 * 2**20
+"""The limit without it. Files in `KEPT_FORMATS` are exempt, because released versions answer them."""
+LARGE_DECODING_BYTES = 128 * 2**20
+"""A replica preprocesses only one image at a time that needs more memory than this."""
 MAX_SIDE = 65_535
 """The limit of JPEG. A resize needs memory in proportion to the longer side, however few pixels there are."""
-LARGE_PIXELS = 16_000_000
-"""A process decodes only one image above this size at a time."""
 MAX_FILE_BYTES = 32 * 2**20
 LARGEST_BYTES = 8 * 2**30
 """The most memory for all pictures of a folder."""
 _SIGNATURE = re.compile(rb"\xff\xd8\xff|\x89PNG|RIFF....WEBP", re.DOTALL)
 _END_OF_JPEG = b"\xff\xd9"
-_large_image_lock = threading.Lock()
 
 
 @dataclass(frozen=True)
@@ -79,16 +78,19 @@ def as_item(content: bytes) -> bytes:
     if len(content) > MAX_FILE_BYTES:
         raise BadPicture(f"{len(content):,} bytes, more than {MAX_FILE_BYTES:,}")
     with _opened(content) as picture:
+        if picture.format not in KEPT_FORMATS:
+            _prepare_decoder(picture, content, None)
+
         if picture.format in ("JPEG", "MPO") and content.rfind(_END_OF_JPEG) < picture.fp.tell():
-            _check_complete(picture)
+            _check_complete(picture, content)
         else:
             picture.verify()
     return content + b"\1" if content.endswith(b"\0") else content  # arrays of bytes drop NULs at the end
 
 
-def _check_complete(jpeg: Any) -> None:
+def _check_complete(jpeg: Any, content: bytes) -> None:
     """Raise `BadPicture` if a JPEG file without an end marker lacks pixels. Some phones write a trailer instead."""
-    if jpeg.info.get("progressive"):  # only the marker shows that no scan is missing
+    if not has_one_scan(jpeg, content):  # only the marker shows that no scan is missing
         raise BadPicture("a truncated file")
 
     jpeg.draft("L", (1, 1))
@@ -111,16 +113,15 @@ def decode(content: bytes, min_side: int | None = None) -> DecodedImage:
     """
     with _opened(content) as picture:
         width, height = picture.size
-        buffered_pixels = _prepare_decoder(picture, min_side)
+        _prepare_decoder(picture, content, min_side)
         stored_size = picture.size
 
-        with _large_image_lock if buffered_pixels > LARGE_PIXELS else nullcontext():
-            image = _with_its_depth(picture)
-            is_turned = image.size != stored_size
+        image = _with_its_depth(picture)
+        is_turned = image.size != stored_size
 
-            factor = min(image.size) // min_side if min_side else 1
-            if factor > 1 and image.mode == "RGB":
-                image = image.reduce(factor)
+        factor = min(image.size) // min_side if min_side else 1
+        if factor > 1 and image.mode == "RGB":
+            image = image.reduce(factor)
 
     return DecodedImage(image, (width, height) if is_turned else (height, width))
 
@@ -132,12 +133,26 @@ def decoded_pixels(content: bytes, min_side: int | None = None) -> int:
         BadPicture: The image is too large to be decoded.
     """
     with _opened(content) as picture:
-        _prepare_decoder(picture, min_side)
+        _prepare_decoder(picture, content, min_side)
         return int(picture.width * picture.height)
 
 
-def _prepare_decoder(picture: Any, min_side: int | None) -> int:
-    """Select the scale, and return the number of pixels that the decoder will hold. Raise `BadPicture` if too many."""
+def decoding_bytes(content: bytes, min_side: int | None = None) -> int:
+    """Estimate the peak memory of `decode` from the header alone. It is 0 for a file that `decode` rejects at once."""
+    try:
+        with _opened(content) as picture:
+            return _prepare_decoder(picture, content, min_side)
+    except BadPicture:
+        return 0
+
+
+def is_large(content: bytes, min_side: int | None = None) -> bool:
+    """Return whether `decode` needs more than `LARGE_DECODING_BYTES`."""
+    return decoding_bytes(content, min_side) > LARGE_DECODING_BYTES
+
+
+def _prepare_decoder(picture: Any, content: bytes, min_side: int | None) -> int:
+    """Select the scale, and return the bytes that decoding will take. Raise `BadPicture` if they are too many."""
     width, height = picture.size
     if max(width, height) > MAX_SIDE:
         raise BadPicture(f"{width} x {height} pixels, more than {MAX_SIDE:,} on one side")
@@ -145,11 +160,12 @@ def _prepare_decoder(picture: Any, min_side: int | None) -> int:
     if min_side is not None:
         picture.draft(None, (min_side, min_side))
 
-    # A progressive JPEG keeps all its coefficients at any scale.
-    pixels = width * height if picture.info.get("progressive") else picture.width * picture.height
-    if pixels > MAX_DECODED_PIXELS and (min_side is not None or picture.format not in KEPT_FORMATS):
-        raise BadPicture(f"{width} x {height} pixels, more than {MAX_DECODED_PIXELS:,}")
-    return int(pixels)
+    memory_bytes = estimate_memory_bytes(picture, content, width * height)
+    max_bytes = MAX_DECODING_BYTES if min_side is None else MAX_FAST_DECODING_BYTES
+    is_exempt = min_side is None and picture.format in KEPT_FORMATS
+    if memory_bytes > max_bytes and not is_exempt:
+        raise BadPicture(f"{width} x {height} pixels, more than {max_bytes // 2**20} MiB to decode as {picture.format}")
+    return memory_bytes
 
 
 def decoded(content: bytes, *, keep_depth: bool = False) -> Any:
@@ -222,8 +238,8 @@ def made_up(number: int) -> bytes:
 
 def image_files(folder: Path) -> list[Path]:
     """The images directly in a folder, without the files ``._NAME`` that a Mac adds to its archives."""
-    pillow = _pillow()
-    endings = {ending for ending, kind in pillow.registered_extensions().items() if kind in pillow.OPEN}
+    formats = _installed(DATA_FORMATS)
+    endings = {ending for ending, kind in _pillow().registered_extensions().items() if kind in formats}
     return [p for p in sorted(folder.iterdir()) if p.suffix.lower() in endings and not p.name.startswith("._")]
 
 
@@ -248,7 +264,7 @@ def read_pixels(paths: Sequence[Path | Embedded]) -> NDArray[np.float32] | None:
     """(n, 3, height, width) in 0..1, as torchvision's ToTensor has them; None for several sizes, or too many pixels."""
     x: NDArray[np.float32] = np.empty(0, dtype=np.float32)
     for row, path in enumerate(paths):
-        with _reading(path), _opened(path.read_bytes(), None) as picture:
+        with _reading(path), _opened(path.read_bytes(), DATA_FORMATS) as picture:
             pixels = _pixels(picture)
         if row == 0 and len(paths) * pixels.nbytes <= LARGEST_BYTES:
             x = np.empty((len(paths), *pixels.shape), dtype=np.float32)
@@ -271,7 +287,7 @@ def read_files(folder: Path, paths: Sequence[Path | Embedded]) -> NDArray[Any]:
         with _reading(path):
             content = path.read_bytes()
             if not is_picture(content):
-                with _opened(content, None) as picture:
+                with _opened(content, DATA_FORMATS) as picture:
                     content = as_png(_with_its_depth(picture).copy())  # without the attributes of its format
             x[row, 0] = as_item(content)
     return x
@@ -286,12 +302,10 @@ def _reading(path: Path | Embedded) -> Iterator[None]:
 
 
 @contextmanager
-def _opened(content: bytes, formats: Sequence[str] | None = FORMATS) -> Iterator[Any]:
+def _opened(content: bytes, formats: Sequence[str] = FORMATS) -> Iterator[Any]:
     """A picture of which only the header has been read. Errors while it is open become `BadPicture`."""
     pillow = _pillow()
-    if formats is not None:
-        pillow.init()
-        formats = [name for name in formats if name in pillow.OPEN]  # AVIF needs Pillow 11.3
+    formats = _installed(formats)
 
     try:
         with warnings.catch_warnings(action="ignore"), pillow.open(io.BytesIO(content), formats=formats) as picture:
@@ -304,6 +318,13 @@ def _opened(content: bytes, formats: Sequence[str] | None = FORMATS) -> Iterator
         raise BadPicture(f"a file that begins with {content[:12]!r}") from None
     except Exception as error:  # Pillow raises many kinds, one for each way to damage a picture
         raise BadPicture(str(error)) from None
+
+
+def _installed(formats: Sequence[str]) -> list[str]:
+    """Return the formats that this version of Pillow reads. AVIF needs 11.3."""
+    pillow = _pillow()
+    pillow.init()
+    return [name for name in formats if name in pillow.OPEN]
 
 
 def _upright(picture: Any) -> Any:

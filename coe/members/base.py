@@ -471,7 +471,7 @@ class Checked:
             return steps[0].apply(self.inputs(row[np.newaxis])[0])
 
         # Models that read different columns have nothing in common.
-        first = Step(f"{self.columns} {self._pool.input_dtype} {steps[0].key}", apply_first)
+        first = Step(f"{self.columns} {self._pool.input_dtype} {steps[0].key}", apply_first, steps[0].is_large)
         return with_path_keys([first, *steps[1:]])
 
     def ask_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:

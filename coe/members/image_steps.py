@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from coe.data.images import DecodedImage, decode, to_8_bits
+from coe.data.images import DecodedImage, decode, is_large, to_8_bits
 from coe.members.base import Batch, BatchReply
 from coe.members.devices import placed
 from coe.members.image_geometry import Geometry, Resized, ResizeMethod
-from coe.members.preprocessing import Step, apply_steps
+from coe.members.preprocessing import PreprocessingPool, Step, apply_steps
 
 MIN_DECODED_SIDE = 512
 """Fast decoding keeps at least this many pixels on each side. Common models all use it, so they can share the step."""
@@ -28,12 +27,14 @@ def decode_step(resized_side: int = 0, *, is_fast: bool) -> Step:
         is_fast: Whether large images are decoded at a reduced scale.
     """
     if not is_fast:
-        return Step("decode", lambda row: decode(row[0]))
+        return Step("decode", lambda row: decode(row[0]), lambda row: is_large(row[0]))
 
     min_side = MIN_DECODED_SIDE
     while resized_side > MAX_RESIZE_RATIO * min_side:
         min_side *= 2
-    return Step(f"decode to at least {min_side}", lambda row: decode(row[0], min_side))
+
+    key = f"decode to at least {min_side}"
+    return Step(key, lambda row: decode(row[0], min_side), lambda row: is_large(row[0], min_side))
 
 
 def crop_steps(geometry: Geometry, method: ResizeMethod, *, clips_16_bits: bool = False) -> tuple[Step, ...]:
@@ -68,7 +69,7 @@ class ImagePipeline:
 
         device = placed()
         threads = 1 if device is None else device.threads
-        self._map = ThreadPoolExecutor(threads, "decode").map if threads > 1 else map
+        self._map = PreprocessingPool([steps], threads).map if threads > 1 else map
 
     def preprocess(self, rows: Iterable[Any]) -> list[Any]:
         """Return the last step's result for each row. A thread holds only one decoded image at a time."""

@@ -11,8 +11,9 @@ a file once, and resize it once per distinct geometry::
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
 from typing import Any
 
 
@@ -25,10 +26,38 @@ class Step:
             equal results for equal inputs.
         apply: Transforms one item. The first step receives a row of the batch, and each later step the result of the
             previous one. It must be thread-safe, and must not modify its input.
+        is_large: For a first step, returns whether a row needs too much memory to be processed beside others like it.
     """
 
     key: str
     apply: Callable[[Any], Any]
+    is_large: Callable[[Any], bool] | None = None
+
+
+class PreprocessingPool:
+    """Threads that preprocess rows in parallel, except that all large rows go through one extra thread.
+
+    A lock would not bound the memory of large rows, because `malloc` keeps freed blocks for the thread that used them.
+
+    Args:
+        chains: Each model's steps.
+        threads: The number of rows that are processed at once.
+    """
+
+    def __init__(self, chains: Iterable[Sequence[Step]], threads: int) -> None:
+        self._size_checks = {steps[0].key: steps[0].is_large for steps in chains if steps and steps[0].is_large}
+        self._threads = ThreadPoolExecutor(threads, thread_name_prefix="preprocess")
+        self._large_row_thread = ThreadPoolExecutor(1, thread_name_prefix="preprocess-large")
+
+    def map(self, preprocess: Callable[[Any], Any], rows: Iterable[Any]) -> Iterator[Any]:
+        """Start to preprocess all rows, and return an iterator over their results."""
+
+        def run(row: Any) -> Any:
+            if any(is_large(row) for is_large in self._size_checks.values()):
+                return self._large_row_thread.submit(preprocess, row).result()
+            return preprocess(row)
+
+        return self._threads.map(run, rows)
 
 
 def apply_steps(steps: Sequence[Step], row: Any) -> Any:
@@ -45,7 +74,7 @@ def with_path_keys(steps: Sequence[Step]) -> tuple[Step, ...]:
     keyed = []
     for step in steps:
         path.update(step.key.encode() + b"\0")
-        keyed.append(Step(path.hexdigest()[:16], step.apply))
+        keyed.append(replace(step, key=path.hexdigest()[:16]))
     return tuple(keyed)
 
 
@@ -79,4 +108,6 @@ def _result_or_error(step: Step, value: Any) -> Any:
     try:
         return step.apply(value)
     except Exception as error:
-        return error.with_traceback(None)  # its frames would keep a decoded image in memory
+        # The frames of both errors would keep a decoded image in memory.
+        error.__context__ = None
+        return error.with_traceback(None)

@@ -20,7 +20,7 @@ import numpy as np
 
 from coe.data.images import BadPicture
 from coe.members.base import Batch, BatchReply
-from coe.members.preprocessing import Step, apply_chains
+from coe.members.preprocessing import PreprocessingPool, Step, apply_chains
 from coe.router.queries import DeviceLost, MemberReply
 
 log = logging.getLogger("coe.member")
@@ -81,8 +81,9 @@ class Pipeline:
         self._classes = classes
         self._timed = timed
 
-        self._preprocess = partial(apply_chains, [worker.model.steps for worker in workers])
-        self._preprocessors = ThreadPoolExecutor(threads, thread_name_prefix="preprocess") if threads else None
+        chains = [worker.model.steps for worker in workers]
+        self._preprocess = partial(apply_chains, chains)
+        self._preprocessors = PreprocessingPool(chains, threads) if threads else None
         self._batches = ThreadPoolExecutor(1, thread_name_prefix="batches")
 
     def submit(self, batch: Batch) -> Future[MemberReply]:

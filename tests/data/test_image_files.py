@@ -1,6 +1,7 @@
 """Data sets and requests take the same image files, and nothing is left out silently."""
 
 import io
+import threading
 
 import numpy as np
 import pytest
@@ -9,6 +10,8 @@ from PIL import Image
 from coe.data import images
 from coe.data.dataset import read_data
 from coe.errors import InvalidInput
+from coe.members.image_steps import decode_step
+from coe.members.preprocessing import PreprocessingPool, with_path_keys
 from coe.serving.http.image_items import PictureReader
 
 
@@ -79,12 +82,31 @@ def test_a_jpeg_needs_its_pixels_but_not_its_end_marker():
 
 @pytest.mark.parametrize(("kind", "options"), [("PNG", {}), ("JPEG", {"progressive": True})])
 def test_fast_decoding_limits_the_images_that_it_cannot_scale(kind, options, monkeypatch):
-    monkeypatch.setattr(images, "MAX_DECODED_PIXELS", 1000)
+    monkeypatch.setattr(images, "MAX_FAST_DECODING_BYTES", 8000)
     image = dark_noise(size=(64, 64))
 
     assert images.decode(encoded(image, "JPEG"), 16).image.size == (16, 16)
-    with pytest.raises(images.BadPicture, match="64 x 64 pixels, more than 1,000"):
+    with pytest.raises(images.BadPicture, match=r"64 x 64 pixels, more than . MiB"):
         images.decode(encoded(image, kind, **options), 16)
+
+
+def test_large_images_are_all_preprocessed_in_one_thread(monkeypatch):
+    monkeypatch.setattr(images, "LARGE_DECODING_BYTES", 8000)
+    rows = 8 * [[encoded(dark_noise(size=(side, side)), "PNG")] for side in (64, 8)]
+    pool = PreprocessingPool([with_path_keys([decode_step(is_fast=False)])], threads=4)
+
+    threads = list(pool.map(lambda _: threading.get_ident(), rows))
+
+    (for_large,) = set(threads[::2])
+    assert for_large not in threads[1::2]
+
+
+@pytest.mark.parametrize("as_files", [False, True])
+def test_postscript_in_the_data_reaches_no_decoder(as_files, tmp_path):
+    dark_noise().save(tmp_path / "photo.jpg", "EPS")
+
+    with pytest.raises(InvalidInput, match="begins with b'%!PS"):
+        read_data(tmp_path, as_files=as_files, needs_labels=False)
 
 
 def test_16_bits_are_scaled_or_clipped():

@@ -118,7 +118,7 @@ def test_a_function_gets_bounded_calls_and_an_oversized_file_is_reported(monkeyp
         "    assert len(images) <= 4\n"
         "    return ['light' if image.getpixel((0, 0))[0] > 127 else 'dark' for image in images]\n"
     )
-    monkeypatch.setattr(function_runner, "MAX_PIXELS", 55_000)
+    monkeypatch.setattr(function_runner, "MAX_CALL_PIXELS", 55_000)
     project = open_project("brightness:predict", timings={"net": {"core": {1: "1 ms"}}})
     runner = make_runner(project.pool.members[0], project.pool, Path())
     runner.load()
@@ -127,6 +127,16 @@ def test_a_function_gets_bounded_calls_and_an_oversized_file_is_reported(monkeyp
     assert np.array_equal(runner.predict(project.data.x), expected)
     assert "1 of the images cannot be decoded and get no answer, such as 'dark/strip.png'" in str(project.check())
     assert time_modes(project.pool.members[0], project.pool, Path(), project.data.x).fast_s > 0
+
+
+def test_check_warns_if_the_largest_image_does_not_fit_beside_the_models(monkeypatch):
+    write_photos()
+    write_graph()
+    timings = {"net": {"core": {1: "1 ms"}}}
+    assert "largest images" not in str(open_project("net.onnx", timings=timings, preprocessing="fast").check())
+
+    monkeypatch.setattr(image_notes, "decoding_bytes", lambda *_: 4 * 2**30)
+    assert "GiB on each c7i.large" in str(coe.open(".").check())
 
 
 def test_init_proposes_the_held_out_photos_with_fast_preprocessing():

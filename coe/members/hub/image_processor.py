@@ -16,13 +16,15 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.images import LARGE_PIXELS, BadPicture, DecodedImage, from_array, to_8_bits
+from coe.data.images import BadPicture, DecodedImage, from_array, to_8_bits
 from coe.members.image_geometry import INTERPOLATIONS, Geometry, Size
 from coe.members.image_options import usual_resize
 from coe.members.image_steps import crop_steps, decode_step
 from coe.members.preprocessing import Step
 from coe.members.torch_images import Normalization
 
+LARGE_PIXELS = 16_000_000
+"""A larger image bypasses the processor if possible, which would copy it several times."""
 MAX_ASPECT_RATIO = 64
 """A processor that scales the shorter side needs memory in proportion to the aspect ratio."""
 TOLERANCE = 3.5 / 255

@@ -17,7 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.images import MAX_PIXELS, BadPicture, decode, decoded_pixels
+from coe.data.images import BadPicture, decode, decoded_pixels, is_large
 from coe.data.labels import both_classes, is_one_output, named
 from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Remedy, model_location
@@ -29,6 +29,8 @@ from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool, Probabilities
 
+MAX_CALL_PIXELS = 32_000_000
+"""The limit for the images of one call together. A larger image gets a call of its own."""
 MAX_SHARED_PIXELS = 4_000_000
 """A larger image is not decoded ahead of its call, because a whole batch of them could take gigabytes."""
 
@@ -73,7 +75,9 @@ class CallableRunner(Runner):
         """Return the step that decodes an image file. Other items have none."""
         if not self._pool.is_picture:
             return ()
-        return (Step(f"decode for functions, {self._member.preprocessing}", self._decode_if_small),)
+
+        key = f"decode for functions, {self._member.preprocessing}"
+        return (Step(key, self._decode_if_small, lambda row: is_large(row[0], self._min_side)),)
 
     def _decode_if_small(self, row: Batch) -> Any:
         content = row[0]
@@ -81,13 +85,13 @@ class CallableRunner(Runner):
         return decode(content, self._min_side).image if is_small else content
 
     def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
-        """Predict decoded images or files, in calls of at most `MAX_PIXELS`. It abstains on unreadable files."""
+        """Predict decoded images or files, in calls of at most `MAX_CALL_PIXELS`. It abstains on unreadable files."""
         calls: list[list[int]] = [[]]
         call_pixels = 0
         for row, item in enumerate(inputs):
             with suppress(BadPicture):
                 pixels = decoded_pixels(item, self._min_side) if isinstance(item, bytes) else item.width * item.height
-                if call_pixels + pixels > MAX_PIXELS:
+                if call_pixels + pixels > MAX_CALL_PIXELS:
                     calls.append([])
                     call_pixels = 0
                 calls[-1].append(row)

@@ -8,12 +8,13 @@ from dataclasses import asdict, replace
 from statistics import fmean
 
 from coe.cost.estimate import GIVEN_MACHINE
-from coe.data.images import BadPicture, decode, decoded_pixels
+from coe.data.images import BadPicture, decode, decoded_pixels, decoding_bytes
 from coe.errors import CoeError
 from coe.members.code import fingerprint
 from coe.members.image_steps import MIN_DECODED_SIDE
 from coe.profiling.fast_preprocessing import ModeTimes, time_modes, with_fast_steps
 from coe.project.cache import digest
+from coe.project.classifiers.image_memory import memory_warnings
 from coe.project.classifiers.notes import Note, Tip
 from coe.project.classifiers.plans import Conditions, Plans
 from coe.report.money import dollars, monthly
@@ -38,7 +39,9 @@ def image_notes(plans: Plans, plan: Plan, cascades: Sequence[Cascade], condition
             yield f"`preprocessing: fast` has no effect, because the models receive no image files. {remedy}"
         return
 
-    max_pixels, errors = _inspect_images(plans)
+    is_fast = file.preprocessing == "fast"
+    min_side = MIN_DECODED_SIDE if is_fast else None
+    max_pixels, errors = _inspect_images(plans, min_side)
     if errors:
         name, reason = next(iter(errors.items()))
         yield (
@@ -46,15 +49,17 @@ def image_notes(plans: Plans, plan: Plan, cascades: Sequence[Cascade], condition
             "Replace or remove them."
         )
 
+    memory_bytes = [decoding_bytes(content, min_side) for content in plans.students.data.x[:, 0]]
+    yield from memory_warnings(plan, plans.timings.profiles(), memory_bytes, is_fast=is_fast)
+
     if "preprocessing" not in file.model_fields_set and max_pixels >= MIN_PIXELS:
         yield from _propose_fast_preprocessing(plans, plan, cascades, conditions)
 
 
-def _inspect_images(plans: Plans) -> tuple[int, dict[str, str]]:
+def _inspect_images(plans: Plans, min_side: int | None) -> tuple[int, dict[str, str]]:
     """Return the pixels of the largest image, and the error of each image that cannot be decoded."""
     table = plans.predictions.table()
     unanswered = set(table.items[(table.answers < 0).all(axis=1)].tolist())
-    min_side = MIN_DECODED_SIDE if plans.project.file.preprocessing == "fast" else None
     data = plans.students.data
 
     max_pixels = 0
