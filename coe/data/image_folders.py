@@ -73,4 +73,6 @@ def _reason(path: Path) -> str:
         return "HEIC is not supported in data or requests, so convert them to JPEG in both"
     if ending in ENDINGS or path.is_dir():
         return "images must be directly in their class's folder, or all in one folder if they have no labels"
+    if ending in ("", ".mpo"):
+        return "images need an extension such as .jpg, so rename any that are images"
     return "the extension is not that of a supported image format"

@@ -5,6 +5,7 @@ EPS is absent because it starts Ghostscript, and IPTC because it passes its cont
 
 from __future__ import annotations
 
+import io
 from typing import Any
 
 _BYTES_PER_PIXEL = {
@@ -57,6 +58,11 @@ def estimate_memory_bytes(picture: Any, content: bytes, full_pixels: int) -> int
 
 def has_one_scan(jpeg: Any, content: bytes) -> bool:
     """Return whether a JPEG is sequential, and the header of its first scan lists all channels."""
+    from PIL.JpegImagePlugin import JpegImageFile
+
+    if jpeg.format == "MPO":  # Pillow has rewound its file
+        jpeg = JpegImageFile(io.BytesIO(content))
+
     header_end = jpeg.fp.tell()
     header_bytes = 8 + 2 * jpeg.layers
     return not jpeg.info.get("progressive") and content.startswith(_START_OF_SCAN, header_end - header_bytes)

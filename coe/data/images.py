@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import io
 import re
+import struct
 import warnings
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -34,6 +35,8 @@ MAX_SIDE = 65_535
 MAX_FILE_BYTES = 32 * 2**20
 LARGEST_BYTES = 8 * 2**30
 """The most memory for all pictures of a folder."""
+METADATA_ERRORS = (SyntaxError, TypeError, ValueError, AttributeError, struct.error)
+"""What Pillow raises for malformed EXIF data."""
 _SIGNATURE = re.compile(rb"\xff\xd8\xff|\x89PNG|RIFF....WEBP", re.DOTALL)
 _END_OF_JPEG = b"\xff\xd9"
 
@@ -331,7 +334,10 @@ def _upright(picture: Any) -> Any:
     from PIL import ImageOps
 
     picture.load()
-    ImageOps.exif_transpose(picture, in_place=True)
+
+    # Damaged metadata does not spoil an image. Pillow rotates it before it fails to rewrite a malformed tag.
+    with suppress(*METADATA_ERRORS):
+        ImageOps.exif_transpose(picture, in_place=True)
     return picture
 
 

@@ -108,5 +108,5 @@ def _read_size(value: Any, key: str, where: str) -> int | Size:
     sides = list(value) if is_pair else [value]
     if not all(type(side) is int and 0 < side <= MAX_SIDE for side in sides):
         rule = f"{key} must be a number of pixels in 1..{MAX_SIDE}, or [height, width]"
-        raise InvalidInput(Problem(where, rule, str(value), f"for example, write `{key}: 224`"))
+        raise InvalidInput(Problem(where, rule, repr(value), f"for example, write `{key}: 224`"))
     return (sides[0], sides[1]) if is_pair else int(value)

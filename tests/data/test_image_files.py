@@ -1,6 +1,7 @@
 """Data sets and requests take the same image files, and nothing is left out silently."""
 
 import io
+import struct
 import threading
 
 import numpy as np
@@ -107,6 +108,23 @@ def test_postscript_in_the_data_reaches_no_decoder(as_files, tmp_path):
 
     with pytest.raises(InvalidInput, match="begins with b'%!PS"):
         read_data(tmp_path, as_files=as_files, needs_labels=False)
+
+
+def test_malformed_exif_data_costs_neither_the_image_nor_its_orientation():
+    orientation = struct.pack("<HHII", 0x0112, 3, 1, 6)
+    resolution_as_text = struct.pack("<HHI4s", 0x011A, 2, 3, b"72")
+    exif = b"Exif\0\0II*\0" + struct.pack("<IH", 8, 2) + orientation + resolution_as_text + bytes(4)
+    image = dark_noise()
+
+    assert np.array_equal(images.decoded(encoded(image, "PNG", exif=exif)), np.rot90(image, -1))
+    assert np.array_equal(images.decoded(encoded(image, "PNG", exif=b"Exif\0\0nonsense")), image)
+
+
+def test_a_phones_jpeg_with_a_second_frame_needs_no_more_memory():
+    image = dark_noise()
+    two_frames = encoded(image, "MPO", save_all=True, append_images=[image])
+
+    assert images.decoding_bytes(two_frames, 4) == images.decoding_bytes(encoded(image, "JPEG"), 4)
 
 
 def test_16_bits_are_scaled_or_clipped():

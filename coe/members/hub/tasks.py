@@ -250,9 +250,17 @@ class Pictures(Task):
 
 def _opened(item: Any) -> Any:
     """An item as Pillow opens it: not turned, and in its own colours."""
-    from PIL import Image  # texts need none
+    from PIL import Image, ImageOps  # texts need none
 
-    return Image.open(io.BytesIO(item)) if isinstance(item, bytes) else Image.fromarray(item)
+    if not isinstance(item, bytes):
+        return Image.fromarray(item)
+
+    image = Image.open(io.BytesIO(item))
+    try:
+        ImageOps.exif_transpose(image)
+    except images.METADATA_ERRORS:  # a pipeline would fail in the same way
+        return Image.fromarray(np.asarray(images.decoded(item)))
+    return image
 
 
 class Texts(Task):
