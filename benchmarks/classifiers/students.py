@@ -49,7 +49,7 @@ from coe.members.code import make_importable
 from coe.members.shorthand import member_from
 from coe.methods.gate_learner import LogisticGateLearner
 from coe.students.logistic import logistic_regression
-from coe.students.recipe import TrainingSet
+from coe.students.recipe import Targets, TrainingSet
 from coe.students.training import RECIPES, load_or_train_students
 from coe.types import Front, Member, Pool
 from coe.types.pool import STUDENT
@@ -264,8 +264,9 @@ class Experiment:
             }
 
     def _train(self, rows: np.ndarray, seed: int) -> list[Member]:
-        def label_rows(x: np.ndarray) -> np.ndarray:
-            return predict(self.reference, x).argmax(axis=1)
+        def label_rows(x: np.ndarray) -> Targets:
+            outputs = predict(self.reference, x)
+            return Targets(outputs.argmax(axis=1), outputs)
 
         probs = self.probs[rows]
         extras = (None, None) if self.reference is None else (probs, label_rows)

@@ -49,6 +49,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.prefit import cloned, unfrozen
 from coe.storage import files
 from coe.students.in_memory import fit_students
+from coe.students.recipe import Targets
 from coe.types import BEST, Cascade, Certificate, Costs, Front, Tier
 from coe.types.cascades import ProbabilityScale
 from coe.types.tables import CountedOnce, PredictionTable
@@ -323,7 +324,12 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         if reason:
             return self._fit_reference_alone({name: FrozenEstimator(teacher)}, x, y, groups, reason)
 
-        students = fit_students(teacher, _safe_indexing(x, split.training_rows), y_train, self._draw_seed())
+        def label_rows(rows: Any) -> Targets:
+            probs, answers = predict_one(teacher, name, self.classes_, rows)
+            return Targets(answers, probs)
+
+        x_train = _safe_indexing(x, split.training_rows)
+        students = fit_students(teacher, x_train, self.classes_, label_rows, self._draw_seed())
         self.named_estimators_ = Bunch(**students, **{name: teacher})
         return self._select_cascade(x, split)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -11,18 +12,24 @@ from numpy.typing import NDArray
 from coe.students.first_trees import FirstTrees, first_trees
 from coe.students.mlp import Mlp, fit_mlp
 from coe.students.ngrams import Ngrams, fit_ngrams
-from coe.students.recipe import UnsuitableModel
+from coe.students.recipe import Targets, UnsuitableModel
+from coe.students.soft_targets import soft_targets
 from coe.types.pool import STUDENT
 
 
-def fit_students(estimator: Any, rows: Any, answers: NDArray[Any], seed: int) -> dict[str, Any]:
-    """Return students by name, fitted to the estimator's `answers` for texts, an array or a DataFrame."""
+def fit_students(
+    estimator: Any, rows: Any, classes: NDArray[Any], label_rows: Callable[[Any], Targets], seed: int
+) -> dict[str, Any]:
+    """Return students by name, for texts, an array or a DataFrame. `label_rows` runs the estimator."""
+    answers, probs = label_rows(rows)
+    targets = Targets(answers, soft_targets(answers, probs))
+
     students = {}
     with suppress(UnsuitableModel):
         students[FirstTrees.name] = first_trees(estimator)
     if np.ndim(rows) == 1:
-        students[Ngrams.name] = fit_ngrams(list(rows), answers.tolist())
+        students[Ngrams.name] = fit_ngrams(list(rows), targets, classes)
     elif hasattr(rows, "iloc") or (rows.ndim == 2 and rows.dtype.kind in "fiub"):
         with suppress(UnsuitableModel):
-            students[Mlp.name] = fit_mlp(rows, answers, estimator.predict, seed)
+            students[Mlp.name] = fit_mlp(rows, targets, classes, label_rows, seed)
     return {STUDENT + name: student for name, student in students.items()}

@@ -12,7 +12,8 @@ from numpy.typing import NDArray
 
 from coe.data.records import as_frame, cells_of, records
 from coe.students.int8_pairs import is_cross_encoder
-from coe.students.recipe import Recipe, TrainingSet, UnsuitableModel, is_table
+from coe.students.recipe import Recipe, Targets, TrainingSet, UnsuitableModel, is_table
+from coe.students.soft_targets import train_network
 from coe.types import Member, Pool
 
 LAYERS = (128, 64)
@@ -25,10 +26,10 @@ MAX_CATEGORIES = 30
 FILE = "model.skops"
 
 
-def fit_mlp(rows: Any, answers: NDArray[Any], label_rows: Callable[[Any], NDArray[Any]] | None, seed: int) -> Any:
+def fit_mlp(
+    rows: Any, targets: Targets, classes: NDArray[Any], label_rows: Callable[[Any], Targets] | None, seed: int
+) -> Any:
     """Fit a pipeline to an array or a DataFrame, adding synthetic rows if `label_rows` can label them."""
-    from sklearn.exceptions import ConvergenceWarning
-    from sklearn.neural_network import MLPClassifier
     from sklearn.pipeline import Pipeline
 
     encoder = _column_encoder(rows).fit(rows)
@@ -37,13 +38,39 @@ def fit_mlp(rows: Any, answers: NDArray[Any], label_rows: Callable[[Any], NDArra
     if label_rows is not None:
         synthetic = _synthetic_rows(rows, features, np.random.default_rng(seed))
         features = np.concatenate([features, encoder.transform(synthetic)])
-        answers = np.concatenate([answers, label_rows(synthetic)])
+        targets = _concatenate(targets, label_rows(synthetic))
+
+    network = _fit_network(features.astype(np.float32), targets, classes, seed)
+    return Pipeline([("columns", encoder), ("mlp", network)])
+
+
+def _concatenate(first: Targets, second: Targets) -> Targets:
+    answers = np.concatenate([first.answers, second.answers])
+    if first.probs is None or second.probs is None:
+        return Targets(answers, None)
+    return Targets(answers, np.concatenate([first.probs, second.probs]))
+
+
+def _fit_network(features: NDArray[Any], targets: Targets, classes: NDArray[Any], seed: int) -> Any:
+    """Fit an `MLPClassifier` to the reference's probabilities if it has any, or else to its answers."""
+    from sklearn.exceptions import ConvergenceWarning
+    from sklearn.neural_network import MLPClassifier
 
     epochs = EPOCHS * max(1, min(10, SYNTHETIC_ROWS // len(features)))
-    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
-        network = MLPClassifier(LAYERS, max_iter=epochs, random_state=seed).fit(features.astype(np.float32), answers)
+    network = MLPClassifier(LAYERS, max_iter=epochs, random_state=seed)
+    labels = classes[targets.answers]
+
+    if targets.probs is None:
+        with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
+            network.fit(features, labels)
+    else:
+        network.partial_fit(features, labels, classes=classes)  # creates the weights, and sorts the classes
+        probs = targets.probs[:, np.argsort(classes)].astype(np.float32)
+        is_answered = probs.sum(axis=1) > 0  # the reference may abstain on a synthetic row
+        train_network(network, features[is_answered], probs[is_answered], epochs, seed)
+
     del network._optimizer  # needed only to go on training, and a saved one would need the reader's trust
-    return Pipeline([("columns", encoder), ("mlp", network)])
+    return network
 
 
 def _column_encoder(rows: Any) -> Any:
@@ -98,16 +125,17 @@ class Mlp(Recipe):
         pool = data.pool
         classes = np.array(data.pool.classes)
 
-        def label_rows(rows: Any) -> NDArray[Any]:
+        def label_rows(rows: Any) -> Targets:
             assert data.label_rows is not None
             items = records(pool.columns, {name: cells_of(rows[name]) for name in rows}) if pool.is_record else rows
-            return classes[data.label_rows(items)]
+            return data.label_rows(items)
 
         rows = as_frame(data.x, pool.columns, with_dates=True) if pool.is_record else data.x
         can_label = data.label_rows is not None and not any(column.type.startswith("date") for column in pool.columns)
-        save_estimator(
-            fit_mlp(rows, classes[data.answers], label_rows if can_label else None, data.seed), folder / FILE
-        )
+        targets = Targets(data.answers, data.probs)
+
+        pipeline = fit_mlp(rows, targets, classes, label_rows if can_label else None, data.seed)
+        save_estimator(pipeline, folder / FILE)
 
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
         return {"runner": "sklearn", "weights": f"{folder}/{FILE}"}

@@ -8,9 +8,11 @@ from typing import Any
 from coe.data.records import as_frame, column_name
 from coe.students.int8_pairs import is_cross_encoder
 from coe.students.recipe import Recipe, TrainingSet, is_table
+from coe.students.soft_targets import weighted_copies
 from coe.types import Member, Pool
 
 ROUNDS = 30
+MIN_LEAF_ROWS = 5
 MAX_CLASSES = 5
 """A round has a tree for each class, so with more classes the student is not cheap."""
 FILE = "model.txt"
@@ -35,6 +37,11 @@ class NewTrees(Recipe):
         pool = data.pool
         rows = data.x
         target: Any = data.answers
+        weights = None
+        if data.probs is not None and len(pool.classes) > 2:
+            copied, target, weights = weighted_copies(data.probs)
+            rows = rows[copied]
+
         if pool.is_record:
             types = {column.name: "category" if column.type == "str" else "float64" for column in pool.columns}
             rows = as_frame(rows, pool.columns).astype(types).rename(columns=column_name)
@@ -45,8 +52,9 @@ class NewTrees(Recipe):
             if data.probs is not None:
                 target = data.probs[:, 1].copy()
 
-        options |= {"learning_rate": 0.3, "min_data_in_leaf": 5, "seed": data.seed, "deterministic": True}
-        dataset = lightgbm.Dataset(rows, target)
+        min_copies = round(MIN_LEAF_ROWS * len(rows) / len(data.x))
+        options |= {"learning_rate": 0.3, "min_data_in_leaf": min_copies, "seed": data.seed, "deterministic": True}
+        dataset = lightgbm.Dataset(rows, target, weight=weights)
         lightgbm.train(options | {"num_threads": 1, "verbose": -1}, dataset, ROUNDS).save_model(folder / FILE)
 
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002

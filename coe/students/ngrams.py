@@ -7,9 +7,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+from numpy.typing import NDArray
+
 from coe.students.linear_head import inverse_penalty
 from coe.students.logistic import logistic_regression
-from coe.students.recipe import Recipe, TrainingSet
+from coe.students.recipe import Recipe, Targets, TrainingSet
+from coe.students.soft_targets import weighted_copies
 from coe.types import Member, Pool
 
 WORD_FEATURES = 2**12
@@ -17,8 +21,8 @@ CHARACTER_FEATURES = 2**13
 FILE = "model.skops"
 
 
-def fit_ngrams(texts: Sequence[str], answers: Sequence[Any]) -> Any:
-    """Fit a pipeline from texts to the answers."""
+def fit_ngrams(texts: Sequence[str], targets: Targets, classes: NDArray[Any]) -> Any:
+    """Fit a pipeline from texts to the reference's probabilities if it has any, or else to its answers."""
     from sklearn.exceptions import ConvergenceWarning
     from sklearn.feature_extraction.text import HashingVectorizer, TfidfTransformer
     from sklearn.pipeline import make_pipeline, make_union
@@ -30,10 +34,19 @@ def fit_ngrams(texts: Sequence[str], answers: Sequence[Any]) -> Any:
             HashingVectorizer(analyzer="char_wb", ngram_range=(2, 5), n_features=CHARACTER_FEATURES, **counts),
         ),
         TfidfTransformer(sublinear_tf=True),
-        logistic_regression(inverse_penalty(len(set(answers)))),
+        logistic_regression(inverse_penalty(len(np.unique(targets.answers)))),
     )
+    features = pipeline[:-1].fit_transform(texts)
+
+    labels = targets.answers
+    weights = None
+    if targets.probs is not None:
+        copied, labels, weights = weighted_copies(targets.probs)
+        features = features[copied]
+
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
-        return pipeline.fit(texts, answers)
+        pipeline[-1].fit(features, classes[labels], sample_weight=weights)
+    return pipeline
 
 
 class Ngrams(Recipe):
@@ -47,7 +60,8 @@ class Ngrams(Recipe):
     def train(self, data: TrainingSet, folder: Path) -> None:
         from coe.members.runners.sklearn_runner import save_estimator
 
-        save_estimator(fit_ngrams(data.x[:, 0].tolist(), data.answer_names), folder / FILE)
+        pipeline = fit_ngrams(data.texts, Targets(data.answers, data.probs), np.array(data.pool.classes))
+        save_estimator(pipeline, folder / FILE)
 
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
         return {"runner": "sklearn", "weights": f"{folder}/{FILE}"}

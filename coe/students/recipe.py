@@ -6,16 +6,24 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.students.soft_targets import soft_targets
 from coe.types import IntArray, Member, Pool, Probabilities
 
 
 class UnsuitableModel(Exception):
     """A recipe does not work for this reference model, as only loading the model shows."""
+
+
+class Targets(NamedTuple):
+    """The reference model's class indices for some rows, and its probabilities if it has any."""
+
+    answers: IntArray
+    probs: Probabilities | None
 
 
 @dataclass(frozen=True)
@@ -31,8 +39,8 @@ class TrainingSet:
     """(rows,) class indices."""
     probs: Probabilities | None
     """(rows, classes); None if the reference has no probabilities, or its answer is not the most probable class."""
-    label_rows: Callable[[NDArray[Any]], IntArray] | None
-    """Returns the reference's answers to further rows; None if that costs money or another server's time."""
+    label_rows: Callable[[NDArray[Any]], Targets] | None
+    """Returns the reference's outputs for further rows; None if that costs money or another server's time."""
     seed: int = 0
 
     @classmethod
@@ -44,12 +52,10 @@ class TrainingSet:
         x: NDArray[Any],
         answers: IntArray,
         probs: Probabilities | None,
-        label_rows: Callable[[NDArray[Any]], IntArray] | None,
+        label_rows: Callable[[NDArray[Any]], Targets] | None,
     ) -> TrainingSet:
         """Create a training set, dropping probabilities that are all one-hot or that contradict the answers."""
-        if probs is not None and (probs.max(axis=1).min() == 1 or (probs.argmax(axis=1) != answers).any()):
-            probs = None
-        return cls(reference, pool, folder, x, answers, probs, label_rows)
+        return cls(reference, pool, folder, x, answers, soft_targets(answers, probs), label_rows)
 
     def sample(self, count: int) -> TrainingSet:
         """Return a random sample of at most `count` rows."""
@@ -61,11 +67,6 @@ class TrainingSet:
     def texts(self) -> list[str]:
         """The rows of a text model."""
         return list(self.x[:, 0].tolist())
-
-    @property
-    def answer_names(self) -> list[str]:
-        """The answers as names of classes."""
-        return [self.pool.classes[answer] for answer in self.answers]
 
 
 class Recipe(ABC):

@@ -19,7 +19,7 @@ from coe.members.own_classes import own_classes
 from coe.members.shorthand import member_from
 from coe.students import mlp
 from coe.students.first_trees import first_trees
-from coe.students.recipe import TrainingSet, UnsuitableModel
+from coe.students.recipe import Targets, TrainingSet, UnsuitableModel
 from coe.students.training import load_or_train_students, recipes_for
 from coe.types import Member, Pool
 from tests.members import tiny_models
@@ -44,7 +44,8 @@ def distill(folder, form, x, recipe, **items):
     theirs, half = probabilities(large, pool, folder, x), len(x) // 2
 
     def ask(rows):
-        return probabilities(large, pool, folder, rows).argmax(axis=1)
+        probs = probabilities(large, pool, folder, rows)
+        return Targets(probs.argmax(axis=1), probs)
 
     training_set = TrainingSet(large, pool, folder, x[:half], theirs[:half].argmax(axis=1), theirs[:half], ask)
     (student,) = load_or_train_students(
@@ -115,12 +116,7 @@ def test_students_of_a_text_transformer(tmp_path, recipe, max_error):
     x = np.array(tiny_models.texts(300), dtype=object)[:, None]
     theirs, ours = distill(tmp_path, "large", x, recipe, input_dtype="text")
     error, constant = np.abs(theirs - ours).mean(), np.abs(theirs - theirs.mean(axis=0)).mean()
-    if recipe == "ngrams":  # it learns from answers alone
-        assert (theirs.argmax(axis=1) == ours.argmax(axis=1))[:150].mean() > np.bincount(
-            theirs.argmax(axis=1)
-        ).max() / 300
-    else:
-        assert error < min(constant, max_error or 1)
+    assert error < min(constant, max_error or 1)
 
 
 def test_an_int8_answer_does_not_depend_on_its_batch(tmp_path):

@@ -27,7 +27,7 @@ from coe.project.classifiers.pricing import Pricing
 from coe.project.classifiers.reference_answers import reference_predictions
 from coe.project.classifiers.remedy_lines import guarantee_line
 from coe.project.folder import ProjectFolder, location
-from coe.students.recipe import TrainingSet
+from coe.students.recipe import Targets, TrainingSet
 from coe.students.training import load_or_train_students, newer_than_stored, recipes_for
 from coe.types import BEST, BoolArray, IntArray, Member, Pool
 from coe.types.pool import STUDENTS
@@ -211,13 +211,15 @@ class Distillation:
             outcomes.append(("", note))
         return outcomes
 
-    def _run_teacher(self, teacher: Member, x: NDArray[Any]) -> IntArray:
-        """Return the teacher's answers to some rows, as labels."""
+    def _run_teacher(self, teacher: Member, x: NDArray[Any]) -> Targets:
+        """Return the teacher's outputs for some rows."""
         size = batch_size(self._inputs.rows)
         with closing(make_runner(teacher, self._inputs.pool, self._project.folder)) as runner:
             runner.load()
             replies = [runner.ask(x[start : start + size]) for start in range(0, len(x), size)]
-        return answers_as_labels(np.concatenate([answered(reply.probs, reply.answers) for reply in replies]))
+
+        answers = np.concatenate([answered(reply.probs, reply.answers) for reply in replies])
+        return Targets(answers_as_labels(answers), np.concatenate([reply.probs for reply in replies]))
 
 
 def training_mask(data: DataSet, seed: int = 1) -> BoolArray:

@@ -20,9 +20,9 @@ from coe.report.formatting import duration
 from coe.scoring.items import Items
 from coe.scoring.store import Scores
 from coe.students.mlp import SYNTHETIC_ROWS
-from coe.students.recipe import TrainingSet
+from coe.students.recipe import Targets, TrainingSet
 from coe.students.training import load_or_train_students, recipes_for
-from coe.types import IntArray, Member
+from coe.types import Member
 
 MIN_REFERENCE_TIME_S = 180.0
 """The time of a local reference model for the whole table, below which training students rarely pays."""
@@ -58,11 +58,12 @@ def train_students(backends: Backends, pilot: Pilot) -> Iterator[Member | str]:
 
     n_synthetic = 0
 
-    def label_rows(rows: NDArray[Any]) -> IntArray:
+    def label_rows(rows: NDArray[Any]) -> Targets:
         nonlocal n_synthetic
         n_synthetic += len(rows)
         with pilot.load_locally(reference.name) as score:
-            return answers_as_labels(score(Items(np.arange(len(rows)), rows, {})).answers)
+            outputs = score(Items(np.arange(len(rows)), rows, {}))
+        return Targets(answers_as_labels(outputs.answers), outputs.probs)
 
     can_label = reference.runner not in REMOTE_RUNNERS and MAX_SYNTHETIC_SHARE * job.rows >= SYNTHETIC_ROWS
     data = TrainingSet.from_outputs(
