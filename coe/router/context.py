@@ -36,6 +36,9 @@ class QueryListener(Protocol):
     def on_escalation(self, tier: int, queries: Sequence[Query]) -> None:
         """Handle queries that move from `tier` to the next tier's queue."""
 
+    def on_withheld(self, query: Query, last_tier: int) -> None:
+        """Handle a query that `tighten` moves straight to the last tier's queue."""
+
     def on_finish(self, query: Query, answer: Answer) -> None:
         """Handle a query that was answered, or that failed if `answer.status` is "failed"."""
 

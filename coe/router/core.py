@@ -339,8 +339,7 @@ class RouterCore:
         query.queued_s = answer.done_s
         query.carried_votes.clear()  # As in an audit, only the last tier's own members vote.
         if self._context.listener is not None:
-            for tier in range(answer.tier, last_tier.number):
-                self._context.listener.on_escalation(tier, [query])
+            self._context.listener.on_withheld(query, last_tier.number)
         last_tier.put([query])
 
     def _escalate(self, tier: int, queries: Sequence[Query]) -> None:

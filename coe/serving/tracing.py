@@ -104,10 +104,17 @@ class QueryTracing:
     def on_escalation(self, tier: int, queries: Sequence[Query]) -> None:
         """End the tier's span and start the next one's."""
         for query in queries:
-            way = query.trace
-            if isinstance(way, _Way):
-                self._left(way, {"coe.outcome": "deferred"})
-                query.trace = _Way(way.request, self._before(tier + 1, query, way.request))
+            self._move_to(tier + 1, query, outcome="deferred")
+
+    def on_withheld(self, query: Query, last_tier: int) -> None:
+        """End the span of the tier that accepted the query, and start the last tier's."""
+        self._move_to(last_tier, query, outcome="withheld")
+
+    def _move_to(self, tier: int, query: Query, outcome: str) -> None:
+        way = query.trace
+        if isinstance(way, _Way):
+            self._left(way, {"coe.outcome": outcome})
+            query.trace = _Way(way.request, self._before(tier, query, way.request))
 
     def on_finish(self, query: Query, answer: Answer) -> None:
         """End the last span of a query."""

@@ -20,15 +20,17 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from coe.cascade.evaluate import route
 from coe.errors import Unavailable
+from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply
+from coe.router.tightening import Debt
 from coe.serving.http.protocol import Service
 from coe.serving.http.v2.messages import CLASSES
 from coe.serving.http.web import application
 from coe.serving.telemetry import provider_of
 from coe.serving.tracing import QueryTracing, Traced, TracedRpc
-from coe.types import Access, Placement, Tracing
+from coe.types import Access, Audits, Cascade, Placement, Plan, Tier, Tracing
 from coe.web.access import AccessPolicy
 from tests.core_case import recorded, running, until_idle
 from tests.serving.web_case import TABLE, planned, row_numbers
@@ -41,7 +43,14 @@ TRACE, SPAN = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 class World:
     """A service whose spans are caught."""
 
-    def __init__(self, sampler: Sampler = ALWAYS_ON, wait_s: float = 0.02, down: frozenset[str] = frozenset()) -> None:
+    def __init__(
+        self,
+        sampler: Sampler = ALWAYS_ON,
+        wait_s: float = 0.02,
+        down: frozenset[str] = frozenset(),
+        plan: Plan = PLAN,
+        audits: Audits | None = None,
+    ) -> None:
         self.caught = InMemorySpanExporter()
         provider = TracerProvider(sampler=sampler, shutdown_on_exit=False)
         provider.add_span_processor(SimpleSpanProcessor(self.caught))
@@ -56,8 +65,9 @@ class World:
             record=tracing.recording(lambda _record: None),
             listener=tracing,
         )
-        self.core = RouterCore(PLAN.cascade, PLAN.placements, context)
-        self.service = Service(PLAN, Access(), self._ask, lambda: True, list)
+        audit_sampler = audits and AuditSampler(audits, plan, np.random.default_rng(0), time.time())
+        self.core = RouterCore(plan.cascade, plan.placements, context, audit_sampler)
+        self.service = Service(plan, Access(), self._ask, lambda: True, list)
         self.api = application(self.service)
         self.api.entry = Traced(self.api.entry, tracer=self.tracer)
 
@@ -254,3 +264,17 @@ def test_off_means_that_nothing_of_it_is_imported() -> None:
         "sys.exit(any(m.startswith('opentelemetry') for m in sys.modules))"
     )
     assert subprocess.run([sys.executable, "-c", check], check=False).returncode == 0
+
+
+def test_a_withheld_answer_is_marked_and_has_no_span_for_the_tier_that_it_skips() -> None:
+    first, second, *_, last = PLAN.cascade.members
+    gates = [Tier(members=(name,), rule="score", threshold=0.01) for name in (first, second)]
+    plan = PLAN.model_copy(update={"cascade": Cascade(tiers=(*gates, Tier(members=(last,))))})
+    world = World(plan=plan, audits=Audits(share=1.0, usd_per_hour=1000.0, alarm_above=0.1, tighten=True))
+    world.core.audits.controller.adopt(Debt(answers=100.0))
+
+    spans = world.run(lambda client: client.post("/predict", json=body(0)))
+
+    outcomes = {span.name: span.attributes["coe.outcome"] for span in named(spans, "tier")}
+    assert outcomes == {"tier 1": "withheld", "tier 3": "answered"}
+    assert [span.attributes["coe.member"] for span in named(spans, "call")] == [first, last]
