@@ -7,11 +7,15 @@ import numpy as np
 import pytest
 
 import coe
+from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.project.classifiers.serve_config import project_serve_config
 from coe.report.findings.monitoring import live_plan
 from coe.report.summarise import summarise
 from coe.simulator.router_run import run_routers
-from coe.types.records import Answer
+from coe.types.records import Answer, BatchRun
+from tests.journeys.commands import run as run_command
+from tests.journeys.matrix import Journey
+from tests.journeys.projects import PEAK_PER_S, generated_project, model_store
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +57,8 @@ def drifted(project: coe.Project) -> coe.PredictionTable:
     """Return predictions in which the large model has changed its answer on every second row."""
     table = project.predictions()
     probs = table.probs.copy()
-    probs[::2, 1] = probs[::2, 1, ::-1]
+    large = table.members.index("large")
+    probs[::2, large] = probs[::2, large, ::-1]
     return replace(table, probs=probs, answers=probs.argmax(axis=2))
 
 
@@ -112,3 +117,46 @@ def test_one_line_falls_back_to_the_reference_with_its_capacity(tmp_path: Path) 
     assert "audits" not in config["applications"][0]["args"]
     assert NOT_MONITORED not in str(project.check())
     assert serve(project, 1000).figures.goodput == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("monitoring", ["audits", "shadow"])
+def test_a_hosted_reference_detects_drift_for_the_stated_fees(tmp_path: Path, monitoring: str) -> None:
+    name = f"hosted-text-csv-no_students-written-differs-rows-binary-planned-cloud-constant-fixed-{monitoring}"
+    with generated_project(Journey.parse(name), model_store(tmp_path), tmp_path) as generated:
+        run_command(generated.folder, "check", "--yes")
+        project = generated.opened
+        check = project.check()
+        plan = check.plan
+
+        seconds = 100
+        arrival_s = np.arange(0, seconds, 1 / PEAK_PER_S)
+        run = run_routers(plan, project.profiles(), drifted(project), arrival_s, audits=project.audits())
+
+    calls = [record for record in run.records if isinstance(record, BatchRun)]
+    runs_per_month = HOURS_PER_MONTH * SECONDS_PER_HOUR / seconds
+    audit_usd = runs_per_month * sum(call.fee_usd for call in calls if call.audit)
+    client_usd = runs_per_month * sum(call.fee_usd for call in calls if not call.audit)
+    rent_usd = HOURS_PER_MONTH * sum(node.count * node.usd_per_hour for node in plan.nodes)
+
+    assert run.figures.goodput == 1
+    assert client_usd == pytest.approx(coe.monthly(plan).usd - rent_usd, rel=0.15)
+    assert audit_usd == pytest.approx(check.audits.fees_usd_per_month if check.audits else 0, rel=0.4)
+    assert summarise(plan, run.records).audits.verdict == "drift"
+
+
+def test_an_audit_tier_that_scales_to_zero_is_not_called_monitoring(tmp_path: Path) -> None:
+    def monitoring_with(min_replicas: str) -> str:
+        settings = f"monitoring: audits\nservice: {{scaling: {{min_replicas: {min_replicas}}}}}\n"
+        return open_project(tmp_path, settings).check().monitoring
+
+    assert monitoring_with("0").startswith(NOT_MONITORED)
+    assert "alerts in about 30 min" in monitoring_with("{small: 0, large: 1}")
+
+
+def test_check_says_that_the_best_model_alone_has_no_audits(tmp_path: Path) -> None:
+    open_project(tmp_path, "")
+    settings = SETTINGS.replace("of large", "of best").replace("load: 100/s", "load: 1/s")
+    (tmp_path / "coe.yaml").write_text(f"{settings}monitoring: audits\n")
+
+    assert "No audits: large is the most accurate model" in str(coe.open(tmp_path).check())

@@ -8,7 +8,7 @@ from coe.report.formatting import duration
 from coe.report.money import dollars, monthly
 from coe.router.audit_sizing import AuditForecast, forecast_audits, sized_share, sized_usd_per_hour
 from coe.router.audits import audits_can_refute, default_audits, measured_threshold, with_alert_threshold
-from coe.types import Audits, Plan
+from coe.types import BEST, Audits, Plan
 from coe.types.base import significant
 from coe.types.tables import PredictionTable
 
@@ -53,16 +53,26 @@ def audit_forecast(plan: Plan, audits: Audits | None, predictions: PredictionTab
 
 
 def monitoring_line(file: ProjectFile, plan: Plan, forecast: AuditForecast | None) -> str:
-    """Describe how live accuracy is monitored, and at what price. Empty for the reference model alone."""
+    """Describe how live accuracy is monitored, and at what price. Empty if there is nothing to audit."""
     reference = plan.workload.reference
     if plan.cascade.shadow_of is not None:
         saving = monthly(live_plan(plan)).sentence
         return f"Clients get the answers of {reference}. Once you write `monitoring: audits`: {saving}"
 
+    # Only queries keep a model running, and an audit tier gets none.
+    scaling = file.service.scaling
+    if plan.cascade.has_audit_tier and scaling is not None and not scaling.min_replicas_of(reference):
+        return (
+            f"{not_monitored(plan)} Audits do not start {reference} once it has scaled to zero. "
+            "Set its `service.scaling.min_replicas` to 1."
+        )
+
     if forecast is not None:
         return _audits_line(plan, forecast)
     if not needs_monitoring(plan):
-        return ""
+        # With `best`, a cheap model may have become the reference without the user's knowledge.
+        is_unexpected = file.asks_for_audits and file.reference == BEST and not file.cascade
+        return f"No audits: {reference} is the most accurate model, and thus the reference." if is_unexpected else ""
 
     if not file.asks_for_audits:
         remedy = "remove `service.audits`, and add" if "audits" in file.service.model_fields_set else "add"
