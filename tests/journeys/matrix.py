@@ -39,6 +39,7 @@ FACTORS = {
     "machines": ("cloud", "cloud_gpu", "here", "servers"),
     "load": ("constant", "peak", "trace"),
     "scaling": ("fixed", "autoscaled"),
+    "monitoring": ("default_monitoring", "audits", "tighten", "shadow"),
 }
 
 
@@ -87,6 +88,7 @@ class Journey:
     machines: str
     load: str
     scaling: str
+    monitoring: str = "default_monitoring"
 
     def __str__(self) -> str:
         return "-".join(astuple(self))

@@ -7,6 +7,7 @@ import re
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from copy import deepcopy
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -145,7 +146,7 @@ def _settings(project: JourneyProject) -> dict[str, Any]:
     settings = {
         "models": {name: model.entry for name, model in project.models.items()},
         "data": _data(project),
-        "machines": MACHINES[journey.machines],
+        "machines": _machines(journey),
         "timings": _timings(project),
         "promise": {**_guarantee(project), "p99": "10 s", "load": LOADS[journey.load]},
         **_cascade(journey),
@@ -157,11 +158,22 @@ def _settings(project: JourneyProject) -> dict[str, Any]:
         settings["placement"] = _placement(journey)
     if journey.scaling == "autoscaled":
         settings["service"] = {"scaling": True}
+    if journey.monitoring in ("audits", "shadow"):
+        settings["monitoring"] = journey.monitoring
+    if journey.monitoring == "tighten":
+        settings.setdefault("service", {})["audits"] = {"tighten": True}
     if journey.guarantee == "mistakes":
         common, rare = project.rows.classes[:2]
         settings["prevalence"] = {rare: "20%"}
         settings["mistakes"] = {rare: {common: "0.00001 USD"}}
     return settings
+
+
+def _machines(journey: Journey) -> Any:
+    machines = deepcopy(MACHINES[journey.machines])
+    if journey.machines == "servers" and journey.monitoring == "shadow":
+        machines[1]["box"]["quota"] = 2  # `large` takes the whole load, which is too much for one GPU
+    return machines
 
 
 def _students(journey: Journey) -> bool | list[str]:

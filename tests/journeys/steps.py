@@ -18,7 +18,7 @@ import yaml
 
 import coe
 from coe.report import formatting
-from tests.journeys.commands import Result, run, run_refused
+from tests.journeys.commands import Result, attempt, run, run_refused
 from tests.journeys.projects import PEAK_PER_S, JourneyProject
 from tests.journeys.rows import HELD_OUT, UNSEEN
 
@@ -119,6 +119,11 @@ def check_plan(project: JourneyProject) -> None:
     if journey.model != "hosted" and journey.scaling == "fixed":
         assert cost.usd == pytest.approx(HOURS_PER_MONTH * rent_usd_per_hour + (cost.mistakes_usd or 0))
 
+    can_differ = plan.cascade.members != ("large",)
+    assert (plan.cascade.shadow_of == "large") == (can_differ and journey.monitoring == "shadow")
+    if journey.monitoring != "default_monitoring" and len(plan.cascade.tiers) > 1:
+        assert project.opened.audits().tighten == (journey.monitoring == "tighten")
+
     settings = project.read_settings()
     if "cascade" in settings:
         assert [set(tier.members) for tier in plan.cascade.tiers] == [set(settings["cascade"][0]["ask"]), {"large"}]
@@ -139,7 +144,15 @@ def check_cluster_files(project: JourneyProject) -> None:
         assert not folder.exists()
         return
 
-    notes = " ".join(run(project.folder, "plan", "--write", folder).stderr.split())
+    result = attempt(project.folder, "plan", "--write", folder)
+    if "must listen on all interfaces" in result.error:
+        settings = project.read_settings()
+        settings.setdefault("service", {})["access"] = {"anyone": True}
+        project.write_settings(settings)
+        result = attempt(project.folder, "plan", "--write", folder)
+    assert result.exit_code == 0, result
+
+    notes = " ".join(result.stderr.split())
     paths = list(folder.rglob("*.yaml"))
     assert folder / "serve.yaml" in paths
     for path in paths:
@@ -166,7 +179,7 @@ def check_simulation(project: JourneyProject) -> None:
 def offline_answers(project: JourneyProject) -> pd.DataFrame:
     """Return the answer and tier of the plan's cascade for the held-out rows, indexed by their position."""
     table = project.opened.predictions()
-    routing = coe.route(project.plan.cascade, table)
+    routing = coe.route(project.plan.cascade.unmonitored, table)
 
     columns = {"answer": np.array(table.classes)[routing.answer], "tier": routing.tier + 1}
     return pd.DataFrame(columns, index=row_positions(table.items, HELD_OUT))

@@ -20,7 +20,8 @@ from coe.serving.active_plan import ActivePlan, Peers
 from coe.serving.live_totals import Told
 from coe.serving.shared_totals import TotalsRequest
 from coe.simulator.virtual_clock import run_virtually
-from coe.types import Audits
+from coe.types import Audits, Plan
+from coe.types.plan_parts import PlanCosts
 from tests import report_case as case
 from tests.serving.active_plan_case import AUDITS, member, quick
 from tests.serving.conftest import Deployed, ServePorts
@@ -32,7 +33,8 @@ PLAN = quick(case.plan())
 class Routers:
     """Routers that come and go, each on a node of its own."""
 
-    def __init__(self, ledger: Path, audits: Audits | None) -> None:
+    def __init__(self, ledger: Path, audits: Audits | None, plan: Plan) -> None:
+        self._plan = plan
         self._ledger, self._audits = ledger, audits
         self.up: dict[str, ActivePlan] = {}
         self.silent: set[str] = set()
@@ -41,12 +43,12 @@ class Routers:
     async def start(self, name: str) -> None:
         clock = asyncio.get_running_loop().time
         self.up[name] = ActivePlan(
-            PLAN,
+            self._plan,
             str(self._ledger),
             member,
             name,
             followed=[p.deployment for p in PLAN.placements],
-            sampler=self._audits and AuditSampler(self._audits, PLAN, np.random.default_rng(0), clock()),
+            sampler=self._audits and AuditSampler(self._audits, self._plan, np.random.default_rng(0), clock()),
             clock=clock,
             running=lambda: {ROUTER: {router: f"node of {router}" for router in self.up}},
             peers=Peers(name, self._ask),
@@ -75,12 +77,14 @@ class Routers:
         return {router.totals.view().window("all").answers for router in self.up.values()}
 
 
-def with_routers(story: Callable[[Routers], Awaitable[None]], ledger: Path, audits: Audits | None = None) -> None:
+def with_routers(
+    story: Callable[[Routers], Awaitable[None]], ledger: Path, audits: Audits | None = None, plan: Plan = PLAN
+) -> None:
     async def at_once(function: Callable[[], object]) -> object:
         return function()
 
     async def run() -> None:
-        routers = Routers(ledger, audits)
+        routers = Routers(ledger, audits, plan)
         await story(routers)
         for router in routers.up.values():
             assert router.is_alive
@@ -155,6 +159,46 @@ def test_audits_that_prove_nothing_alone_show_drift_together(tmp_path: Path, tig
             assert (router.totals.own_view().audits or audits).verdict == audits.verdict
 
     with_routers(story, tmp_path, AUDITS.model_copy(update={"tighten": tighten}))
+
+
+def test_routers_share_one_debt_and_keep_it_when_all_restart(tmp_path: Path) -> None:
+    def withheld_percents(routers: Routers) -> set[int]:
+        return {router.totals.view().audits.strictness for router in routers.up.values()}
+
+    async def story(routers: Routers) -> None:
+        for name in "abc":
+            await routers.start(name)
+        await routers.ask(a=11, b=11)
+        (percent,) = withheld_percents(routers)
+        assert 20 < percent < 30, "a debt of about 20 audits, also on the router without queries"
+
+        while routers.up:
+            await routers.up.popitem()[1].close()
+        for name in "de":
+            await routers.start(name)
+        await routers.ask()
+        assert withheld_percents(routers) == {percent}
+
+    with_routers(story, tmp_path, AUDITS.model_copy(update={"tighten": True}))
+
+
+def test_shadow_mode_counts_the_changed_answers_of_all_routers(tmp_path: Path) -> None:
+    costs = PlanCosts(**{field: getattr(PLAN, field) for field in PlanCosts.model_fields})
+    cascade = PLAN.cascade.model_copy(update={"shadow_of": "large"})
+    plan = PLAN.model_copy(update={"cascade": cascade, "after_shadow": costs})
+    finding = "would have changed 30 of 30 answers"
+
+    async def story(routers: Routers) -> None:
+        for name in "abc":
+            await routers.start(name)
+            await routers.ask(**{name: 10})
+
+        for router in routers.up.values():
+            assert finding in router.totals.view().model_dump_json()
+            assert finding in " ".join(router.totals.report().verdict)
+
+    with_routers(story, tmp_path, AUDITS, plan)
+    assert finding in " ".join(summarise(plan, read_ledger(tmp_path).records).verdict)
 
 
 @pytest.mark.serving
