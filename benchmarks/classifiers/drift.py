@@ -1,6 +1,6 @@
 """Measure the drift alert and the controller behind `tighten`.
 
-    python -m benchmarks.classifiers.drift [--streams FOLDER] [--seeds N] [--breach FACTOR]
+    python -m benchmarks.classifiers.drift [--streams FOLDER] [--seeds N] [--breach FACTOR] [--audited SHARE]
 
 By default, it measures the delay after a rise in disagreement, counts false alerts, and runs hostile traffic against
 the bound in `coe.router.tightening`. `--streams` replays real tables in time order: a reference model and its student
@@ -185,25 +185,27 @@ def certified_threshold(scores: FloatArray, differs: BoolArray, limit: float) ->
 
 
 def served_early(
-    scores: FloatArray, differs: BoolArray, threshold: float, limit: float, rng: np.random.Generator
+    scores: FloatArray, differs: BoolArray, threshold: float, limit: float, audited: float, rng: np.random.Generator
 ) -> BoolArray:
     """Return which queries get the student's answer under the controller."""
     controller = GateController(limit, rng, lambda _percent: None)
-    would_be_caught = (differs & (rng.random(len(scores)) < AUDITED)).tolist()
+    would_be_caught = (differs & (rng.random(len(scores)) < audited)).tolist()
     is_early: list[bool] = []
 
     for number, score in enumerate(scores.tolist()):
         is_early.append(score >= threshold and not controller.withholds(0, (score,)))
         controller.count_answer()
 
-        audited = number - AUDIT_DELAY_QUERIES
-        if audited >= 0 and would_be_caught[audited] and is_early[audited]:
-            controller.count_difference(AUDITED)
+        finished = number - AUDIT_DELAY_QUERIES
+        if finished >= 0 and would_be_caught[finished] and is_early[finished]:
+            controller.count_difference(audited)
 
     return np.array(is_early)
 
 
-def measure_stream(folder: Path, name: str, reference_kind: str, seeds: int, breach: float | None) -> None:
+def measure_stream(
+    folder: Path, name: str, reference_kind: str, seeds: int, breach: float | None, audited: float
+) -> None:
     """Print the disagreement and the reference calls, audits included, without and with the controller."""
     limit = LIMITS[reference_kind]
     training_end, certification_end = PERIOD_ENDS[name]
@@ -220,22 +222,24 @@ def measure_stream(folder: Path, name: str, reference_kind: str, seeds: int, bre
         periods = np.array_split(np.arange(certification_end, len(scores)), 100)
         rows = np.concatenate([rng.choice(period, QUERIES // len(periods)) for period in periods])
 
-        policies = (scores[rows] >= threshold, served_early(scores[rows], differs[rows], threshold, limit, rng))
-        results.append([((early & differs[rows]).mean(), 1 - (1 - AUDITED) * early.mean()) for early in policies])
+        tightened = served_early(scores[rows], differs[rows], threshold, limit, audited, rng)
+        policies = (scores[rows] >= threshold, tightened)
+        results.append([((early & differs[rows]).mean(), 1 - (1 - audited) * early.mean()) for early in policies])
 
     static, controlled = np.mean(results, axis=0)
     _, worst = np.max(results, axis=0)
     print(
         f"{name}, {reference_kind}, limit {limit:.2%}: disagreement {static[0]:.2%} -> {controlled[0]:.2%} "
         f"(max {worst[0]:.2%}), reference calls {static[1]:.1%} -> {controlled[1]:.1%} (max {worst[1]:.1%}); "
-        f"the best fixed gate in hindsight calls {calls_in_hindsight(scores[rows], differs[rows], limit):.1%}"
+        f"the best fixed gate in hindsight calls {calls_in_hindsight(scores[rows], differs[rows], limit, audited):.1%}",
+        flush=True,
     )
 
 
-def calls_in_hindsight(scores: FloatArray, differs: BoolArray, limit: float) -> float:
+def calls_in_hindsight(scores: FloatArray, differs: BoolArray, limit: float, audited: float) -> float:
     """Return the reference calls, audits included, of the fixed threshold that just meets the limit."""
     disagreement = np.cumsum(differs[np.argsort(-scores)]) / len(scores)
-    return 1 - (1 - AUDITED) * float((disagreement <= limit).mean())
+    return 1 - (1 - audited) * float((disagreement <= limit).mean())
 
 
 def main() -> None:
@@ -245,6 +249,7 @@ def main() -> None:
     parser.add_argument("--tables", nargs="+", choices=list(PERIOD_ENDS), default=list(PERIOD_ENDS))
     parser.add_argument("--seeds", type=int, default=5)
     parser.add_argument("--breach", type=float, help="lower each limit until the gate exceeds it by this factor")
+    parser.add_argument("--audited", type=float, default=AUDITED, help="the audited share of a stream's early answers")
     args = parser.parse_args()
 
     if args.streams is None:
@@ -254,7 +259,7 @@ def main() -> None:
 
     for name in args.tables:
         for reference_kind in LIMITS:
-            measure_stream(args.streams, name, reference_kind, args.seeds, args.breach)
+            measure_stream(args.streams, name, reference_kind, args.seeds, args.breach, args.audited)
 
 
 if __name__ == "__main__":
