@@ -52,7 +52,7 @@ def check_costs(project: JourneyProject) -> None:
     if is_placed_baseline(project):
         cheapest_usd = float(re.search(r"Cheapest: \$([\d,.]*\d)", printed.text)[1].replace(",", ""))
         assert cheapest_usd <= math.ceil(figures["baseline_usd_per_month"])
-    else:
+    elif not coe.monthly(project.plan).is_same:  # Nearly equal costs are stated once.
         assert_mentions_dollars(printed, figures["baseline_usd_per_month"])
     ElementTree.parse(project.folder / "../front.svg")
 
@@ -109,7 +109,7 @@ def check_plan(project: JourneyProject) -> None:
     cost = coe.monthly(plan)
 
     assert coe.Plan.model_validate(run(project.folder, "plan", "--json").json()) == plan
-    assert_mentions_dollars(printed, cost.usd, None if is_placed_baseline(project) else cost.single_usd)
+    assert_mentions_dollars(printed, cost.usd, None if is_placed_baseline(project) or cost.is_same else cost.single_usd)
     ElementTree.parse(project.folder / "../plan.svg")
     assert plan.workload.rate_per_s == pytest.approx(PEAK_PER_S)
 
