@@ -11,7 +11,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Literal
 
 import numpy as np
@@ -28,6 +28,8 @@ MAX_ON_THE_WAY = 30
 """The most extra batches per replica in flight over a link: each costs the router time, however slow the link is."""
 
 HALVINGS = 30
+_BEND_ERROR = 1.01
+"""The factor by which interpolation may overestimate the batch halfway between two timings."""
 
 CONTEXT_GIB = 0.5
 """Memory of an accelerator that each process takes for CUDA, beside its model."""
@@ -251,14 +253,44 @@ def on_node(profile: Profile, offer: Offer, share: float = 1.0) -> Profile:
     threads = decoding_threads(offer, share) if profile.decodes_in_threads else 1
     vcpus = offer.vcpus / offer.devices_per_node
 
-    def shared(timing: BatchTiming) -> BatchTiming:
+    def node_s(timing: BatchTiming) -> float:
         device_s = max(0.0, timing.latency_p50_s - timing.host_s)
         cycle_s = timing.host_s / min(threads, timing.batch_size) + device_s
-        p50_s = max(share * cycle_s, timing.host_s / vcpus, device_s)
+        return max(share * cycle_s, timing.host_s / vcpus, device_s)
+
+    def shared(timing: BatchTiming) -> BatchTiming:
+        p50_s = node_s(timing)
         p99_s = p50_s * (timing.latency_p99_s / timing.latency_p50_s)
         return timing.model_copy(update={"latency_p50_s": p50_s, "latency_p99_s": p99_s, "host_s": 0.0})
 
-    return profile.model_copy(update={"timings": tuple(map(shared, profile.timings))})
+    timings = [profile.timings[0]]
+    for low, high in pairwise(profile.timings):
+        timings += [*_timings_at_bend(low, high, node_s), high]
+    return profile.model_copy(update={"timings": tuple(map(shared, timings))})
+
+
+def _timings_at_bend(low: BatchTiming, high: BatchTiming, node_s: Callable[[BatchTiming], float]) -> list[BatchTiming]:
+    """Return the timings to add where the bottleneck changes, because a line would overestimate `node_s` there."""
+    size = (low.batch_size + high.batch_size) // 2
+    if size == low.batch_size:
+        return []
+
+    weight = (size - low.batch_size) / (high.batch_size - low.batch_size)
+
+    def between(at_low: float, at_high: float) -> float:
+        return at_low + weight * (at_high - at_low)
+
+    middle = high.model_copy(
+        update={
+            "batch_size": size,
+            "latency_p50_s": between(low.latency_p50_s, high.latency_p50_s),
+            "latency_p99_s": between(low.latency_p99_s, high.latency_p99_s),
+            "host_s": between(low.host_s, high.host_s),
+        }
+    )
+    if between(node_s(low), node_s(high)) <= _BEND_ERROR * node_s(middle):
+        return []
+    return [*_timings_at_bend(low, middle, node_s), middle, *_timings_at_bend(middle, high, node_s)]
 
 
 def as_served(profile: Profile, offer: Offer, share: float) -> Profile:
