@@ -41,6 +41,8 @@ MAX_PLOT_STEPS = 336
 _CENT = 0.01
 _MIN_PROBE = 0.01
 """The lowest load at which placements are compared, relative to the peak."""
+_SIMULATED_TARGETS = (0.6, 0.5, 0.4)
+"""The target utilizations to try for layouts beyond the latency bound, highest first."""
 
 
 class _Layout(NamedTuple):
@@ -72,6 +74,10 @@ class _Option:
         queries_per_hour = SECONDS_PER_HOUR * float(self.replay.rate_per_s.mean())
         mistakes_usd_per_hour = queries_per_hour * (self.plan.stats.mistakes_usd or 0.0)
         return HOURS_PER_MONTH * (float(self.replay.usd_per_hour.mean()) + mistakes_usd_per_hour)
+
+    def beats(self, other: _Option) -> bool:
+        """Return whether this option is clearly cheaper than another, without a greater shortage."""
+        return self.shortage <= other.shortage and (1 + SAME) * self.usd < other.usd
 
 
 def plan_month(
@@ -188,6 +194,53 @@ class _Search:
             cascades: The cascades to choose from.
             is_served: Whether the result must meet the SLO in a simulation of the peak. The baseline need not.
         """
+        best = self._bounded_or_peak_option(peak_plan, cascades, is_served=is_served)
+
+        # A peak plan that the simulator sized barely meets the SLO, so it can hardly shrink. With more slack, it can.
+        for layout in self._simulated_layouts(peak_plan, cascades):
+            for utilization in _SIMULATED_TARGETS:
+                with suppress(Infeasible):
+                    option = self.place(layout, utilization, is_served=False)
+                    if not option.beats(best):
+                        break  # A floor or a lower target only adds to its cost.
+                    best = self._simulated_if_better(option, best)
+        return best
+
+    def _simulated_if_better(self, option: _Option, best: _Option) -> _Option:
+        """Return an option with its simulated floor if it then beats `best` and meets the SLO; otherwise `best`."""
+        inputs = self.inputs
+        judge = inputs.judge or SimulationJudge(inputs.sample)
+        plan = with_simulated_floor(option.plan, self.scaling, inputs.profiles, judge)
+        option = self._option(plan, option.layout)
+        if not option.beats(best):
+            return best
+
+        option = self._evaluated(option)
+        if option.headroom is None or not option.headroom.is_met:
+            return best
+
+        verdict = judged(plan, inputs.profiles, inputs.sample)
+        return replace(option, plan=plan.model_copy(update={"simulated": str(verdict)})) if verdict.kept else best
+
+    def _simulated_layouts(self, peak_plan: Plan, cascades: Sequence[Cascade]) -> Iterator[_Layout]:
+        """Yield the layouts for the mean and the peak, if the simulator sized the peak and a trace can test them."""
+        inputs = self.inputs
+        if not peak_plan.backlog_s or inputs.judge is None or not can_choose_floor(self.scaling):
+            return
+        if not can_choose_headroom(peak_plan, self.load, self.scaling, inputs.profiles):
+            return
+
+        peak_layout = self._layout_of(peak_plan, cascades)
+        workload = inputs.workload.model_copy(update={"rate_per_s": self.load.mean_per_s})
+        at_mean = replace(inputs, workload=workload, pins=without_replica_counts(inputs.pins))
+        plans = filter(None, [cheapest_placement([peak_layout.cascade], at_mean), peak_plan])
+        hardware = dict.fromkeys(_hardware_pins(plan, inputs.pins) for plan in plans)
+
+        for pins in hardware:
+            yield peak_layout._replace(pins=pins)
+
+    def _bounded_or_peak_option(self, peak_plan: Plan, cascades: Sequence[Cascade], *, is_served: bool) -> _Option:
+        """Return the best option within the latency bound, or the peak plan with a floor if that is cheaper."""
         scaling = self.scaling
         best = self._best_within_bound(peak_plan, cascades, is_served=is_served)
         if best is not None and (scaling.target_utilization is not None or not can_choose_floor(scaling)):

@@ -3,13 +3,15 @@
 import math
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
 import coe
 from benchmarks.planning import opponent
 from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, TABLE, SmallProject, small_project
+from coe.cost.capacity import on_node, service_s
 from coe.planner.baseline import single_model_cascade
-from coe.planner.batch_sizes import with_shared_batch_sizes
+from coe.planner.batch_sizes import interpolate_profile, with_shared_batch_sizes
 from coe.planner.branch_and_bound import solve
 from coe.planner.candidates import PlanningInputs, build_candidate
 from coe.planner.check import check, price
@@ -18,8 +20,11 @@ from coe.planner.wider_search import solve_widely
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.floors import with_simulated_floor
 from coe.simulator.judge import SimulationJudge
+from coe.simulator.month import price_month
+from coe.simulator.month_planning import plan_month
 from coe.simulator.router_run import run_routers
 from coe.types import BatchTiming, Prices, Profiles, Scaling
+from coe.types.loads import LoadCurve
 from tests import factories
 
 pytestmark = pytest.mark.slow
@@ -79,6 +84,21 @@ def test_interpolated_batch_keeps_its_decoding_time_and_fills_the_memory():
     assert (added.batch_size, added.host_s, added.memory_gib) == (7, 3.5, 15.0)
 
 
+def test_batch_time_on_a_node_does_not_depend_on_which_sizes_were_timed():
+    # The GPU takes 30 ms for any batch, so decoding becomes the bottleneck at a size of 30.
+    ends = [
+        BatchTiming(batch_size=n, latency_p50_s=0.03 + n / 1000, latency_p99_s=1.0, host_s=n / 1000) for n in (1, 64)
+    ]
+    coarse = factories.profile("large", "T4", 1.0).model_copy(update={"timings": tuple(ends)})
+    fine = interpolate_profile(coarse, set(range(1, 65)))
+
+    def times_s(profile):
+        served = on_node(profile, factories.offer(), share=0.5)
+        return [service_s(served, size) for size in range(1, 65)]
+
+    assert times_s(coarse) == pytest.approx(times_s(fine), rel=0.02)
+
+
 def test_plan_beyond_the_bound_meets_its_slo_on_the_routers_own_code():
     project = slow_model(rate_per_s=80, latency_s=0.16)
     plan = project.plan()
@@ -105,6 +125,25 @@ def test_plan_beyond_the_bound_scales_down_only_while_it_meets_the_slo():
 
     # At 60% utilization, five replicas make a quarter of the queries wait.
     assert 5 < placement.min_replicas < placement.replicas / 2
+
+
+def test_plan_beyond_the_bound_takes_a_lower_target_if_it_then_shrinks_further():
+    project = slow_model(rate_per_s=100, latency_s=0.125)
+    (offer,) = project.prices.offers
+    project = replace(project, prices=Prices(offers=(offer.model_copy(update={"vcpus": 2}),)))
+    judge = SimulationJudge(TABLE)
+    inputs = PlanningInputs(factories.pool(), TABLE, project.profiles, project.prices, project.workload, judge=judge)
+
+    day = np.concatenate([np.full(200, 10.0), np.geomspace(10, 100, 30), np.geomspace(100, 10, 30)])
+    load = LoadCurve(np.tile(day, 2), 300.0)
+    peak_plan = project.plan()
+    floored = with_simulated_floor(peak_plan, Scaling(), project.profiles, judge)
+
+    plan = plan_month(peak_plan, [LARGE], inputs, load, Scaling())
+
+    assert plan.month.autoscaled.usd < 0.9 * price_month(floored, load, Scaling()).usd
+    assert plan.month.headroom.late <= 0.01
+    assert "meets its latency SLO" in plan.simulated
 
 
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 30))])
