@@ -4,7 +4,7 @@
 
 PROJECT has image files and an explicit cascade, such as `deployments/photos` after `make demo-images`. Its models are
 timed as by `coe check`, and planned for 500 queries/s on three AWS instance types. GPU speeds are estimates. Every row
-uses the project's own escalation rate, and gives the large model the same preprocessing and precision.
+gives the large model the same preprocessing and precision. The reach is the project's own unless a row states another.
 """
 
 from __future__ import annotations
@@ -21,17 +21,20 @@ from typing import Any
 import numpy as np
 
 import coe
+from coe.cascade.evaluate import route
 from coe.cli.console import quiet_solver
 from coe.cost.estimate import CoreTimes
 from coe.members.base import Batch, make_runner
 from coe.members.devices import CPU, placed_on
 from coe.members.preprocessing import apply_chains
+from coe.planner.optimize import SPLIT
 from coe.profiling.estimate import core_times, profiles_on
 from coe.profiling.steps import with_common_step_times
 from coe.profiling.timing_sample import representative
 from coe.project.classifiers.timings import TIMING_S
 from coe.report.money import dollars, monthly
-from coe.types import Member
+from coe.types import Cascade, Member
+from coe.types.tables import PredictionTable
 from coe.types.workloads import Payload
 
 MACHINES = ("aws/c7i.xlarge", "aws/g4dn.xlarge", "aws/g6.xlarge")
@@ -39,6 +42,8 @@ RATE_PER_S = 500.0
 PHOTOS = 128
 PHONE_REPEATS = 16
 SOLVER_S = 40.0
+HIGHER_REACHES = (0.19, 0.23)
+"""The shares of other photo samples that the ensemble of `deployments/photos` escalates."""
 
 
 @dataclass(frozen=True)
@@ -48,6 +53,7 @@ class Scenario:
     photos: Batch
     preprocessing: str
     latency_s: float
+    other_reaches: tuple[float, ...] = ()
 
     @property
     def file_bytes(self) -> int:
@@ -64,7 +70,7 @@ def main() -> None:
 
     project = coe.open(arguments.project)
     photos = representative(project.data.x, PHOTOS)
-    scenarios = [Scenario(photos, "standard", 0.5), Scenario(photos, "fast", 0.5)]
+    scenarios = [Scenario(photos, "standard", 0.5), Scenario(photos, "fast", 0.5, HIGHER_REACHES)]
     if arguments.phone is not None:
         phone_photos = np.array([[arguments.phone.read_bytes()]] * PHONE_REPEATS, dtype=object)
         scenarios.append(Scenario(phone_photos, "fast", 5.0))
@@ -97,7 +103,19 @@ def print_scenario(project: Any, scenario: Scenario) -> None:
     }
     for name, changes in variants.items():
         changed = [model_times.model_copy(update=changes) for model_times in times]
-        print(f"  {name:<20}{describe_rent(project, scenario, changed)}", flush=True)
+        print(f"  {name:<20}{describe_rent(project, scenario, changed, project.predictions())}", flush=True)
+
+    for reach in scenario.other_reaches:
+        table = with_reach(project.predictions().split(SPLIT), cascade, reach)
+        name = f"may share, {np.mean(route(cascade, table).tier > 0):.0%}"
+        print(f"  {name:<20}{describe_rent(project, scenario, times, table)}", flush=True)
+
+
+def with_reach(table: PredictionTable, cascade: Cascade, reach: float) -> PredictionTable:
+    """Drop rows that the first tier answers, until at least about this share of the rest escalates."""
+    escalates = route(cascade, table).tier > 0
+    answered_rows = round(escalates.sum() * (1 - reach) / reach)
+    return table.rows(escalates | (np.cumsum(~escalates) <= answered_rows))
 
 
 def time_preprocessing(project: Any, members: Sequence[Member], photos: Batch) -> tuple[float, float]:
@@ -122,17 +140,23 @@ def time_preprocessing(project: Any, members: Sequence[Member], photos: Batch) -
     return fmean(alone_s), shared_s
 
 
-def describe_rent(project: Any, scenario: Scenario, times: Sequence[CoreTimes]) -> str:
+def describe_rent(project: Any, scenario: Scenario, times: Sequence[CoreTimes], table: PredictionTable) -> str:
     """Plan the cascade and its large model alone, and return their monthly rents and the cascade's nodes."""
     prices = coe.machines(MACHINES)
     payload = Payload(request_bytes=scenario.file_bytes, item_bytes=scenario.file_bytes)
     load = {"rate_per_s": RATE_PER_S, "latency_s": scenario.latency_s, "payload": payload}
     workload = project.workload().model_copy(update=load)
-    inputs = (project.predictions(), project.pool, profiles_on(times, prices), prices, workload)
+    inputs = (table, project.pool, profiles_on(times, prices), prices, workload)
 
     deadline_s = time.process_time() + SOLVER_S
     with quiet_solver():
-        plan = coe.plan(project.cascades(), *inputs, reasons=False, remaining=lambda: deadline_s - time.process_time())
+        plan = coe.plan(
+            project.cascades(),
+            *inputs,
+            uncertified=True,
+            reasons=False,
+            remaining=lambda: deadline_s - time.process_time(),
+        )
 
     month = monthly(plan)
     assert month.single_usd is not None
