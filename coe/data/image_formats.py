@@ -1,7 +1,4 @@
-"""The only decoders of Pillow that coe uses, and the memory that they need.
-
-EPS is absent because it starts Ghostscript, and IPTC because it passes its content to any other decoder.
-"""
+"""The decoders of Pillow that requests can reach, and the memory that they need."""
 
 from __future__ import annotations
 
@@ -22,16 +19,10 @@ _BYTES_PER_PIXEL = {
 """The peak memory of decoding. The image takes 4 bytes, a rotated or converted copy 4 more, and the codec the rest."""
 
 FORMATS = tuple(_BYTES_PER_PIXEL)
-"""The formats of data and requests."""
+"""The formats of requests.
 
-DATA_FORMATS = (
-    *FORMATS,
-    *("BLP", "DIB", "CUR", "PCX", "DCX", "DDS", "FITS", "FLI", "FTEX", "GBR", "ICNS", "ICO", "IM", "IMT", "MCIDAS"),
-    *("MSP", "PCD", "PIXAR", "PSD", "QOI", "SGI", "SPIDER", "SUN", "TGA", "WMF", "XBM", "XPM", "XVTHUMB"),
-    *("HEIF", "JXL"),  # only if the program has registered a plugin
-)
-"""Data may also have rare formats, with a warning. Their decoders are unfit for untrusted files: several run in pure
-Python, or unpack more than the header declares.
+A project's own data may have any format that Pillow reads, with a warning. The other decoders are unfit for untrusted
+files: they run in pure Python, unpack more than the header declares, or start Ghostscript.
 """
 
 _START_OF_SCAN = b"\xff\xda"

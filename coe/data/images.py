@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.image_formats import DATA_FORMATS, FORMATS, estimate_memory_bytes, has_one_scan
+from coe.data.image_formats import FORMATS, estimate_memory_bytes, has_one_scan
 from coe.errors import InvalidInput, Problem, Unavailable
 
 KEPT_FORMATS = ("JPEG", "MPO", "PNG", "WEBP")
@@ -241,8 +241,8 @@ def made_up(number: int) -> bytes:
 
 def image_files(folder: Path) -> list[Path]:
     """The images directly in a folder, without the files ``._NAME`` that a Mac adds to its archives."""
-    formats = _installed(DATA_FORMATS)
-    endings = {ending for ending, kind in _pillow().registered_extensions().items() if kind in formats}
+    pillow = _pillow()
+    endings = {ending for ending, kind in pillow.registered_extensions().items() if kind in pillow.OPEN}
     return [p for p in sorted(folder.iterdir()) if p.suffix.lower() in endings and not p.name.startswith("._")]
 
 
@@ -267,7 +267,7 @@ def read_pixels(paths: Sequence[Path | Embedded]) -> NDArray[np.float32] | None:
     """(n, 3, height, width) in 0..1, as torchvision's ToTensor has them; None for several sizes, or too many pixels."""
     x: NDArray[np.float32] = np.empty(0, dtype=np.float32)
     for row, path in enumerate(paths):
-        with _reading(path), _opened(path.read_bytes(), DATA_FORMATS) as picture:
+        with _reading(path), _opened(path.read_bytes(), formats=None) as picture:
             pixels = _pixels(picture)
         if row == 0 and len(paths) * pixels.nbytes <= LARGEST_BYTES:
             x = np.empty((len(paths), *pixels.shape), dtype=np.float32)
@@ -290,7 +290,7 @@ def read_files(folder: Path, paths: Sequence[Path | Embedded]) -> NDArray[Any]:
         with _reading(path):
             content = path.read_bytes()
             if not is_picture(content):
-                with _opened(content, DATA_FORMATS) as picture:
+                with _opened(content, formats=None) as picture:
                     content = as_png(_with_its_depth(picture).copy())  # without the attributes of its format
             x[row, 0] = as_item(content)
     return x
@@ -305,10 +305,10 @@ def _reading(path: Path | Embedded) -> Iterator[None]:
 
 
 @contextmanager
-def _opened(content: bytes, formats: Sequence[str] = FORMATS) -> Iterator[Any]:
+def _opened(content: bytes, formats: Sequence[str] | None = FORMATS) -> Iterator[Any]:
     """A picture of which only the header has been read. Errors while it is open become `BadPicture`."""
     pillow = _pillow()
-    formats = _installed(formats)
+    formats = None if formats is None else _installed(formats)
 
     try:
         with warnings.catch_warnings(action="ignore"), pillow.open(io.BytesIO(content), formats=formats) as picture:

@@ -102,12 +102,13 @@ def test_large_images_are_all_preprocessed_in_one_thread(monkeypatch):
     assert for_large not in threads[1::2]
 
 
-@pytest.mark.parametrize("as_files", [False, True])
-def test_postscript_in_the_data_reaches_no_decoder(as_files, tmp_path):
-    dark_noise().save(tmp_path / "photo.jpg", "EPS")
+def test_postscript_is_an_image_in_the_data_but_not_in_a_request(tmp_path):
+    path = tmp_path / "drawing.eps"
+    dark_noise().save(path)
 
-    with pytest.raises(InvalidInput, match="begins with b'%!PS"):
-        read_data(tmp_path, as_files=as_files, needs_labels=False)
+    assert images.image_files(tmp_path) == [path]
+    with pytest.raises(images.BadPicture, match="begins with b'%!PS"), images._opened(path.read_bytes()):
+        pass
 
 
 def test_malformed_exif_data_costs_neither_the_image_nor_its_orientation():
