@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 import torch
+import yaml
 from torch.utils.flop_counter import FlopCounterMode
 
+import coe
 from coe.cost.gpu_time import Work
 from coe.errors import InvalidInput
 from coe.members import onnx_session, torch_work
@@ -94,6 +97,20 @@ def test_float16_is_suggested_and_then_certified_against_float32(
     assert plan.pool.members[0].precision == "float16"
     assert plan.cascade.certificate is not None
     assert plan.cost.usd_per_hour_allocation < 0.6 * before.plan.cost.usd_per_hour_allocation
+
+
+def test_float16_advice_names_a_reference_model_that_would_beat_the_cascade(tmp_path, monkeypatch):
+    as_large_as_resnet(monkeypatch)
+    project(tmp_path, SIGN, "2000/s")
+    settings = yaml.safe_load((tmp_path / "coe.yaml").read_text())
+    settings["models"] |= {"first": SIGN, "second": SIGN}
+    settings["cascade"] = [{"ask": ["first", "second"], "answer_if": "all agree"}, "net"]
+    settings["placement"] = dict.fromkeys(settings["models"], "T4")
+    (tmp_path / "coe.yaml").write_text(json.dumps(settings))
+
+    advice = " ".join(map(str, coe.open(tmp_path).check().notes))
+
+    assert "But net alone in float16 would cost only $" in advice
 
 
 def test_a_precision_that_loses_too_much_is_not_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

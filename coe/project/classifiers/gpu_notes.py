@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 import numpy as np
@@ -11,12 +12,13 @@ from coe.cascade.evaluate import route
 from coe.cost.estimate import CoreTimes, gpu_of
 from coe.errors import Infeasible, InvalidInput
 from coe.members.base import BatchReply
+from coe.planner.baseline import single_model_cascade
 from coe.planner.pins import Pins
 from coe.profiling.estimate import profiles_on
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.report.money import dollars, monthly
 from coe.simulator.planning import plan as cheapest_plan
-from coe.types import Member, Plan, Pool, Prices, Profiles
+from coe.types import Cascade, Member, Plan, Pool, Prices, Profiles
 from coe.types.tables import PredictionTable
 
 MIN_SAVING = 0.05
@@ -87,11 +89,11 @@ def float16_saving(
 
     other_profiles = [profile for profile in profiles.profiles if profile.member not in candidates]
 
-    def usd_per_month(precision: str) -> float:
+    def usd_per_month(cascade: Cascade, precision: str, pins: Pins) -> float:
         candidate_times = [times[name].model_copy(update={"precision": precision}) for name in candidates]
         estimates = profiles_on(candidate_times, prices).profiles
         alternative = cheapest_plan(
-            plan.cascade,
+            cascade,
             table,
             pool,
             Profiles(profiles=(*other_profiles, *estimates)),
@@ -106,19 +108,28 @@ def float16_saving(
 
     # Estimate both precisions in the same way, so that the costs are comparable.
     try:
-        float32_usd = usd_per_month("float32")
-        float16_usd = usd_per_month("float16")
+        float32_usd = usd_per_month(plan.cascade, "float32", pins)
+        float16_usd = usd_per_month(plan.cascade, "float16", pins)
     except (Infeasible, InvalidInput):
         return None
     if float16_usd > (1 - MIN_SAVING) * float32_usd:
         return None
+
+    # The reference model gains from float16 too, and may then beat the cascade.
+    reference = plan.workload.reference
+    rival = ""
+    if reference in candidates and plan.cascade.members != (reference,):
+        with suppress(Infeasible, InvalidInput):
+            alone_usd = usd_per_month(single_model_cascade(reference), "float16", pins=())
+            if alone_usd <= float16_usd:
+                rival = f" But {reference} alone in float16 would cost only {dollars(alone_usd)} a month."
 
     variants = ", ".join(f"{name}.float16" for name in candidates)
     selection = f", and name {variants} in `cascade`" if is_explicit else ""
     return Tip(
         f"In float16 this cascade would cost about {1 - float16_usd / float32_usd:.0%} less "
         f"({dollars(float32_usd - float16_usd)} a month; estimated, not certified). "
-        f"To certify it, add `precision: [float32, float16]` to {', '.join(candidates)}{selection}.",
+        f"To certify it, add `precision: [float32, float16]` to {', '.join(candidates)}{selection}.{rival}",
         float32_usd - float16_usd,
     )
 
