@@ -8,14 +8,21 @@ import pytest
 
 import coe
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
+from coe.project.classifiers import bills
+from coe.project.classifiers.local_plan import on_this_machine
+from coe.project.classifiers.scaling_notes import deployment_notes
 from coe.project.classifiers.serve_config import project_serve_config
 from coe.report.findings.monitoring import live_plan
+from coe.report.money import dollars
 from coe.report.summarise import summarise
+from coe.report.views.text import render_history
 from coe.simulator.router_run import run_routers
-from coe.types.records import Answer, BatchRun
+from coe.storage import files
+from coe.types.records import Answer, BatchRun, NodeSpan
 from tests.journeys.commands import run as run_command
 from tests.journeys.matrix import Journey
 from tests.journeys.projects import PEAK_PER_S, generated_project, model_store
+from tests.ledger_case import write
 
 pytestmark = pytest.mark.slow
 
@@ -160,3 +167,30 @@ def test_check_says_that_the_best_model_alone_has_no_audits(tmp_path: Path) -> N
     (tmp_path / "coe.yaml").write_text(f"{settings}monitoring: audits\n")
 
     assert "No audits: large is the most accurate model" in str(coe.open(tmp_path).check())
+
+
+def test_shadow_report_does_not_take_the_allowed_loss_for_allowed_disagreement(tmp_path):
+    project = open_project(tmp_path, GATED + "monitoring: shadow\n")
+
+    report = summarise(project.plan(), serve(project, 100).records)
+
+    assert "The allowed 2.00% is a loss of accuracy" in report.audits.says
+    assert "small, then large (shadow mode)" in render_history([report])
+
+
+def test_local_trial_of_an_autoscaled_plan_states_the_saving_on_a_cluster(tmp_path):
+    settings = GATED + "service: {scaling: {max_cost: 3x}}\n"
+    open_project(tmp_path, settings)
+    (tmp_path / "coe.yaml").write_text(SETTINGS.replace("100/s", "{mean: 30/s, peak: 100/s}") + settings)
+    project = coe.open(tmp_path)
+    local = on_this_machine(project.plan())
+    answer = next(record for record in serve(project, 10).records if isinstance(record, Answer))
+    nodes = [NodeSpan(node.node_type, node.count, node.usd_per_hour, 0.0, 1.0) for node in local.nodes]
+    write(tmp_path / ".coe/ledger", [*nodes, answer], plan=local)
+    files.write(project.cache.path(bills.SERVED), local)
+
+    _, note, *_ = bills.report(project).verdict
+    notes = deployment_notes(local, project.file.service.scaling, project.stages.requirements.load)
+
+    assert f"On a cluster, the plan saves about {dollars(coe.monthly(project.plan()).saved_usd)}" in note
+    assert "planned time" not in " ".join(notes)

@@ -6,16 +6,18 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from coe.cost.machines import MODELS_HERE, is_part_of_here
+from coe.cost.machines import is_part_of_here
 from coe.errors import PROJECT, Command, InvalidInput, Problem
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.reading import refuse_if_unwritten
 from coe.project.classifiers.deployed_project import DeployedProject
+from coe.project.classifiers.local_plan import is_local
 from coe.project.ledgers import fetch_from_store
 from coe.project.on_cluster import LEDGER, PAST, SERVED, collect
 from coe.report import formatting
 from coe.report.findings.notes import cluster_notes
+from coe.report.money import dollars
 from coe.report.pricing.bill import Bill
 from coe.report.pricing.cloud_lines import cloud_lines
 from coe.report.pricing.timeline import is_autoscaled
@@ -120,11 +122,6 @@ def served_plans(project: ClassifierProject) -> list[ServedPlan]:
     return _plans_with_records(project)
 
 
-def is_local(plan: Plan) -> bool:
-    """Return whether this machine stands in for the planned instance types, so that the costs are estimates."""
-    return any(offer.node_type.startswith(MODELS_HERE) for offer in plan.offers)
-
-
 def is_estimate(plan: Plan) -> bool:
     """Return whether the node prices are those of other machines than the ones that served the plan."""
     return is_local(plan) or any(offer.has_estimated_price for offer in plan.offers)
@@ -190,9 +187,27 @@ def _bill(
         table=table,
     )
 
-    verdict = (*bill.verdict, _coverage_note(bill)) if is_partial else bill.verdict
+    verdict = bill.verdict
+    if is_local(plan) and plan.month is not None and plan.month.is_autoscaled:
+        verdict = (*verdict[:1], _fixed_fleet_note(bill), *verdict[1:])
+    if is_partial:
+        verdict = (*verdict, _coverage_note(bill))
+
     lines = other_charges(project, ServedPlan(plan, ledger), bill)
     return bill.model_copy(update={"verdict": verdict, "cloud_lines": lines})
+
+
+def _fixed_fleet_note(bill: Report) -> str:
+    """Say that the headline of a local trial ignores autoscaling, which usually lowers the saving."""
+    note = "These are the costs of fixed fleets, because one machine cannot autoscale."
+    planned = bill.saving_breakdown
+    if planned is None:
+        return note
+
+    return (
+        f"{note} On a cluster, the plan saves about {dollars(planned.saved_usd)} a month: "
+        f"{dollars(planned.usd)} instead of {dollars(planned.baseline_usd)}."
+    )
 
 
 def _coverage_note(bill: Report) -> str:

@@ -146,7 +146,7 @@ def _deploy(
 
         # Roll it out.
         state = service_of(config, address, where, owns_cluster=owns_cluster)
-        notify(f"deploying {len(plan.placements)} models and the router")
+        notify("deploying the models and the router")
         try:
             state = change_to(project, config, state, notify)
         except Unavailable:

@@ -8,6 +8,7 @@ import numpy as np
 
 from coe.cost.shared_replicas import placement_profile
 from coe.project.classifiers.fleet_notes import cost_ceiling_line
+from coe.project.classifiers.local_plan import is_local
 from coe.report.formatting import duration
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.scaling import max_replicas, node_bounds, nodes_for_replicas, replica_bounds, work_per_query_s
@@ -35,7 +36,7 @@ def deployment_notes(plan: Plan, scaling: Scaling | None, load: LoadCurve) -> It
     """Yield what a deploying command says about the size of the fleet."""
     yield from load.warnings
     if scaling is not None:
-        if scaling.max_cost is not None:
+        if scaling.max_cost is not None and not is_local(plan):
             yield cost_ceiling_line(plan, scaling)
         yield ceiling_line(plan, scaling)
         yield from ceiling_notes(plan, scaling)

@@ -228,7 +228,8 @@ class AuditSums:
             by_class=tuple((number, *counts) for number, counts in sorted(self._by_class.items())),
             says="",
         )
-        return figures.model_copy(update={"says": ". ".join(_sentences(figures, window, settings))})
+        sentences = _sentences(figures, window, settings, is_rate_certified=audits_can_refute(self._cascade))
+        return figures.model_copy(update={"says": ". ".join(sentences)})
 
 
 def audited(cascade: Cascade, records: Iterable[Record], usd: float) -> Audited | None:
@@ -259,12 +260,12 @@ def _when(record: Auditing | Answer | Audit) -> tuple[float, int]:
     return record.done_s, 1 if isinstance(record, Answer) else 2
 
 
-def _sentences(audits: Audited, window: AuditCounts, settings: Auditing) -> Iterator[str]:
+def _sentences(audits: Audited, window: AuditCounts, settings: Auditing, *, is_rate_certified: bool) -> Iterator[str]:
     if audits.verdict == "drift":
         threshold = formatting.percent(audits.alarm_above, 2)
         yield f"The planned cascade's disagreement with the last tier rose above {threshold} of all queries"
 
-    yield _describe_window(audits)
+    yield _describe_window(audits, is_rate_certified=is_rate_certified)
 
     sampled = window.observed + window.lost
     if window.observed and window.lost > TOLERATED_LOST_SHARE * sampled:
@@ -279,7 +280,7 @@ def _sentences(audits: Audited, window: AuditCounts, settings: Auditing) -> Iter
         yield f"Drift has tightened the gates to step {settings.strictness}"
 
 
-def _describe_window(audits: Audited) -> str:
+def _describe_window(audits: Audited, *, is_rate_certified: bool) -> str:
     if not audits.window_observed or audits.window_start_s is None or audits.window_end_s is None:
         return f"No early answers have been audited {'recently' if audits.observed else 'yet'}"
 
@@ -288,7 +289,11 @@ def _describe_window(audits: Audited) -> str:
 
     limit = f"the alert threshold is {formatting.percent(audits.alarm_above, 2)}"
     if audits.promised is not None:
-        limit = f"the certificate allows {formatting.percent(audits.promised, 2)}"
+        allowed = formatting.percent(audits.promised, 2)
+        if is_rate_certified:
+            limit = f"the certificate allows {allowed}"
+        else:
+            limit += f". The allowed {allowed} is a loss of accuracy, so more answers than that may differ"
 
     period = formatting.span(audits.window_start_s, audits.window_end_s)
     confidence = formatting.percent(1 - audits.delta, 0)

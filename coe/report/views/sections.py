@@ -79,7 +79,9 @@ def sections(report: Report) -> tuple[Section, ...]:
 
 def cascade(report: Report) -> str:
     """The tiers in a line: ``small + other, then large``."""
-    return ", then ".join(" + ".join(tier.members) for tier in report.tiers)
+    tiers = ", then ".join(" + ".join(tier.members) for tier in report.tiers)
+    is_shadow = report.month is not None and report.month.is_shadow
+    return f"{tiers} (shadow mode)" if is_shadow else tiers
 
 
 def traffic(report: Report) -> str:
