@@ -78,9 +78,10 @@ class Cascades:
         if not self._project.file.cascade:
             return self._certify(self.front())
 
-        already_certified = self._explicit_cascade_from_search()
-        if already_certified is not None:
-            return (already_certified,)
+        for name in (FRONT_FILE, EXPLICIT_FRONT_FILE):
+            already_certified = self._explicit_cascade_in(name)
+            if already_certified is not None:
+                return (already_certified,)
 
         front = self.candidate_front()
         *passed, reference = self._certify(front)
@@ -110,6 +111,10 @@ class Cascades:
         """Return the front that is certified: that of the explicit cascade if there is one, or else the search's."""
         if not self._project.file.cascade:
             return self.front()
+
+        # Replacing the front that a pasted cascade came from would lose its certificate.
+        if self._explicit_cascade_in(EXPLICIT_FRONT_FILE) is not None:
+            return files.read(self._project.cache.path(EXPLICIT_FRONT_FILE), Front)
 
         inputs = {"cascade": digest(*self._explicit_tiers())}
         max_loss = self._requirements.workload().max_accuracy_loss
@@ -250,8 +255,8 @@ class Cascades:
             problems = (replace(problem, where=f"{where}: {problem.where}") for problem in error.problems)
             raise InvalidInput(problems) from None
 
-    def _explicit_cascade_from_search(self) -> Cascade | None:
-        """Return the explicit cascade with the search's certificate, if the search has found and certified it.
+    def _explicit_cascade_in(self, front_file: str) -> Cascade | None:
+        """Return the explicit cascade with its certificate, if it has been certified as part of a cached front.
 
         Pasting the output of `coe plan --yaml` thus causes no second test on the same rows, which would be stricter.
         """
@@ -261,12 +266,12 @@ class Cascades:
         if any(tier.is_open for tier in tiers):
             return None
 
-        is_search_current = self._certificate_inputs().items() <= cache.recorded_inputs(FRONT_FILE).items()
+        is_search_current = self._certificate_inputs().items() <= cache.recorded_inputs(front_file).items()
         if not is_search_current:
             return None
 
         explicit = tuple(tier.choices[0] for tier in tiers)
-        front = files.read(cache.path(FRONT_FILE), Front)
+        front = files.read(cache.path(front_file), Front)
         for cascade in certify_all(front, self._predictions.table(), looks):
             # Unchanged looks show that this test has been recorded before.
             if cascade.tiers == explicit and cascade.certificate and cascade.certificate.looks == looks:
