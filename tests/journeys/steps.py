@@ -52,12 +52,18 @@ def check_costs(project: JourneyProject) -> None:
     if is_placed_baseline(project):
         cheapest_usd = float(re.search(r"Cheapest: \$([\d,.]*\d)", printed.text)[1].replace(",", ""))
         assert cheapest_usd <= math.ceil(figures["baseline_usd_per_month"])
-    elif not coe.monthly(project.plan).is_same:  # Nearly equal costs are stated once.
+    elif has_baseline_in_headline(project):
         assert_mentions_dollars(printed, figures["baseline_usd_per_month"])
     ElementTree.parse(project.folder / "../front.svg")
 
     if sources := figures["saved_usd_per_month_by_source"]:
         assert sum(sources.values()) == pytest.approx(figures["baseline_usd_per_month"] - figures["usd_per_month"])
+
+
+def has_baseline_in_headline(project: JourneyProject) -> bool:
+    """A headline has one cost if the plan is the baseline's model, or if both costs are nearly equal."""
+    cost = coe.monthly(project.plan)
+    return not cost.is_single and not cost.is_same
 
 
 def is_placed_baseline(project: JourneyProject) -> bool:
@@ -109,7 +115,7 @@ def check_plan(project: JourneyProject) -> None:
     cost = coe.monthly(plan)
 
     assert coe.Plan.model_validate(run(project.folder, "plan", "--json").json()) == plan
-    assert_mentions_dollars(printed, cost.usd, None if is_placed_baseline(project) or cost.is_same else cost.single_usd)
+    assert_mentions_dollars(printed, cost.usd, cost.single_usd if has_baseline_in_headline(project) else None)
     ElementTree.parse(project.folder / "../plan.svg")
     assert plan.workload.rate_per_s == pytest.approx(PEAK_PER_S)
 
