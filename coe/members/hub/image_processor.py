@@ -24,7 +24,7 @@ from coe.members.preprocessing import Step
 from coe.members.torch_images import Normalization
 
 LARGE_PIXELS = 16_000_000
-"""A larger image bypasses the processor if possible, which would copy it several times."""
+"""A larger image bypasses the image processor if possible, to avoid several copies."""
 MAX_ASPECT_RATIO = 64
 """A processor that scales the shorter side needs memory in proportion to the aspect ratio."""
 TOLERANCE = 3.5 / 255
