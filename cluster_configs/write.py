@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 import coe
-from coe.project.classifiers.serve_config import write_cluster_files
+from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.storage import files
 from coe.types import BearerTokens
 

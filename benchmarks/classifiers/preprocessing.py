@@ -74,7 +74,7 @@ def mean_ms(functions: Sequence[Callable[[Any], object]], files: Sequence[bytes]
 
 def time_modes(standard: Sequence[Checked], fast: Sequence[Checked], files: Sequence[bytes]) -> dict[str, float]:
     """Time the preprocessing of models that share a replica."""
-    from coe.members.torch_images import Normalization
+    from coe.members.images.torch_images import Normalization
 
     in_standard = partial(apply_chains, [runner.preprocessing() for runner in standard])
     in_fast = partial(apply_chains, [runner.preprocessing() for runner in fast])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from html import escape
 
-from coe.project.classifiers.plan_text import acceptance_condition
+from coe.project.classifiers.check.plan_text import acceptance_condition
 from coe.report.money import Monthly, dollars
 from coe.report.views.drawing import TIERS, palette_css
 from coe.types import Plan

@@ -4,7 +4,7 @@
     PYTHONPATH=.venv/timm python -m benchmarks.planning.gpu_estimates --data DATA --count      # regenerates counted_networks.json
 
 The networks are timm's: a seeded sample of 60, those that NVIDIA has timed, and the ImageNet pool.
-`coe.members.torch_work` counts their operations, as it does for a user's model. The constants of `coe.cost.gpu_time`
+`coe.members.devices.torch_work` counts their operations, as it does for a user's model. The constants of `coe.cost.gpu_time`
 were fitted on ResNet-50 alone, on T4, V100, RTX 3090 and RTX 4090. The published times are for torch in mixed
 precision, or in float32 without TF32. They exclude decoding and copying the batch.
 """
@@ -148,7 +148,7 @@ def count(data: Path) -> None:
             torch.library.define(f"torchvision::{name}", "(Tensor dets, Tensor scores, float iou_threshold) -> Tensor")
     import timm
 
-    from coe.members.torch_work import counted
+    from coe.members.devices.torch_work import counted
 
     with open(data / "vision_imagenet" / "models.csv", newline="") as file:
         pool = [f"{r['timm_arch']}@{r['input_px']}" for r in csv.DictReader(file) if r["timm_arch"]]

@@ -12,7 +12,7 @@ from coe.data.saving import trees_as_file
 from coe.errors import InvalidInput, Problem
 from coe.members.runners.sklearn_runner import save_estimator, saving_with_categories
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.error_budget import LOOKS_FILE
+from coe.project.classifiers.stages.error_budget import LOOKS_FILE
 from coe.project.file import FILE, read_project
 from coe.storage import files
 from coe.storage.permissions import private_folder

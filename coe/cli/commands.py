@@ -446,7 +446,7 @@ def _opened_for_report(folder: Path) -> Iterator[ProjectKind]:
             yield kind
         return
 
-    from coe.project.classifiers.deployed_project import DeployedProject
+    from coe.project.classifiers.serve.deployed_project import DeployedProject
 
     set_project(folder)
     is_cluster_folder.set(True)

@@ -35,7 +35,7 @@ class Format:
     open: Callable[[DataFile, bool], Part]
     """Gets a file, and whether to skip malformed lines."""
     read_frame: Callable[[DataFile, bool], Any] | None = None
-    """Reads a file with pandas, with which `coe.members.library_answers` checks the other reader."""
+    """Reads a file with pandas, with which `coe.members.checks.library_answers` checks the other reader."""
 
 
 CSV = Format("CSV", lambda file, skip: open_csv(file, skip_malformed=skip), csv_frame)

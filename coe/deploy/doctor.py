@@ -31,7 +31,7 @@ from coe.deploy.pending_replicas import pending_deployments
 from coe.deploy.proxy_files import proxy_fallback
 from coe.deploy.service import Rollout, ask, head, json_object, rollout
 from coe.errors import Command, InvalidInput
-from coe.members.local_hardware import cpu_name, listed_gpus
+from coe.members.devices.local_hardware import cpu_name, listed_gpus
 from coe.storage import files
 from coe.types import FrozenModel, Plan
 from coe.types.base import significant

@@ -13,8 +13,8 @@ import numpy as np
 from pydantic import Field
 
 from coe.errors import Unavailable
-from coe.members.devices import Device, driver_problem, placed_on
-from coe.members.local_hardware import listed_gpus
+from coe.members.devices.assignment import Device, driver_problem, placed_on
+from coe.members.devices.local_hardware import listed_gpus
 from coe.types import FrozenModel
 from coe.utils.release import installed_version
 
@@ -83,7 +83,7 @@ def tried(index: int = 0) -> GpuReport:
 
 
 def _in_torch() -> str:
-    from coe.members.torch_device import build, gpu_problem
+    from coe.members.devices.torch_device import build, gpu_problem
 
     if reason := gpu_problem():
         raise Unavailable(reason)
@@ -91,7 +91,7 @@ def _in_torch() -> str:
 
 
 def _in_onnxruntime() -> str:
-    from coe.members.onnx_session import session_of
+    from coe.members.devices.onnx_session import session_of
 
     with tempfile.TemporaryDirectory() as folder, placed_on(Device("GPU")):
         (graph := Path(folder, "negation.onnx")).write_bytes(NEGATION)

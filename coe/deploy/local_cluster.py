@@ -32,7 +32,7 @@ from coe.cluster.gpu_nodes import gpu_environment
 from coe.cluster.labels import CALL_S_ENV, CPU_SHARE_ENV, SERVE_ENV, accelerator_resource, node_cpus, node_labels
 from coe.deploy.proxy_files import make_proxy_folder, proxy_fallback, remove_proxy_folder
 from coe.errors import Command, InvalidInput, Problem, Unavailable
-from coe.members.local_hardware import visible_gpus
+from coe.members.devices.local_hardware import visible_gpus
 from coe.storage.files import read, write
 from coe.types import Fleet, FleetNode, FrozenModel, Offer
 from coe.web.open_files import allow_open_files, proxy_setting

@@ -22,7 +22,7 @@ from coe.deploy.contents import Contents, files_below
 from coe.deploy.deployment_packages import file_references, shares
 from coe.deploy.image import PROJECT_URI
 from coe.deploy.package import IN_IMAGE
-from coe.members import self_check
+from coe.members.checks import self_check
 from coe.types import Plan
 from coe.utils.private_api import replica_counts
 from coe.utils.release import release_id

@@ -40,8 +40,8 @@ from coe.deploy.connection import connected
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.members.base import BatchReply, Checked, as_inputs, blank_batch
 from coe.members.code import fingerprint
-from coe.members.devices import Device, is_out_of_memory
-from coe.members.local_hardware import cpu_name, listed_gpus, visible_gpus
+from coe.members.devices.assignment import Device, is_out_of_memory
+from coe.members.devices.local_hardware import cpu_name, listed_gpus, visible_gpus
 from coe.members.predict import answered
 from coe.planner.hosted import hosted_model
 from coe.profiling.estimate import ON_GPU, is_cpu_only, time_batches, waiting

@@ -1,6 +1,6 @@
 """A test of the models in service with a row of the data: each is asked once, so that one that fails there is known at once.
 
-Unlike the sample of `coe.members.self_check`, this row is written to no file.
+Unlike the sample of `coe.members.checks.self_check`, this row is written to no file.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from ray.serve.handle import DeploymentHandle
 
 from coe.deploy.applications import quiet
-from coe.members.self_check import LOW_PRECISION_TOLERANCE
+from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
 from coe.types import Placement, Plan
 from coe.types.tables import PredictionTable
 from coe.utils.private_api import route_in_separate_loop

@@ -190,7 +190,7 @@ class Runner(ABC):
         return True
 
     def library_answers(self, frame: Any) -> IntArray:
-        """Predict with the library's own `predict`. Required only for `coe.members.library_answers.RUNNERS`.
+        """Predict with the library's own `predict`. Required only for `coe.members.checks.library_answers.RUNNERS`.
 
         Args:
             frame: The inputs, as a DataFrame.

@@ -17,9 +17,9 @@ from coe.data.records import as_frame, column_name
 from coe.data.rounding import refuse_joined
 from coe.errors import CoeError, InvalidInput, Problem, model_location
 from coe.members.base import BatchReply, Checked, make_runner
-from coe.members.class_order import refuse_other_order
+from coe.members.checks.class_order import refuse_other_order
+from coe.members.checks.unusable_values import blaming_cells
 from coe.members.code import fingerprint
-from coe.members.unusable_values import blaming_cells
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable, Sample
 

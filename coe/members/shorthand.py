@@ -38,7 +38,7 @@ from coe.errors import InvalidInput, Problem, similar_names
 from coe.members import pickles
 from coe.members.discovery import is_whole_module, kind_of_file
 from coe.members.hub.source import HubOptions, is_export
-from coe.members.image_options import IMAGE_OPTIONS
+from coe.members.images.options import IMAGE_OPTIONS
 from coe.members.packaged.forms import KINDS, inner_form, packaged_kind
 from coe.members.remote import check_scheme, is_uri
 from coe.members.threshold import read_threshold

@@ -36,8 +36,8 @@ from coe.cost.machines import HERE, with_reference_cpu
 from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch, Checked, as_inputs, make_runner
 from coe.members.code import fingerprint
-from coe.members.devices import CPU, placed_on
-from coe.members.local_hardware import cpu_name
+from coe.members.devices.assignment import CPU, placed_on
+from coe.members.devices.local_hardware import cpu_name
 from coe.members.remote import resolved
 from coe.planner.hosted import hosted_model
 from coe.profiling.int8 import uses_vnni

@@ -14,9 +14,9 @@ import numpy as np
 from coe.cost.estimate import CoreTimes
 from coe.data.images import BadPicture
 from coe.members.base import Batch, make_runner
-from coe.members.devices import CPU, placed_on
-from coe.members.image_options import with_fast_preprocessing
-from coe.members.image_steps import decode_step
+from coe.members.devices.assignment import CPU, placed_on
+from coe.members.images.options import with_fast_preprocessing
+from coe.members.images.steps import decode_step
 from coe.members.preprocessing import Step, with_path_keys
 from coe.profiling.estimate import one_thread
 from coe.profiling.timing_sample import representative

@@ -6,7 +6,7 @@ import mmap
 from functools import cache
 from pathlib import Path
 
-from coe.members import local_hardware
+from coe.members.devices import local_hardware
 from coe.members.remote import resolved
 from coe.types import Member
 from coe.types.pool import QUANTIZED_STUDENTS, STUDENT

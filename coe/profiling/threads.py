@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from coe.cost.capacity import MAX_MODEL_THREADS, WIDE_SHARES
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.members.base import as_inputs, make_runner
-from coe.members.devices import Device, placed_on
+from coe.members.devices.assignment import Device, placed_on
 from coe.profiling.timing_sample import representative
 from coe.types import FrozenModel, Member, Pool
 from coe.types.base import Positive, PositiveCount

@@ -9,7 +9,7 @@ from coe.cost import accelerators, instance_types, machines
 from coe.cost.own_machines import GpuGroup
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
-from coe.members import local_hardware
+from coe.members.devices import local_hardware
 from coe.project.file import ProjectFile
 from coe.types import Offer, Prices
 

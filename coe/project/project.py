@@ -11,7 +11,7 @@ from coe.project.kind import Load, WhatIf
 from coe.project.opening import has_self_hosted_models, kind_of
 
 if TYPE_CHECKING:
-    from coe.project.classifiers.check import Check
+    from coe.project.classifiers.check.result import Check
     from coe.project.running import RunningService
     from coe.report.types import Report
     from coe.types import Plan

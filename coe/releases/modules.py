@@ -32,6 +32,7 @@ MODULES = {
     "coe.members.data": "coe.data.dataset",
     "coe.members.estimate": "coe.profiling.estimate",
     "coe.members.measure": "coe.profiling.measure",
+    "coe.members.self_check": "coe.members.checks.self_check",
     "coe.members.sources": "coe.profiling.importers",
     "coe.members.table": "coe.members.runners.replay_runner",
     **{f"coe.members.{name}_runner": f"coe.members.runners.{name}_runner" for name in _LIBRARIES},
@@ -40,6 +41,7 @@ MODULES = {
     "coe.plugins": "coe.utils.plugins",
     "coe.prices": "coe.cost",
     "coe.profiler": "coe.members",
+    "coe.project.classifiers.check_samples": "coe.project.classifiers.serve.check_samples",
     "coe.records": "coe.types.records",
     **{
         f"coe.report.{name}": f"coe.report.{folder}.{name}"

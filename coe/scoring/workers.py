@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from coe.errors import Unavailable
 from coe.members.base import BatchReply, Checked, make_runner
-from coe.members.devices import GIB
+from coe.members.devices.assignment import GIB
 from coe.members.predict import answered
 from coe.scoring.items import Items, bisect_failures
 from coe.scoring.store import Scores

@@ -26,10 +26,10 @@ from coe.cost import rentals
 from coe.cost.capacity import decoding_threads
 from coe.cost.machines import HERE
 from coe.members.base import BatchReply, Checked, blank_batch, make_runner
-from coe.members.devices import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
+from coe.members.checks.self_check import run_self_check
+from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
+from coe.members.devices.throttling import Paced
 from coe.members.fees import item_fees_usd
-from coe.members.self_check import run_self_check
-from coe.members.throttling import Paced
 from coe.router.queries import DeviceLost, MemberReply
 from coe.serving.gpu_turns import GpuTurns
 from coe.serving.logs import write_to_serves_log

@@ -19,12 +19,13 @@ from pathlib import Path
 import coe
 from coe.cli.console import quiet_solver
 from coe.deploy.profile import device_clock
-from coe.members import local_hardware
 from coe.members.base import make_runner
+from coe.members.devices import local_hardware
 from coe.profiling.measure import measure
 from coe.project import shutdown
 from coe.project.cache import FOLDER, MANIFEST
-from coe.project.classifiers import bench, bills
+from coe.project.classifiers import bills
+from coe.project.classifiers.serve import bench
 from coe.project.opening import kind_of
 from coe.report import formatting
 from coe.report.types import Report

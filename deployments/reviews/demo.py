@@ -29,8 +29,8 @@ import coe
 from coe.cli.console import quiet_solver
 from coe.data.dataset import DataSet
 from coe.errors import CoeError, Unavailable
-from coe.project.classifiers.cascade_key import cascade_entries
-from coe.project.classifiers.load_test import drive
+from coe.project.classifiers.keys.cascade_key import cascade_entries
+from coe.project.classifiers.serve.load_test import drive
 from deployments.measuring import CpuMeter, log, log_step, serving_processes, title
 
 HERE = Path(__file__).parent

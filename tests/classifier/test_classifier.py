@@ -316,7 +316,7 @@ def test_the_bench_has_rows_of_a_saved_folder_to_send(
     model: CascadeClassifier, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All that was held back served search and certificate, so the rows of the certificate are sent."""
-    from coe.project.classifiers import bench
+    from coe.project.classifiers.serve import bench
 
     sent: list[DataSet] = []
 

@@ -11,8 +11,8 @@ import pytest
 import uvicorn
 
 from coe.cli.main import run
-from coe.project.classifiers import simulated_page
-from coe.project.classifiers.simulated_page import CHUNK_S, SimulatedTraffic
+from coe.project.classifiers.serve import simulated_page
+from coe.project.classifiers.serve.simulated_page import CHUNK_S, SimulatedTraffic
 from coe.simulator.trial import Trial
 from tests import factories
 from tests.plan_case import planned

@@ -11,7 +11,7 @@ from PIL import Image
 from coe.data import images
 from coe.data.dataset import read_data
 from coe.errors import InvalidInput
-from coe.members.image_steps import decode_step
+from coe.members.images.steps import decode_step
 from coe.members.preprocessing import PreprocessingPool, with_path_keys
 from coe.serving.http.image_items import PictureReader
 

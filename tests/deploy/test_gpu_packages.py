@@ -18,7 +18,7 @@ from coe.cluster.labels import ACCELERATOR_LABEL, SERVERS_FOLDER
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, AWS_IMAGE
 from coe.deploy.manifests.cluster_files import DRIVER, cluster_files
 from coe.errors import InvalidInput
-from coe.members.devices import LEAST_DRIVER
+from coe.members.devices.assignment import LEAST_DRIVER
 from coe.project.servers.plan import server_plan
 from coe.project.servers.serve_config import serve_file
 from coe.types import Member, Plan

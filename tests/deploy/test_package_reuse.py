@@ -11,7 +11,7 @@ from coe.deploy.image import PROJECT_URI
 from coe.deploy.package import MARKER, add_files
 from coe.deploy.package_reuse import content_digests, package_digests, reuse_packages
 from coe.deploy.rolling_update import changeover
-from coe.members.self_check import sample_file
+from coe.members.checks.self_check import sample_file
 from tests.fleet_case import aws_plan
 
 PLAN = aws_plan()

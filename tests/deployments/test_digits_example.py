@@ -12,7 +12,7 @@ import pytest
 
 import coe
 from coe.deploy.local_cluster import ClusterState, NodeProcess
-from coe.project.classifiers.deployment import _planned_nodes
+from coe.project.classifiers.serve.deployment import _planned_nodes
 from coe.project.rollout import _lacks
 
 pytestmark = pytest.mark.serving

@@ -16,7 +16,7 @@ from coe.cost.capacity import SHARES, fits, on_node, replica_throughput_per_s
 from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.cost.machines import offers, price_list
 from coe.members.base import BatchReply
-from coe.members.devices import Device
+from coe.members.devices.assignment import Device
 from coe.planner.branch_and_bound import is_feasible, solve
 from coe.planner.check import check, crowding, price
 from coe.planner.problem import PlacementProblem, Solution, build_problem

@@ -15,13 +15,13 @@ from torch.utils.flop_counter import FlopCounterMode
 import coe
 from coe.cost.gpu_time import Work
 from coe.errors import InvalidInput
-from coe.members import onnx_session, torch_work
 from coe.members.base import BatchReply
+from coe.members.devices import onnx_session, torch_work
 from coe.members.runners.torch_runner import TorchRunner
 from coe.profiling import estimate, stopwatch
 from coe.profiling.importers import import_profiles
 from coe.profiling.importers.options import ProfileOptions
-from coe.project.classifiers import timings
+from coe.project.classifiers.stages import timings
 from coe.storage import files
 from coe.types import Profiles
 from tests.gpu.gpu_case import project

@@ -21,8 +21,8 @@ from coe.data import images
 from coe.deploy import gpu_check
 from coe.deploy.profile import _Measurement, measured_on
 from coe.errors import Unavailable
-from coe.members.devices import CPU, Device
-from coe.members.image_options import with_fast_preprocessing
+from coe.members.devices.assignment import CPU, Device
+from coe.members.images.options import with_fast_preprocessing
 from coe.members.shorthand import member_from
 from coe.router.queries import DeviceLost
 from coe.serving.member import answering, loaded, loaded_on

@@ -14,9 +14,9 @@ from unittest import mock
 from coe.profiling.estimate import core_times
 from coe.profiling.hosted import profile_hosted
 from coe.profiling.stopwatch import CallTime
-from coe.project.classifiers import timings
 from coe.project.classifiers.scoring import pilot
 from coe.project.classifiers.scoring.backends import Backends
+from coe.project.classifiers.stages import timings
 
 HOSTED_LATENCY_S = 0.125
 LARGE_ROW_S = 0.01

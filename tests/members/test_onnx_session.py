@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from coe.errors import InvalidInput, Problem
-from coe.members import onnx_session
-from coe.members.devices import Device, is_out_of_memory, placed_on
+from coe.members.devices import onnx_session
+from coe.members.devices.assignment import Device, is_out_of_memory, placed_on
 
 
 def test_out_of_memory_is_recognized_behind_a_shortened_message():

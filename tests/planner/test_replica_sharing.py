@@ -21,8 +21,8 @@ from coe.planner.candidates import PlanningInputs
 from coe.planner.pins import Pin
 from coe.planner.sharing import sharing_choices
 from coe.profiling.steps import with_common_step_times
-from coe.project.classifiers.local_plan import on_this_machine
-from coe.project.classifiers.placement_key import parse_placement, plan_as_yaml
+from coe.project.classifiers.keys.placement_key import parse_placement, plan_as_yaml
+from coe.project.classifiers.serve.local_plan import on_this_machine
 from coe.project.entries import Places
 from coe.report.summarise import summarise
 from coe.router.scaling import replica_bounds

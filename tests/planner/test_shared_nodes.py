@@ -15,7 +15,7 @@ from coe.planner.packing import pack_nodes
 from coe.planner.problem import build_problem
 from coe.planner.routers import router_cores, router_vcpus
 from coe.planner.what_if import apply_changes
-from coe.project.classifiers.router_nodes import with_added_router_nodes
+from coe.project.classifiers.stages.router_nodes import with_added_router_nodes
 from coe.types import Prices
 from tests import factories
 from tests.planner.shared_nodes_case import SINGLE_MODEL, cpu, make_plan, make_profiles

@@ -5,8 +5,8 @@ import pytest
 import torch
 from safetensors.torch import save_file
 
-from coe.members.devices import Device, placed_on
-from coe.members.onnx_session import session_options
+from coe.members.devices.assignment import Device, placed_on
+from coe.members.devices.onnx_session import session_options
 from coe.profiling import threads
 from coe.types import Member, Pool
 

@@ -20,7 +20,7 @@ from coe.deploy import applications, local_cluster, service
 from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.errors import InvalidInput, Unavailable
 from coe.project import rollout
-from coe.project.classifiers import deployment, target_nodes
+from coe.project.classifiers.serve import deployment, target_nodes
 from coe.project.gateway import deployment as routes_deployment
 from coe.project.opening import kind_of
 from coe.project.running import STATE, RunningService
@@ -307,7 +307,7 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
     }
     monkeypatch.setattr(ray, "nodes", lambda: [head])
     monkeypatch.setattr(ray.util, "get_node_ip_address", lambda: "127.0.0.1")
-    monkeypatch.setattr("coe.project.classifiers.target_nodes.connected_nodes", lambda _: service.living([head]))
+    monkeypatch.setattr("coe.project.classifiers.serve.target_nodes.connected_nodes", lambda _: service.living([head]))
     monkeypatch.setattr(service.Matching, "missing", lambda _: {})
     monkeypatch.setattr(deployment, "connected", nullcontext)
     monkeypatch.setattr(deployment, "packages", lambda *_: {"router": "gcs://code.zip"})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coe.project.classifiers.plan_text import acceptance_condition
+from coe.project.classifiers.check.plan_text import acceptance_condition
 from coe.types import Tier
 
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.error_budget import SAMPLES_FILE, ErrorBudget
+from coe.project.classifiers.stages.error_budget import SAMPLES_FILE, ErrorBudget
 from tests import factories
 
 

@@ -18,7 +18,7 @@ from coe.deploy.smoke_check import _difference
 from coe.errors import InvalidInput
 from coe.members.hub.tasks import Texts
 from coe.profiling.estimate import core_times
-from coe.project.classifiers import hub_models
+from coe.project.classifiers.stages import hub_models
 from coe.project.project import Project
 from coe.serving import member
 from tests.members.tiny_models import NAMES, alone, photos, saved, texts, vit
@@ -51,7 +51,7 @@ def labelled(folder: Path, meant: Any = NAMES, **config: Any) -> np.ndarray:
 def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data lack the class b, which the service answers all the same."""
     probs = labelled(tmp_path, ("a", None, "c"))
-    monkeypatch.setattr("coe.project.classifiers.timings.TIMING_S", 0.1)
+    monkeypatch.setattr("coe.project.classifiers.stages.timings.TIMING_S", 0.1)
     monkeypatch.setattr(member, "simulated_device", lambda: None)
     for _ in range(2):
         check = project(tmp_path, "m: m").check()
@@ -139,8 +139,8 @@ def test_the_baseline_is_priced_in_torch_and_gpus_from_counted_operations(tmp_pa
         steady = {"wait_s": None, "slowest": None, "host_share": 0.0}
         return measured[member.name].model_copy(update={"seconds": seconds, "network_share": speedup, **steady})
 
-    monkeypatch.setattr("coe.project.classifiers.timings.TIMING_S", 0.0)
-    monkeypatch.setattr("coe.project.classifiers.timings.core_times", time_with_fast_engine)
+    monkeypatch.setattr("coe.project.classifiers.stages.timings.TIMING_S", 0.0)
+    monkeypatch.setattr("coe.project.classifiers.stages.timings.core_times", time_with_fast_engine)
     (tmp_path / "coe.yaml").write_text(
         "models: {m: m}\ndata: data.csv\nmachines: [aws/c7i.large, {aws/g4dn.xlarge: 100}]\nstudents: []\n"
         "promise: {accuracy: within 5% of best, p99: 2 s, load: 400/s}"

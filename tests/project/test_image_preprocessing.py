@@ -12,7 +12,7 @@ from PIL import Image
 
 import coe
 from coe.errors import InvalidInput
-from coe.members.pixel_conventions import ImageSample
+from coe.members.images.pixel_conventions import ImageSample
 from tests.project.saved_case import offline, project, served
 
 pytestmark = pytest.mark.slow

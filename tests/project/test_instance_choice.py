@@ -13,7 +13,7 @@ from onnxruntime.quantization import quantize_dynamic
 import coe
 from coe.cli.main import run
 from coe.cost import machines
-from coe.members import local_hardware
+from coe.members.devices import local_hardware
 from coe.project.classifiers.regions import split_by_region
 from tests.gpu_project import write_gpu_project
 

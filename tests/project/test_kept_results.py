@@ -11,7 +11,7 @@ import coe
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
 from coe.members.predict import predict
-from coe.project.classifiers import predictions
+from coe.project.classifiers.stages import predictions
 from coe.storage import files
 from coe.types import Member, Pool
 from tests.starter_case import write_quick_starter

@@ -13,9 +13,9 @@ from PIL import Image
 
 import coe
 from coe.data.dataset import DataSet
-from coe.project.classifiers.bottlenecks import bottleneck_notes
-from coe.project.classifiers.payloads import payload_of
-from coe.project.classifiers.plans import Conditions
+from coe.project.classifiers.check.bottlenecks import bottleneck_notes
+from coe.project.classifiers.stages.payloads import payload_of
+from coe.project.classifiers.stages.plans import Conditions
 from coe.types import BatchTiming, Cascade, Plan, Prices, Profiles, Tier
 from coe.types.workloads import Payload
 from tests import factories, plan_case

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from coe.errors import InvalidInput
-from coe.project.classifiers.missing_students import check_students_exist
+from coe.project.classifiers.stages.missing_students import check_students_exist
 from coe.project.folder import ProjectFolder
 from coe.types import Member, Pool
 

@@ -9,9 +9,9 @@ import pytest
 import coe
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.project.classifiers import bills
-from coe.project.classifiers.local_plan import on_this_machine
-from coe.project.classifiers.scaling_notes import deployment_notes
-from coe.project.classifiers.serve_config import project_serve_config
+from coe.project.classifiers.check.scaling_notes import deployment_notes
+from coe.project.classifiers.serve.local_plan import on_this_machine
+from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.report.findings.monitoring import live_plan
 from coe.report.money import dollars
 from coe.report.summarise import summarise

@@ -8,7 +8,7 @@ import pytest
 
 from coe.cascade.thresholds import cost_with_more_rows, threshold_front
 from coe.cost.calls import constant
-from coe.project.classifiers import verdict
+from coe.project.classifiers.check import verdict
 from tests import factories
 from tests.fleet_case import aws_plan
 

@@ -15,7 +15,7 @@ import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
 from coe.members.code import fingerprint
-from coe.project.classifiers import timings
+from coe.project.classifiers.stages import timings
 from coe.types import BatchTiming, Profile, Profiles
 from tests.nvidia_smi import install_gpus
 

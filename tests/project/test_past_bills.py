@@ -15,8 +15,9 @@ from coe.cli.main import run
 from coe.errors import InvalidInput
 from coe.ledger import Ledger, write_ledger
 from coe.project.cache import ProjectCache
-from coe.project.classifiers import bench, bills
+from coe.project.classifiers import bills
 from coe.project.classifiers.bills import past_bills
+from coe.project.classifiers.serve import bench
 from coe.project.file import ServiceSettings
 from coe.project.on_cluster import LEDGER, remember
 from coe.report.types import Report

@@ -17,7 +17,8 @@ from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.runners import function_runner
 from coe.profiling.fast_preprocessing import ModeTimes, time_modes, with_fast_steps
-from coe.project.classifiers import image_notes, timings
+from coe.project.classifiers.check import image_notes
+from coe.project.classifiers.stages import timings
 from coe.project.proposal import proposal
 from coe.report.money import monthly
 

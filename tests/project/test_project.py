@@ -12,7 +12,7 @@ import yaml
 
 import coe
 from coe.errors import InvalidInput
-from coe.project.classifiers.serve_config import write_cluster_files
+from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.router.audits import with_alert_threshold
 from coe.storage import files
 from coe.types import BearerToken, BearerTokens, Profiles

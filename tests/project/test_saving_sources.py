@@ -11,8 +11,8 @@ import pytest
 import coe
 from coe.cli.main import run
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
-from coe.project.classifiers.baseline_engine import is_accelerated
-from coe.project.classifiers.cheaper_model import serve_anyway_advice
+from coe.project.classifiers.check.cheaper_model import serve_anyway_advice
+from coe.project.classifiers.stages.baseline_engine import is_accelerated
 from coe.report.summarise import summarise
 from coe.report.views.html import render_html
 from coe.report.views.text import render_text

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 import coe
-from coe.members.devices import CPU
-from coe.members.self_check import FOLDER, CheckSample, sample_file
-from coe.project.classifiers.serve_config import write_cluster_files
+from coe.members.checks.self_check import FOLDER, CheckSample, sample_file
+from coe.members.devices.assignment import CPU
+from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.serving.member import check_outputs, loaded
 from coe.serving.self_check_alerts import SelfCheckAlerts
 from tests.starter_case import write_quick_starter

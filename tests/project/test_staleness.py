@@ -10,9 +10,9 @@ import pytest
 import coe
 from coe.deploy.contents import contents
 from coe.errors import InvalidInput
+from coe.members.checks.staleness import FEW_ROWS
 from coe.members.code import fingerprint
-from coe.members.staleness import FEW_ROWS
-from coe.project.classifiers import predictions
+from coe.project.classifiers.stages import predictions
 from tests.project.caching_case import MODELS, ROWS, X, asked, train, write
 
 

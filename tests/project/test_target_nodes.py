@@ -11,7 +11,7 @@ import coe
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cluster.nodes import NODE_ID_LABEL, living
 from coe.errors import Unavailable
-from coe.project.classifiers import target_nodes, this_machine
+from coe.project.classifiers.serve import target_nodes, this_machine
 from tests.cluster.nodes_case import node
 from tests.gpu_project import write_gpu_project
 from tests.nvidia_smi import install_gpus

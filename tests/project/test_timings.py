@@ -15,7 +15,7 @@ from coe.cost.estimate import CoreTimes
 from coe.errors import Infeasible
 from coe.members.code import fingerprint
 from coe.profiling.timing_sample import lengths
-from coe.project.classifiers import timings
+from coe.project.classifiers.stages import timings
 from coe.report.money import usd_range
 from coe.storage import files
 from coe.types import BatchTiming, Member, Pool, Profile, Profiles
@@ -149,7 +149,7 @@ def test_cluster_measurement_stays_valid_for_similar_rows(tmp_path: Path, monkey
 def test_a_function_gets_a_gpu_only_if_it_is_faster_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, row_s: float, on_gpu: dict[str, str]
 ) -> None:
-    monkeypatch.setattr("coe.members.local_hardware.listed_gpus", list)
+    monkeypatch.setattr("coe.members.devices.local_hardware.listed_gpus", list)
     assert origins(measure(project(tmp_path), monkeypatch, {GPU: row_s})) == {CPU: "estimated", **on_gpu}
 
 

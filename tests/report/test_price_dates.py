@@ -2,7 +2,7 @@
 
 import pytest
 
-from coe.project.classifiers.local_plan import on_this_machine
+from coe.project.classifiers.serve.local_plan import on_this_machine
 from coe.report.summarise import summarise
 from coe.report.views.sections import sections
 from coe.report.views.text import in_text

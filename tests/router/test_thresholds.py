@@ -12,7 +12,7 @@ import pytest
 
 from coe.cascade.evaluate import route, validate_cascade
 from coe.members.base import make_runner
-from coe.members.throttling import Paced
+from coe.members.devices.throttling import Paced
 from coe.router.queries import MemberReply
 from coe.serving.member import answering
 from coe.serving.replica_server import ReplicaServer

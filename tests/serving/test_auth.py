@@ -22,7 +22,7 @@ from coe.cli.main import run
 from coe.data.dataset import DataSet
 from coe.deploy.build import serve_config
 from coe.errors import InvalidInput, Unavailable
-from coe.project.classifiers.load_test import drive
+from coe.project.classifiers.serve.load_test import drive
 from coe.serving.app import CascadeArgs
 from coe.serving.http.protocol import TooLarge, TooSlow, body_within
 from coe.storage import files

@@ -23,7 +23,7 @@ from coe.cluster.spot_notice import INSTANCE_ENV
 from coe.deploy.local_cluster import free_port
 from coe.deploy.manifests.launcher import SPOT_LOG, watch_spot_notice
 from coe.deploy.node_groups import FOLDER
-from coe.project.classifiers.serve_config import write_cluster_files
+from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.simulator.router_run import run_routers
 from coe.types import Scenario
 from tests.autoscaling_cluster import HEAD, ROOT, AutoscalingCluster, autoscaling_cluster

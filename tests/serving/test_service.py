@@ -25,7 +25,7 @@ from coe.data.dataset import DataSet
 from coe.deploy.build import live_config, serve_config
 from coe.deploy.service import wait_until_running
 from coe.ledger import read_ledger
-from coe.project.classifiers.load_test import drive
+from coe.project.classifiers.serve.load_test import drive
 from coe.report.live.view import LiveView
 from coe.report.summarise import summarise
 from coe.serving.cluster_reader import ClusterReader

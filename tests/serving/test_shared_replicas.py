@@ -19,7 +19,7 @@ from coe.deploy import smoke_check
 from coe.deploy.build import APPLICATION, serve_config, to_yaml
 from coe.ledger import read_ledger
 from coe.members.base import Checked, make_runner
-from coe.members.devices import CPU, Device
+from coe.members.devices.assignment import CPU, Device
 from coe.profiling.steps import StepTimer
 from coe.report.summarise import summarise
 from coe.router.queries import DeviceLost

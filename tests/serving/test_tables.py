@@ -25,7 +25,7 @@ from coe.data.records import RecordReader
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from coe.members.runners.endpoint_runner import EndpointRunner
-from coe.project.classifiers.load_test import drive
+from coe.project.classifiers.serve.load_test import drive
 from coe.serving.http.predict_api import parsed_items, predict_schema
 from coe.serving.http.v2 import tensors as v2
 from coe.serving.http.v2.messages import CLASSES

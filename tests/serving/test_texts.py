@@ -22,7 +22,7 @@ from coe.cascade.evaluate import route
 from coe.data import tensor_bytes
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
-from coe.project.classifiers.load_test import drive
+from coe.project.classifiers.serve.load_test import drive
 from coe.serving.http.predict_api import parsed_items, predict_schema
 from coe.serving.http.protocol import MAX_TEXT_CHARS, TooLarge
 from coe.serving.http.v2 import binary as v2_binary

@@ -22,7 +22,7 @@ from coe.cluster.autoscaler import AutoscalerState, GroupState
 from coe.cluster.pending import DeploymentState
 from coe.deploy.node_groups import node_groups
 from coe.errors import InvalidInput
-from coe.project.classifiers.fleet_notes import absorbed_slowdown, cost_ceiling_line, fleet_notes
+from coe.project.classifiers.check.fleet_notes import absorbed_slowdown, cost_ceiling_line, fleet_notes
 from coe.report.summarise import summarise
 from coe.router.fleet import Fleet, FleetPolicy, Reading
 from coe.router.scaling import planned_rent_usd_per_hour

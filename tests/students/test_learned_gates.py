@@ -10,8 +10,8 @@ import pytest
 import coe
 from coe.cascade.evaluate import route
 from coe.errors import InvalidInput
-from coe.project.classifiers.placement_key import plan_as_yaml
-from coe.project.classifiers.serve_config import write_cluster_files
+from coe.project.classifiers.keys.placement_key import plan_as_yaml
+from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.students import training
 from coe.students.new_trees import NewTrees
 

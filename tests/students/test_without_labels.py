@@ -17,7 +17,7 @@ from coe.cascade.evaluate import route
 from coe.cli.main import run
 from coe.data.dataset import content_hashes
 from coe.errors import InvalidInput
-from coe.project.classifiers.serve_config import project_serve_config, write_cluster_files
+from coe.project.classifiers.serve.serve_config import project_serve_config, write_cluster_files
 from coe.report.summarise import summarise
 from coe.report.views.html import render_html
 from coe.report.views.text import render_text
@@ -173,7 +173,7 @@ def test_audits_are_on_by_default_and_can_be_turned_off(folder):
 
 
 def test_only_the_students_of_the_plan_are_uploaded_and_its_keys_can_be_written(folder, tmp_path):
-    from coe.project.classifiers.placement_key import plan_as_yaml
+    from coe.project.classifiers.keys.placement_key import plan_as_yaml
 
     plan = (project := coe.open(folder)).plan()
     write_cluster_files(project, tmp_path / "cluster")

@@ -31,7 +31,7 @@ def bench(
 ) -> None:
     """Send a labeled split to a service. Superseded by coe bench in a folder with a coe.yaml."""
     from coe.data.dataset import read_data
-    from coe.project.classifiers.load_test import drive
+    from coe.project.classifiers.serve.load_test import drive
 
     if rate is None:
         if workload is None:

@@ -60,7 +60,7 @@ from coe.deploy.node_groups import (
 from coe.deploy.package import IN_IMAGE
 from coe.deploy.wheel import WHEEL
 from coe.errors import InvalidInput, Problem
-from coe.members.devices import LEAST_DRIVER
+from coe.members.devices.assignment import LEAST_DRIVER
 from coe.members.hub.source import in_onnxruntime
 from coe.router.scaling import ceiling_usd_per_hour
 from coe.storage.files import PortableDumper

@@ -26,9 +26,9 @@ import torch
 from numpy.typing import NDArray
 
 from coe.errors import CoeError, Unavailable
-from coe.members.devices import compute_threads
+from coe.members.devices.assignment import compute_threads
+from coe.members.devices.local_hardware import cpu_name
 from coe.members.hub.source import in_a_line
-from coe.members.local_hardware import cpu_name
 from coe.members.remote import cache_folder, locked
 from coe.storage import files
 from coe.utils.release import release_id
@@ -106,7 +106,7 @@ def in_torch(network: Any, *, compiled: bool = False) -> Engine:
 
 def in_onnxruntime(graph: Path, member: str = "", *, tensorrt: bool = False) -> Engine:
     """A graph in ONNX Runtime, on the device that is placed."""
-    from coe.members.onnx_session import session_of
+    from coe.members.devices.onnx_session import session_of
 
     return in_session(session_of(graph, member, tensorrt=tensorrt))
 

@@ -17,11 +17,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.images import BadPicture, DecodedImage, from_array, to_8_bits
-from coe.members.image_geometry import INTERPOLATIONS, Geometry, Size
-from coe.members.image_options import usual_resize
-from coe.members.image_steps import crop_steps, decode_step
+from coe.members.images.geometry import INTERPOLATIONS, Geometry, Size
+from coe.members.images.options import usual_resize
+from coe.members.images.steps import crop_steps, decode_step
+from coe.members.images.torch_images import Normalization
 from coe.members.preprocessing import Step
-from coe.members.torch_images import Normalization
 
 LARGE_PIXELS = 16_000_000
 """A larger image bypasses the image processor if possible, to avoid several copies."""

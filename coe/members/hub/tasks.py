@@ -20,15 +20,15 @@ from numpy.typing import NDArray
 from coe.cost.gpu_time import Work
 from coe.data import images
 from coe.data.labels import listed, softmax, spelled
-from coe.members import torch_work
 from coe.members.code import fingerprint
+from coe.members.devices import torch_work
 from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
 from coe.members.hub.lengths import groups
 from coe.members.hub.source import Source
-from coe.members.image_steps import ImagePipeline
+from coe.members.images.steps import ImagePipeline
 from coe.members.preprocessing import Step
 from coe.members.scores import score_cut
 from coe.types import Pool, Probabilities
@@ -117,7 +117,7 @@ class Task(ABC):
                 self.engine = served
 
         if source.graph is not None:
-            from coe.members.onnx_session import counted
+            from coe.members.devices.onnx_session import counted
 
             return counted(source.folder / source.graph, lambda session: run(engines.in_session(session)), len(items))
         network = self._network()  # the served engine may be another one than torch

@@ -37,7 +37,7 @@ def open_session(graph: Path | bytes) -> Any:
     """Open an ONNX Runtime session on one CPU thread."""
     import onnxruntime  # type: ignore[import-untyped,unused-ignore]
 
-    from coe.members.onnx_session import session_options
+    from coe.members.devices.onnx_session import session_options
 
     return onnxruntime.InferenceSession(graph, session_options(), providers=["CPUExecutionProvider"])
 

@@ -23,7 +23,7 @@ from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Remedy, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
-from coe.members.image_steps import MIN_DECODED_SIDE
+from coe.members.images.steps import MIN_DECODED_SIDE
 from coe.members.preprocessing import Step
 from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem
-from coe.members.image_options import PIXEL_OPTIONS
+from coe.members.images.options import PIXEL_OPTIONS
 from coe.members.runners.onnx_layout import Layout
 from coe.types import Pool
 

@@ -11,14 +11,14 @@
       white: 255                 # the graph takes images in 0..255, not 0..1
       channels: bgr              # its channel order, if not rgb
       mean: [104, 117, 124]      # subtracted from the pixels, which are then divided by `std`
-      resize: 256                # for image files, with `crop` and `interpolation`: see `coe.members.image_options`
+      resize: 256                # for image files, with `crop` and `interpolation`: see `coe.members.images.options`
 
 For two classes one output is enough: the logit or the probability of the second.
 
 Exports of scikit-learn, XGBoost and LightGBM need no options: they have two outputs, label and probabilities, the latter possibly
 as maps by class. The label decides, and maps are read by name.
 
-It runs on the device that it is placed on (`coe.members.devices`); on a CPU it has one thread. The
+It runs on the device that it is placed on (`coe.members.devices.assignment`); on a CPU it has one thread. The
 graph is checked against the pool when it is loaded, before the first item.
 """
 
@@ -45,11 +45,11 @@ from coe.data.labels import (
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
-from coe.members.devices import CPU, placed_on
-from coe.members.image_geometry import Geometry, Pixels, stack_channels_first
-from coe.members.image_options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
-from coe.members.image_steps import ImagePipeline, crop_steps
-from coe.members.onnx_session import counted, session_of
+from coe.members.devices.assignment import CPU, placed_on
+from coe.members.devices.onnx_session import counted, session_of
+from coe.members.images.geometry import Geometry, Pixels, stack_channels_first
+from coe.members.images.options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
+from coe.members.images.steps import ImagePipeline, crop_steps
 from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier

@@ -2,9 +2,9 @@
 
 Without a factory, `weights` holds the whole module (`coe.members.runners.torch_files`). It maps a batch (n, *input_shape) to
 logits (n, classes); for two classes one logit or one sigmoid is enough. It runs on the device that it is placed on
-(`coe.members.devices`), in the member's precision and engine. On a CPU it has one thread.
+(`coe.members.devices.assignment`), in the member's precision and engine. On a CPU it has one thread.
 
-Image files are preprocessed as the member's `image` describes (`coe.members.image_options`).
+Image files are preprocessed as the member's `image` describes (`coe.members.images.options`).
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from coe.data.labels import Logits, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
-from coe.members.devices import compute_threads
-from coe.members.image_options import cropped_pool, image_options, read_geometry
-from coe.members.image_steps import ImagePipeline, crop_steps
+from coe.members.devices.assignment import compute_threads
+from coe.members.images.options import cropped_pool, image_options, read_geometry
+from coe.members.images.steps import ImagePipeline, crop_steps
 from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.onnx_pixels import PixelFormat
@@ -35,10 +35,10 @@ try:
     from safetensors import SafetensorError
     from safetensors.torch import load_file
 
-    from coe.members import torch_device, torch_work
+    from coe.members.devices import torch_device, torch_work
     from coe.members.hub import engines
+    from coe.members.images.torch_images import Normalization
     from coe.members.runners import torch_files
-    from coe.members.torch_images import Normalization
 except ImportError as error:
     raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
 

@@ -25,7 +25,7 @@ from coe.data.labels import listed
 from coe.data.records import as_dicts
 from coe.errors import Remedy, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
-from coe.members.devices import compute_threads, placed
+from coe.members.devices.assignment import compute_threads, placed
 from coe.members.hub.source import Source
 from coe.members.preprocessing import Step
 from coe.members.scores import not_a_score
@@ -35,7 +35,7 @@ from coe.types import Member, Pool, Probabilities
 try:
     import torch
 
-    from coe.members import torch_device
+    from coe.members.devices import torch_device
     from coe.members.hub.checkpoint import reading
     from coe.members.hub.engines import IN_ONNXRUNTIME, NAMES
     from coe.members.hub.tasks import Pictures, Task, Texts, ZeroShot

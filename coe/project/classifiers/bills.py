@@ -11,8 +11,8 @@ from coe.errors import PROJECT, Command, InvalidInput, Problem
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.reading import refuse_if_unwritten
-from coe.project.classifiers.deployed_project import DeployedProject
-from coe.project.classifiers.local_plan import is_local
+from coe.project.classifiers.serve.deployed_project import DeployedProject
+from coe.project.classifiers.serve.local_plan import is_local
 from coe.project.ledgers import fetch_from_store
 from coe.project.on_cluster import LEDGER, PAST, SERVED, collect
 from coe.report import formatting

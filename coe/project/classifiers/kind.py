@@ -30,7 +30,7 @@ from coe.types import FloatArray, Plan, Scenario
 
 if TYPE_CHECKING:
     from coe.deploy.blueprint import Blueprint
-    from coe.project.classifiers.check import Check
+    from coe.project.classifiers.check.result import Check
     from coe.project.classifiers.project import ClassifierProject
     from coe.project.folder import Notify
     from coe.project.kind import Load, WhatIf
@@ -105,7 +105,7 @@ class Classifiers(ProjectKind):
 
     def _output_plan(self, plan: Plan, current: Plan, options: PlanOptions) -> Output:
         """Format, compare or write a plan, as the options specify. `current` is the plan without `what_if`."""
-        from coe.project.classifiers.placement_key import plan_as_yaml
+        from coe.project.classifiers.keys.placement_key import plan_as_yaml
 
         if options.as_json:
             return Output(verbatim=plan.model_dump_json(indent=1, exclude_none=True))
@@ -120,7 +120,7 @@ class Classifiers(ProjectKind):
             return _plan_diff(before, plan, (str(options.against), "now"), options.max_increase)
 
         if options.write is not None:
-            from coe.project.classifiers.serve_config import write_cluster_files
+            from coe.project.classifiers.serve.serve_config import write_cluster_files
 
             notes = write_cluster_files(self.results, options.write)
             return Output(notes=[*notes, written_files_note(options.write)])
@@ -150,7 +150,7 @@ class Classifiers(ProjectKind):
         return Output(verbatim=str(simulation), failure=failure)
 
     def dashboard(self, load_per_s: float | None) -> Callable[[Notify], None]:
-        from coe.project.classifiers.simulated_page import SimulatedTraffic, serve_dashboard
+        from coe.project.classifiers.serve.simulated_page import SimulatedTraffic, serve_dashboard
 
         trial = self._trial(scenario=None)
         progress = partial(self.project.progress, "simulating recent traffic")
@@ -180,17 +180,17 @@ class Classifiers(ProjectKind):
     def up(
         self, *, local: bool = False, address: str | None = None, replace: bool = False, notify: Notify = lambda _: None
     ) -> RunningService:
-        from coe.project.classifiers.deployment import up
+        from coe.project.classifiers.serve.deployment import up
 
         return up(self.results, local=local, address=address, replace=replace, notify=notify)
 
     def application(self, *, is_local: bool, needs_nodes: bool, notify: Notify) -> Blueprint:
-        from coe.project.classifiers.application import build_application
+        from coe.project.classifiers.serve.application import build_application
 
         return build_application(self.results, is_local=is_local, needs_nodes=needs_nodes, notify=notify)
 
     def bench(self, options: BenchOptions) -> Output:
-        from coe.project.classifiers.bench import bench
+        from coe.project.classifiers.serve.bench import bench
 
         if options.requests is not None:
             rule = "applies only to an LLM gateway"

@@ -6,10 +6,10 @@ from functools import cached_property
 
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput, Unavailable
-from coe.project.classifiers.check import Check
-from coe.project.classifiers.monitoring import audits_of
-from coe.project.classifiers.stages import Stages
-from coe.project.classifiers.verdict import check_project
+from coe.project.classifiers.check.result import Check
+from coe.project.classifiers.check.verdict import check_project
+from coe.project.classifiers.keys.monitoring import audits_of
+from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.types import Audits, Cascade, Front, IntArray, Plan, Pool, Prices, Profiles, Workload

@@ -158,7 +158,7 @@ def _cheapest_split(project: ClassifierProject, regions: Sequence[str]) -> tuple
 
 def _write_regional_files(parts: Sequence[RegionalProject], folder: Path) -> list[str]:
     """Write each region's cluster files to a subfolder, and return notes for the user."""
-    from coe.project.classifiers.serve_config import write_cluster_files  # imports Ray
+    from coe.project.classifiers.serve.serve_config import write_cluster_files  # imports Ray
 
     folder.mkdir(exist_ok=True)
     notes = []

@@ -24,9 +24,9 @@ from coe.data.labels import Logits
 from coe.errors import InvalidInput
 from coe.members.base import Checked, Runner, make_runner
 from coe.members.code import fingerprint
+from coe.members.devices.throttling import Paced
 from coe.members.predict import answered
 from coe.members.shorthand import member_from
-from coe.members.throttling import Paced
 from coe.storage.files import write_predictions
 from coe.types import ABSTAINED, Member, Offer, Pool
 from coe.types.tables import PredictionTable

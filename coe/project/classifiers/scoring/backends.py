@@ -18,14 +18,14 @@ from coe.cost.machines import HERE
 from coe.data.table_reader import BLOCK_BYTES, BLOCK_ROWS
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
-from coe.members import local_hardware
 from coe.members.base import make_runner
+from coe.members.devices import local_hardware
 from coe.members.predict import REQUESTS
 from coe.planner.hosted import hosted_model
 from coe.planner.passes import BATCH_WINDOW_S, BOOT_S, MAX_NODES, node_options
 from coe.profiling.estimate import ON_GPU, one_thread
 from coe.profiling.quote import check_priceable
-from coe.project.classifiers.placement_key import parse_placement
+from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
 from coe.project.classifiers.scoring.state import JobState
 from coe.project.folder import announce

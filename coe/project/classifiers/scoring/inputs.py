@@ -15,12 +15,12 @@ from coe.data.label_column import few
 from coe.data.table import Table
 from coe.errors import InvalidInput, Problem
 from coe.members.code import fingerprint
-from coe.project.classifiers.inputs import Inputs
-from coe.project.classifiers.node_profiles import NodeProfiles
-from coe.project.classifiers.pricing import Hardware, hosted_prices
 from coe.project.classifiers.scoring.records import JOBS
 from coe.project.classifiers.scoring.table_sample import TableSample
-from coe.project.classifiers.timings import CpuTimer
+from coe.project.classifiers.stages.inputs import Inputs
+from coe.project.classifiers.stages.node_profiles import NodeProfiles
+from coe.project.classifiers.stages.pricing import Hardware, hosted_prices
+from coe.project.classifiers.stages.timings import CpuTimer
 from coe.project.file import Data, Promise
 from coe.project.folder import ProjectFolder, location
 from coe.project.offers import local_offer, offers_of

@@ -14,14 +14,14 @@ from numpy.typing import NDArray
 
 from coe.cascade.table_certificate import pilot_size
 from coe.data.dataset import DataSet
+from coe.members.checks.staleness import FEW_ROWS, ROUNDING
 from coe.members.predict import batch_size
-from coe.members.staleness import FEW_ROWS, ROUNDING
 from coe.profiling.stopwatch import time_call
 from coe.profiling.timing_sample import lengths
-from coe.project.classifiers.distillation import MAX_TRAINING_ROWS
 from coe.project.classifiers.scoring.backends import PILOT_TASK_ROWS, Backends, ReadCost
 from coe.project.classifiers.scoring.consent import Consent
 from coe.project.classifiers.scoring.inputs import ScoringProject
+from coe.project.classifiers.stages.distillation import MAX_TRAINING_ROWS
 from coe.report import formatting
 from coe.report.jobs import Estimate, usd_range
 from coe.report.views.sections import Section

@@ -19,9 +19,9 @@ from coe.data.records import PLACEHOLDERS, column_name, is_gap
 from coe.data.rows import Rows
 from coe.data.table import Table
 from coe.errors import InvalidInput, Problem
-from coe.project.classifiers.inputs import data_settings, models_read_image_files
-from coe.project.classifiers.model_inputs import ColumnNames, columns_of_models, model_inputs
 from coe.project.classifiers.scoring.column_order import saved_orders, sort_like
+from coe.project.classifiers.stages.inputs import data_settings, models_read_image_files
+from coe.project.classifiers.stages.model_inputs import ColumnNames, columns_of_models, model_inputs
 from coe.project.folder import ProjectFolder, location
 from coe.scoring.column_summary import ColumnSummary
 from coe.scoring.id_columns import FILE_COLUMN, IdColumn

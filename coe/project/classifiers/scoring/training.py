@@ -12,10 +12,10 @@ from numpy.typing import NDArray
 from coe.cost.machines import HERE
 from coe.members.code import fingerprint
 from coe.project.cache import digest
-from coe.project.classifiers.distillation import MIN_TRAINING_ROWS, answers_as_labels
-from coe.project.classifiers.hub_models import REMOTE_RUNNERS
 from coe.project.classifiers.scoring.backends import Backends
 from coe.project.classifiers.scoring.pilot import Pilot
+from coe.project.classifiers.stages.distillation import MIN_TRAINING_ROWS, answers_as_labels
+from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
 from coe.report.formatting import duration
 from coe.scoring.items import Items
 from coe.scoring.store import Scores

@@ -1,0 +1,1 @@
+"""CPUs and GPUs: which device a model gets, and how each engine runs on it."""

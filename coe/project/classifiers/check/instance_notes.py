@@ -1,0 +1,155 @@
+"""Notes on a plan's instance types: cheaper ones that `machines` does not list, and CPUs without fast int8."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from coe.cost import machines
+from coe.cost.estimate import VNNI_SPEEDUP
+from coe.cost.instance_types import full_type, has_vnni
+from coe.errors import CoeError, Command, Infeasible
+from coe.project.cache import digest
+from coe.project.classifiers.keys.placement_key import parse_placement
+from coe.project.classifiers.notes import Note, Remark, Tip
+from coe.project.classifiers.stages.plans import Conditions, Plans
+from coe.project.classifiers.stages.pricing import Hardware
+from coe.project.offers import allows_spot, is_cluster
+from coe.report.money import dollars, monthly
+from coe.storage import files
+from coe.types import Cascade, FrozenModel, Offer, Plan, Profiles
+from coe.types.provenance import timing_estimates
+
+MIN_SAVING = 0.1
+"""An unlisted instance type is named if it would save more than this fraction of the monthly cost."""
+CHEAPER_TYPES_FILE = "cheaper-types.json"
+
+
+class CheaperTypes(FrozenModel):
+    """The instance types to add to `machines`, if any, and the monthly cost with them."""
+
+    names: tuple[str, ...] = ()
+    usd_per_month: float = 0.0
+
+    def tip(self, plan: Plan) -> Tip:
+        """Return the advice to add them."""
+        usd = monthly(plan).usd
+        saved_usd = usd - self.usd_per_month
+        return Tip(
+            f"Add {' and '.join(self.names)} to `machines` to save an estimated {saved_usd / usd:.0%}: "
+            f"{dollars(self.usd_per_month)} a month instead of {dollars(usd)}.",
+            saved_usd,
+        )
+
+
+def find_cheaper_types(
+    plans: Plans, plan: Plan, cascades: Sequence[Cascade], conditions: Conditions
+) -> CheaperTypes | None:
+    """Return unlisted types of the project's clouds and regions that would save over `MIN_SAVING`, or else None."""
+    project = plans.project
+    has_fixed_replicas = any(pin.replicas for pin in conditions.pins)
+    if conditions.is_hypothetical or has_fixed_replicas or is_cluster(project.file):
+        return None
+
+    unlisted = _unlisted_offers(conditions.prices.offers, spot=allows_spot(project.file))
+    if not unlisted:
+        return None
+
+    # The cascade with the cheapest calls may lack a suitable type so far.
+    candidates = [cascade for cascade in cascades if cascade.tiers in (plan.cascade.tiers, cascades[0].tiers)]
+    search = _TypeSearch(plans, plan, candidates, conditions)
+    cheaper = project.cache.get(
+        CHEAPER_TYPES_FILE,
+        {"plan": plan.fingerprint(), "timings": digest(project.file.timings), "prices": digest(*unlisted)},
+        compute=lambda: search.run(unlisted),
+        read=lambda path: CheaperTypes.model_validate_json(files.read_text(path)),
+        write=lambda path, result: files.write_text(path, result.model_dump_json()),
+    )
+    return cheaper if cheaper.names else None
+
+
+def _unlisted_offers(offers: Sequence[Offer], *, spot: bool) -> list[Offer]:
+    listed = [offer for offer in offers if not offer.for_routers]
+    regions = {(offer.provider, offer.region) for offer in listed}
+    names = {offer.node_type for offer in listed}
+    types = {(full_type(offer), offer.market) for offer in listed}
+
+    nearby = [offer for offer in machines.current_offers() if (offer.provider, offer.region) in regions]
+    allowed = [offer for offer in nearby if spot or offer.market != "spot"]
+    return [
+        offer for offer in allowed if offer.node_type not in names and (full_type(offer), offer.market) not in types
+    ]
+
+
+@dataclass(frozen=True)
+class _TypeSearch:
+    """Solves one placement over all unlisted types, and then plans in full with only those that it chose."""
+
+    plans: Plans
+    plan: Plan
+    cascades: Sequence[Cascade]
+    conditions: Conditions
+
+    def run(self, unlisted: Sequence[Offer]) -> CheaperTypes:
+        """Return the types to add. One is preferred to several."""
+        max_usd = (1 - MIN_SAVING) * monthly(self.plan).usd
+        try:
+            chosen = self._shortlist(unlisted)
+            for count in range(1, len(chosen) + 1):
+                usd = monthly(self.plans.uncached_plan(self.cascades, self._conditions_with(chosen[:count]))).usd
+                if usd < max_usd:
+                    return CheaperTypes(names=tuple(map(machines.name_of, chosen[:count])), usd_per_month=usd)
+        except CoeError:  # for example, `placement` becomes ambiguous; the project's own plan is unaffected
+            return CheaperTypes()
+        return CheaperTypes()
+
+    def _shortlist(self, unlisted: Sequence[Offer]) -> list[Offer]:
+        """Return the unlisted types of the cheapest fleet at the peak, with the largest rent first."""
+        conditions = self._conditions_with(unlisted)
+        try:
+            fleet = self.plans.unsimulated_plan(self.cascades, conditions)
+        except Infeasible:  # only a simulation can show that a tight SLO is met
+            fleet = self.plans.uncached_plan(self.cascades, conditions)
+
+        rent = {node.node_type: node.count * node.usd_per_hour for node in fleet.nodes}
+        chosen = [offer for offer in unlisted if offer.node_type in rent]
+        return sorted(chosen, key=lambda offer: rent[offer.node_type], reverse=True)
+
+    def _conditions_with(self, added: Sequence[Offer]) -> Conditions:
+        """Return the project's conditions with more instance types, and the models' profiles on them."""
+        offers = {offer.node_type: offer for offer in (*self.conditions.prices.offers, *added)}
+        prices = self.conditions.prices.model_copy(update={"offers": tuple(offers.values())})
+
+        timings = self.plans.timings
+        hardware = Hardware(prices, profiled=machines.with_reference_cpu(prices))
+        estimates = replace(timings.node_profiles(), hardware=hardware).merge()
+        by_device = {(p.member, p.accelerator): p for p in (*estimates, *timings.profiles().profiles)}
+        profiles = Profiles(profiles=tuple(by_device.values()))
+
+        pins = parse_placement(self.plans.project.file.placement, prices, profiles, "placement")
+        return replace(self.conditions, prices=prices, profiles=profiles, pins=pins)
+
+
+def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:
+    """Yield a note for each int8 model that was timed on a CPU whose instructions may differ from the planned one's."""
+    cpu_times = plans.timings.node_profiles().cpu_times
+    for placement, member in ((p, member) for p in plan.placements for member in p.members):
+        times = cpu_times.get(member)
+        if times is None or times.used_vnni is None:
+            continue
+
+        offer = plan.offer(placement.node_type)
+        is_estimated = placement.deployment in timing_estimates(plan.profile_origins)
+        runs_on_gpu = plan.device(placement).accelerators_per_node > 0
+        if runs_on_gpu or not is_estimated or offer.market == "simulated" or machines.is_part_of_here(offer):
+            continue
+
+        model = f"{member} computes in int8, and was timed"
+        measure = f"To measure it: {Command('plan', '--measure', 'ADDRESS')}"
+        slowdown = f"{VNNI_SPEEDUP:g} times slower"
+        if times.used_vnni and has_vnni(offer) is False:
+            yield f"{model} with VNNI, which {offer.node_type} lacks. It is assumed to be {slowdown} there. {measure}"
+        elif times.used_vnni and has_vnni(offer) is None:
+            yield f"{model} with VNNI. If {offer.node_type} lacks that, it is about {slowdown} than planned. {measure}"
+        elif not times.used_vnni and has_vnni(offer):
+            yield Remark(f"{model} without VNNI, so it may be faster on {offer.node_type}. {measure}")

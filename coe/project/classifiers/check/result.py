@@ -1,0 +1,371 @@
+"""The result of `coe check` for classifiers.
+
+Its text has the saving, the cascade, the guarantee and the nodes, then the warnings, then one next step. Everything
+else is in `Check.details`, which `coe plan` prints.
+
+`verdict.py` computes the result. `plan_text.py`, `recall_text.py` and `cheaper_model.py` format parts of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+
+from coe.data.dataset import DataSummary
+from coe.data.labels import in_yaml
+from coe.errors import Command
+from coe.planner.cpu_time import CpuTime
+from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyway_advice
+from coe.project.classifiers.check.instance_notes import CheaperTypes
+from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
+from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines
+from coe.project.classifiers.check.simpler_option import SimplerOption
+from coe.project.classifiers.notes import Ceiling, Note, Tip, UnusedGpu
+from coe.report.money import against_cheapest_single, monthly, usd_range
+from coe.report.savings import saving_breakdown
+from coe.report.views.month import (
+    autoscaling_advice,
+    constant_load_note,
+    load_warnings,
+    month_as_dict,
+    month_lines,
+    node_ranges,
+)
+from coe.router.audit_sizing import AuditForecast
+from coe.types import Certificate, Plan
+from coe.types.cascades import ClassFound
+from coe.types.loads import LoadCurve
+
+
+@dataclass(frozen=True)
+class LabeledAccuracy:
+    """The true accuracy of a plan with a label-free guarantee, on the held-out rows that do have labels."""
+
+    rows: int
+    accuracy: float
+    reference_accuracy: float
+
+
+@dataclass(frozen=True)
+class Check:
+    """The result of `coe check`. `str()` returns it as text, and `as_dict()` as numbers.
+
+    Attributes:
+        name: The project's name.
+        plan: The cheapest plan that meets the requirements.
+        found: A summary of the data.
+        has_cascade: Whether any cascade could be certified.
+        classes: The recall of every class, with the largest loss first.
+        cheaper_types: Instance types that `machines` does not list and that would save over 10%, if there are any.
+        is_rebalanced: Whether rare classes seem to be more frequent in the data than in production.
+        comparisons: A sentence for every model that was compared with its library's pipeline.
+        notes: Warnings, tips and remarks about the data, the predictions, the timings and the instance types.
+        is_written: Whether `coe.yaml` has a `cascade`.
+        refusal: Why that cascade is not certified and cannot be served. Empty if it is certified.
+        cheapest: The plan without the `placement` in `coe.yaml`. None if that key is not set.
+        cheaper_model: A single model that costs no more than the plan, if there is one.
+        on_labels: The true accuracy, if the guarantee is label-free and some held-out rows have labels.
+        simpler_option: A cascade with fewer models that gets most of the saving, if there is one.
+        cpu_time: The predicted CPU time per query at the planned load. None unless all models run on CPU nodes.
+        daily_cycle: The plan with the month that it would have if its constant load were the peak of a daily cycle.
+        audits: The cost and detection delay of the audits; None without audits, and in shadow mode.
+        monitoring: How live accuracy is monitored, in words.
+    """
+
+    name: str
+    plan: Plan
+    found: DataSummary | None
+    has_cascade: bool = True
+    classes: tuple[ClassFound, ...] = ()
+    cheaper_types: CheaperTypes | None = None
+    is_rebalanced: bool = False
+    comparisons: tuple[str, ...] = ()
+    notes: tuple[Note, ...] = ()
+    is_written: bool = False
+    refusal: str = ""
+    cheapest: Plan | None = None
+    cheaper_model: CheaperModel | None = None
+    on_labels: LabeledAccuracy | None = None
+    simpler_option: SimplerOption | None = None
+    cpu_time: CpuTime | None = None
+    daily_cycle: Plan | None = None
+    audits: AuditForecast | None = None
+    monitoring: str = ""
+
+    def __str__(self) -> str:
+        cost = monthly(self.plan)
+        warnings = [f"  - {warning}" for warning in self._warning_lines()]
+        data = "" if self.found is None else f"Data: {self.found.headline}."
+        tip = self.best_tip
+
+        return _join_paragraphs(
+            [cost.sentence, self.placement(), cost.basis],
+            self.tiers(),
+            [self.accuracy(), *self.by_class(), self.monitoring, *self._fleet_lines(), data],
+            ["Warnings", *warnings] if warnings else [],
+            [f"next: {tip}"] if tip else [],
+        )
+
+    def details(self) -> str:
+        """Return what `str()` leaves out: the sources of the saving, the load, the alternatives and all notes."""
+        breakdown = saving_breakdown(self.plan)
+        cpu_time = "" if self.cpu_time is None else f"{self.cpu_time}."
+
+        cheaper_types = None if self.cheaper_types is None else self.cheaper_types.tip(self.plan)
+        notes = [cheaper_types, self.simpler_option, *self.notes, *self.comparisons]
+        note_lines = [f"  - {note}" for note in notes if note]
+        data_lines = [] if self.found is None else [f"  {line}" for line in str(self.found).splitlines()]
+
+        return _join_paragraphs(
+            [monthly(self.plan).sentence, self.placement()],
+            [] if breakdown is None else breakdown.text(),
+            [*self.load_lines(), cpu_time],
+            ["Notes", *note_lines] if note_lines else [],
+            ["Data", *data_lines] if data_lines else [],
+        )
+
+    def as_dict(self) -> dict[str, object]:
+        """Return the result as JSON-compatible values, as `coe check --json` prints it."""
+        plan = self.plan
+        cost = monthly(plan)
+        rejected = passed_over(plan)
+        single = monthly(against_cheapest_single(plan))
+        breakdown = saving_breakdown(plan)
+        simpler = self.simpler_option
+        return {
+            "usd_per_month": cost.usd,
+            "usd_per_month_range": usd_range(plan),
+            "single_model": single.single,
+            "single_model_usd_per_month": single.single_usd,
+            "saved": single.saved,
+            "baseline": cost.single,
+            "baseline_engine": cost.single_engine or None,
+            "baseline_usd_per_month": cost.single_usd,
+            "saved_against_baseline": cost.saved,
+            "saved_usd_per_month_by_source": None
+            if breakdown is None
+            else {line.source: line.saved_usd for line in breakdown.lines},
+            "cpu_s_per_query": None if self.cpu_time is None else self.cpu_time.total_s,
+            "simpler_option": None
+            if simpler is None
+            else {"line": simpler.line, "usd_per_month": simpler.usd, "share_of_saving": simpler.share},
+            "load": plan.month.load if plan.month else str(LoadCurve.constant(plan.workload.rate_per_s)),
+            "month": month_as_dict(plan),
+            "month_with_daily_cycle": None if self.daily_cycle is None else month_as_dict(self.daily_cycle),
+            "mistakes_usd_per_month": cost.mistakes_usd,
+            "single_model_mistakes_usd_per_month": single.single_mistakes_usd,
+            **self._quality_metrics(),
+            "audits": None if self.audits is None else asdict(self.audits),
+            "reach": list(plan.stats.reach),
+            "tiers": [list(tier.members) for tier in plan.cascade.tiers],
+            "machines": {node.node_type: node.count for node in plan.nodes},
+            "cheaper_types": None if self.cheaper_types is None else self.cheaper_types.model_dump(mode="json"),
+            "basis": cost.basis,
+            "comparisons": list(self.comparisons),
+            "certified": not self.refusal,
+            "refusal": self.refusal,
+            "single_model_certified": None if single.single is None else not single.is_single_uncertified,
+            "cheapest_placement_usd_per_month": None if self.cheapest is None else monthly(self.cheapest).usd,
+            "warnings": list(self.warnings),
+            "classes": [recall.model_dump() for recall in self.classes],
+            "passed_over": None if rejected is None else rejected.model_dump(),
+        }
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The text of all notes."""
+        return tuple(map(str, self.notes))
+
+    @property
+    def best_tip(self) -> Tip | None:
+        """The change that would save most. None if there is none, or if something else must be settled first."""
+        if self.refusal or self.is_choice_open:
+            return None
+
+        tips = [note for note in self.notes if isinstance(note, Tip)]
+        if self.cheaper_types is not None:
+            tips.append(self.cheaper_types.tip(self.plan))
+        if (advice := autoscaling_advice(self.plan, self.daily_cycle)) is not None:
+            tips.append(Tip(*advice))
+        return max(tips, key=lambda tip: tip.saved_usd, default=None)
+
+    @property
+    def is_choice_open(self) -> bool:
+        """Whether the plan costs more than the single model that it is compared with."""
+        cost = monthly(against_cheapest_single(self.plan))
+        return self.cheaper_model is not None and not cost.is_same and (cost.saved or 0.0) < 0
+
+    def placement(self) -> str:
+        """Compare the cost of the `placement` in `coe.yaml` with the cheapest. Empty if that key is not set."""
+        if self.cheapest is None:
+            return ""
+        return placement_comparison(self.plan, self.cheapest)
+
+    def load_lines(self) -> list[str]:
+        """Describe the load, and the monthly cost with and without autoscaling."""
+        return month_lines(self.plan) or [constant_load_note(self.plan, self.daily_cycle)]
+
+    def tiers(self, *, cards: bool = False) -> list[str]:
+        """Return a table with a line per tier: its share of the queries, its models, when it answers, and its nodes.
+
+        Args:
+            cards: Show GPU types without their instance types, for a narrow screen.
+        """
+        return tier_table(self.plan, is_narrow=cards)
+
+    def accuracy(self) -> str:
+        """Describe the measured accuracy and the certificate."""
+        if self.plan.workload.is_label_free:
+            return self._disagreement_text() + self._labeled_accuracy_text()
+        return self._accuracy_text()
+
+    def by_class(self) -> Iterator[str]:
+        """Yield sentences on individual classes.
+
+        They name a cheaper cascade that was rejected for missing a class, and give the recall of classes that are
+        rare, have a guarantee, or differ from the reference model's.
+        """
+        workload = self.plan.workload
+        if (rejected := passed_over(self.plan)) is not None:
+            if rejected.is_single and not workload.is_label_free:
+                advice = serve_anyway_advice(rejected.cascade, workload, is_explicit=self.is_written)
+                yield f"{rejected} {advice}".rstrip()
+            else:
+                yield str(rejected)
+
+        if workload.is_label_free:
+            yield from agreement_lines(self.plan, self.classes)
+        else:
+            yield from recall_lines(self.plan, self.classes)
+
+    def _fleet_lines(self) -> Iterator[str]:
+        """Yield the nodes, and the load that they are planned for."""
+        plan = self.plan
+        month = plan.month
+        if month is not None and month.is_autoscaled and month.load_kind != "constant":
+            yield f"Nodes, autoscaled: {node_ranges(month.autoscaled)}."
+        else:
+            yield f"Nodes, running 24/7: {node_list(plan)}."
+        yield from (note.text for note in self.notes if isinstance(note, Ceiling))
+
+        if self.cheaper_types is not None and (tip := self.cheaper_types.tip(plan)) != self.best_tip:
+            yield str(tip)
+
+        unused: dict[str, list[str]] = {}
+        for note in self.notes:
+            if isinstance(note, UnusedGpu):
+                unused.setdefault(note.machine, []).append(note.gpus)
+        if unused:
+            gpus = "; ".join(f"{', '.join(groups)} of {machine}" for machine, groups in unused.items())
+            yield f"Unused GPUs: {gpus}. For the reasons: {Command('plan')}"
+
+        yield constant_load_note(plan, None) if month is None else f"Load: {month.load}."
+
+    def _warning_lines(self) -> Iterator[str]:
+        """Yield what the user should decide, correct or verify."""
+        if self.cheaper_model is not None:
+            yield self.cheaper_model.describe(self.plan.workload, is_explicit=self.is_written)
+        if self.is_choice_open and (advice := autoscaling_advice(self.plan, None)):
+            yield advice[0]  # a fixed fleet may be the only reason why the cascade loses
+
+        if self.is_rebalanced:
+            class_name = in_yaml([self.classes[0].name])[1:-1]  # quoted as needed, without the list's brackets
+            yield (
+                "The classes are balanced in the data. If they are imbalanced in production, accuracy and cost will "
+                f"differ: set their prevalence, as in `prevalence: {{{class_name}: 0.5%}}`."
+            )
+
+        yield from load_warnings(self.plan, self.daily_cycle)
+        yield from (note for note in self.notes if isinstance(note, str))
+        if self.found is not None:
+            yield from self.found.warnings()
+
+    def _quality_metrics(self) -> dict[str, float | None]:
+        """Return the accuracy. A label-free plan also has a disagreement rate, and its accuracy may be unknown."""
+        stats = self.plan.stats
+        if not self.plan.workload.is_label_free:
+            return {"accuracy": stats.accuracy}
+
+        certificate = self.plan.cascade.certificate
+        return {
+            "accuracy": None if self.on_labels is None else self.on_labels.accuracy,
+            "differs": 1 - stats.accuracy if certificate is None else certificate.losses / certificate.items,
+        }
+
+    def _accuracy_text(self) -> str:
+        """Describe the accuracy and the certificate of a plan that was certified on labels."""
+        cascade = self.plan.cascade
+        comparison = cascade.compared
+        certificate = cascade.certificate
+        if comparison is None or certificate is None or comparison.accuracy is None:
+            return self.refusal or cascade.explain()
+
+        reference_accuracy = f"{comparison.reference_accuracy:.1%}"
+        if cascade.members != (certificate.reference,):
+            unit = "point" if certificate.epsilon == 0.01 else "points"
+            guarantee = self._guarantee_text(certificate, f"{100 * certificate.epsilon:.3g} {unit} lower")
+            return f"Accuracy: {comparison.accuracy:.1%} ({certificate.reference}: {reference_accuracy}). {guarantee}"
+
+        # The plan is the reference model alone, so explain why.
+        if self.is_written:
+            return f"Accuracy: {reference_accuracy}. This is the reference model, so it needs no certificate."
+        if self.has_cascade:
+            return f"Accuracy: {reference_accuracy}. A cascade was also certified, but {self._why_no_cascade()}."
+        return f"Accuracy: {reference_accuracy}; {comparison.why_alone}"
+
+    def _disagreement_text(self) -> str:
+        """Describe the disagreement rate and the certificate of a label-free plan."""
+        cascade = self.plan.cascade
+        comparison = cascade.compared
+        certificate = cascade.certificate
+        if certificate is None or comparison is None:
+            return self.refusal
+
+        reference = self.plan.workload.reference
+        if cascade.members != (reference,):
+            disagreement_rate = certificate.losses / certificate.items
+            guarantee = self._guarantee_text(certificate, f"{100 * certificate.epsilon:.3g}% of queries differ")
+            return f"Differs from {reference} on {disagreement_rate:.1%} of the held-out rows. {guarantee}"
+
+        # The plan is the reference model alone, so explain why.
+        if self.is_written:
+            return f"{reference} is the reference model, so it needs no certificate."
+        if self.has_cascade:
+            return f"One model is enough. A cascade was also certified, but {self._why_no_cascade()}."
+        return f"{reference} answers all queries: {comparison.why_alone}"
+
+    def _labeled_accuracy_text(self) -> str:
+        """Return an extra line with a label-free plan's true accuracy. Empty if no held-out row has a label."""
+        labeled = self.on_labels
+        if labeled is None:
+            return ""
+
+        text = f"\nAccuracy on the {labeled.rows:,} labeled held-out rows: {labeled.accuracy:.1%}"
+        reference = self.plan.workload.reference
+        if self.plan.cascade.members != (reference,):
+            text += f" ({reference}: {labeled.reference_accuracy:.1%})"
+        return f"{text}."
+
+    def _guarantee_text(self, certificate: Certificate, bound: str) -> str:
+        """State a certificate's bound, such as ``1 point lower``, with its confidence level and evidence."""
+        confidence = 100 * (1 - certificate.delta)
+        evidence = certificate.evidence(self.found.group if self.found else "")
+
+        text = f"Certified: at most {bound}, with {confidence:.4g}% confidence, based on {evidence}."
+        if certificate.classes:
+            text += f" Also certified: {certificate.recall_limits}."
+        return text
+
+    def _why_no_cascade(self) -> str:
+        """Explain why a single model was chosen although a cascade is certified."""
+        # If a cascade was rejected only for its cost, the reason states a dollar amount.
+        reasons = self.plan.rejected
+        if reasons and all("$" not in reason for reason in reasons):
+            return f"is infeasible ({reasons[0]})"
+        return "is not cheaper at this load"
+
+
+def _join_paragraphs(*paragraphs: list[str]) -> str:
+    """Join lists of lines with a blank line between them. Empty lines and lists are omitted."""
+    texts = ("\n".join(filter(None, lines)) for lines in paragraphs)
+    return "\n\n".join(filter(None, texts))

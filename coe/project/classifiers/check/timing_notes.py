@@ -1,0 +1,118 @@
+"""The notes on the timings and the GPUs that a plan rests on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coe.cost.machines import gpus_here, is_here
+from coe.errors import Command
+from coe.members.devices import local_hardware
+from coe.planner.columns import HOSTED
+from coe.profiling.timing_sample import SAMPLE_ROWS
+from coe.project.classifiers.check.gpu_notes import changed_decisions, float16_saving
+from coe.project.classifiers.keys.placement_key import parse_placement
+from coe.project.classifiers.notes import Note, Remark
+from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.classifiers.stages.pricing import PROFILES_FILE
+from coe.project.classifiers.stages.unused_gpus import UnusedGpus, hidden_gpus
+from coe.project.folder import ProjectFolder, location
+from coe.project.offers import named_offers
+from coe.report.money import monthly
+from coe.simulator.month import price_month
+from coe.types import Plan
+from coe.types.base import significant
+
+
+def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
+    """Yield the notes. Those about a model are limited to the plan's models and the reference model."""
+    used_models = {*plan.cascade.members, plan.workload.reference}
+    nodes = stages.timings.node_profiles()
+
+    for model, times in nodes.cpu_times.items():
+        if model in used_models and times.wait_s:
+            wait_ms = significant(1000 * times.wait_s[min(times.wait_s)], 2)
+            yield Remark(
+                f"{model} waits {wait_ms} ms per call (network or sleep), which adds latency and occupies its replica."
+            )
+
+    yield from nodes.ignored_entry_notes()
+    yield from _unused_gpu_notes(project, stages, plan)
+
+    if nodes.hardware.real_gpus:
+        for model in sorted(used_models & nodes.cpu_times.keys()):
+            tensor = nodes.cpu_times[model].left_on_cpu
+            if tensor:
+                yield (
+                    f"{model} will not start on a GPU: {tensor} stays on the CPU. Use register_buffer, or create it "
+                    "on the input's device. (Ignore this if your code moves it to the GPU.)"
+                )
+        yield from nodes.variant_notes(used_models)
+        yield from _changed_decision_notes(stages, plan)
+        yield from _float16_note(project, stages, plan)
+
+    for profile in stages.timings.profiles().profiles:
+        if profile.member in used_models and profile.accelerator == HOSTED and profile.row_length is None:
+            yield (
+                f"{profile.member} was timed on the first {SAMPLE_ROWS} rows, whose lengths are not representative. "
+                f"To time it again, delete {project.cache.path(PROFILES_FILE)} and run: {Command('check', '--yes')}"
+            )
+
+
+def _unused_gpu_notes(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
+    """Name each GPU that the plan leaves out, with the reason."""
+    file = project.file
+    hardware = stages.pricing.hardware
+    unused = UnusedGpus(
+        plan,
+        stages.timings.profiles(),
+        stages.pricing.gpu_capable_members(),
+        is_here=is_here(file.machines),
+        is_pinned=bool(file.placement),
+    )
+    if unused.is_here:
+        detected = gpus_here(file.machines[0], local_hardware.hardware())
+        yield from unused.without_offer([gpus for gpus in detected if gpus.accelerator not in hardware.gpus])
+        yield from hidden_gpus()
+    yield from unused.of_offers(named_offers(file, hardware.prices))
+
+
+def _changed_decision_notes(stages: Stages, plan: Plan) -> Iterator[Note]:
+    """Report how the cascade's decisions change on each of the plan's GPU types that has been measured."""
+    reruns = stages.timings.gpu_reruns()
+    planned_gpus = {offer.accelerator for offer in plan.offers} & stages.pricing.hardware.real_gpus
+
+    for gpu in sorted(planned_gpus):
+        replies = {}
+        for placement in plan.placements:
+            if placement.api or plan.device(placement).accelerator != gpu:
+                continue
+            for member in placement.members:
+                reply = reruns.load(member, gpu)
+                if reply is not None:
+                    replies[member] = reply
+        if replies:
+            yield changed_decisions(plan, reruns.certified, replies, gpu)
+
+
+def _float16_note(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
+    """Report what running the networks in float16 would save, if anything."""
+    prices = stages.pricing.prices
+    profiles = stages.timings.profiles()
+    cpu_times = stages.timings.node_profiles().cpu_times
+    pins = parse_placement(project.file.placement, prices, profiles, location(project, "placement"))
+
+    table = stages.predictions.table()
+    pool = stages.students.pool
+
+    def monthly_usd(alternative: Plan) -> float:
+        if plan.month is None:
+            return monthly(alternative).usd
+        load = stages.requirements.load.with_peak(plan.workload.rate_per_s)
+        return price_month(alternative, load, project.file.service.scaling).usd
+
+    is_explicit = bool(project.file.cascade)
+    note = float16_saving(
+        plan, cpu_times, table, pool, profiles, prices, pins, is_explicit=is_explicit, monthly_usd=monthly_usd
+    )
+    if note:
+        yield note

@@ -1,0 +1,199 @@
+"""The result of `coe check` for classifiers, assembled from the stages: the plan, its alternatives, and warnings.
+
+`check.py` turns that result into text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.counts import reference_answers
+from coe.cascade.evaluate import recall_by_class, route
+from coe.cascade.search import SPLIT as SEARCHED
+from coe.cascade.thresholds import cost_with_more_rows
+from coe.errors import Infeasible
+from coe.planner.cpu_time import planned_cpu_time
+from coe.project.classifiers.check.bottlenecks import bottleneck_notes
+from coe.project.classifiers.check.cheaper_model import CheaperModel
+from coe.project.classifiers.check.fleet_notes import fleet_notes
+from coe.project.classifiers.check.image_notes import image_notes
+from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
+from coe.project.classifiers.check.result import Check, LabeledAccuracy
+from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
+from coe.project.classifiers.check.simpler_option import find_simpler_option
+from coe.project.classifiers.check.timing_notes import timing_notes
+from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
+from coe.project.classifiers.notes import Note, Remark, Tip
+from coe.project.classifiers.stages import hub_models
+from coe.project.classifiers.stages.not_certified import NotCertified
+from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.classifiers.stages.plans import Conditions, Plans
+from coe.project.folder import ProjectFolder
+from coe.project.kind import Load, WhatIf
+from coe.project.offers import offer_warnings
+from coe.report.money import against_cheapest_single, against_single, dollars, monthly
+from coe.types import Plan
+
+MIN_GAIN_FROM_ROWS = 0.02
+"""More rows are recommended if they would lower the cost by this fraction of the reference model's."""
+
+
+def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: WhatIf) -> Check:
+    """Plan a project and return the verdict. An explicit cascade that fails certification is still priced.
+
+    Raises:
+        Infeasible: No plan meets all requirements.
+    """
+    file = project.file
+    refusal = ""
+    try:
+        cascades = stages.cascades.certified()
+    except NotCertified as error:
+        cascades = (error.cascade,)
+        refusal = str(error)
+
+    conditions = stages.plans.conditions(load, what_if)
+    plan = stages.plans.plan_for(cascades, conditions)
+
+    pool = stages.students.pool
+    table = stages.predictions.table()
+    sample = table.split(CERTIFICATION_SPLIT)
+    recalls = recall_by_class(route(plan.cascade.unmonitored, sample).answer, sample, plan.workload.reference)
+
+    audits = audits_of(file, plan, table)
+    forecast = audit_forecast(plan, audits, table)
+
+    return Check(
+        project.name,
+        plan,
+        stages.students.data.found,
+        has_cascade=len(cascades) > 1,
+        classes=recalls,
+        cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, cascades, conditions),
+        is_rebalanced=stages.requirements.may_be_rebalanced(),
+        comparisons=hub_models.pipeline_comparisons(project, pool),
+        notes=(
+            *_notes(project, stages, plan, has_audits=forecast is not None),
+            *bottleneck_notes(stages.plans, plan, conditions),
+            *image_notes(stages.plans, plan, cascades, conditions),
+        ),
+        is_written=bool(file.cascade),
+        refusal=refusal,
+        cheapest=stages.plans.unpinned_plan(cascades, conditions),
+        cheaper_model=_cheaper_model(stages, plan, conditions),
+        on_labels=_true_accuracy(stages, plan) if file.is_label_free else None,
+        simpler_option=None if file.cascade or file.placement else find_simpler_option(stages, plan, conditions),
+        cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits),
+        audits=forecast,
+        monitoring=monitoring_line(file, plan, forecast),
+        daily_cycle=None if refusal or plan.after_shadow else stages.plans.with_daily_cycle(plan, cascades, conditions),
+    )
+
+
+def _notes(project: ProjectFolder, stages: Stages, plan: Plan, *, has_audits: bool) -> Iterator[Note]:
+    """Yield the notes on what the plan rests on, in the order of the stages."""
+    file = project.file
+    unused = [model for model in file.placement if model not in plan.cascade.members]
+    if unused:
+        yield f"The placement of {', '.join(unused)} has no effect: not in this cascade."
+
+    yield from stages.requirements.load.warnings
+    yield from stages.inputs.notes()
+    yield from stages.students.notes()
+    yield from stages.predictions.notes()
+    yield from timing_notes(project, stages, plan)
+    yield from int8_notes(stages.plans, plan)
+
+    planned_offers = [plan.offer(node.node_type) for node in plan.nodes]
+    yield from offer_warnings(file, stages.plans.prices.offers, planned_offers)
+
+    if file.is_label_free and file.trains_students and not file.cascade:
+        yield from _more_rows_note(stages, plan)
+
+    if (scaling := file.service.scaling) is not None:
+        yield from fleet_notes(plan, scaling)
+        yield Remark(ceiling_line(plan, scaling))
+        yield from ceiling_notes(plan, scaling)
+        yield from cold_start_notes(plan, scaling, stages.timings.profiles(), has_audits=has_audits)
+
+
+def _more_rows_note(stages: Stages, plan: Plan) -> Iterator[Tip]:
+    """Yield an estimate of what twice and four times as many unlabeled rows would save, if they would save anything."""
+    front = stages.cascades.front()
+    is_smallest_fleet = sum(node.count for node in plan.nodes) <= plan.router.replicas and not plan.apis
+    if not front.path or is_smallest_fleet:
+        return
+
+    table = stages.predictions.table()
+    rows = len(stages.inputs.rows)
+    shares = {factor * rows: cost_with_more_rows(front, table, factor) for factor in (1, 2, 4)}
+    if shares[rows] - shares[4 * rows] < MIN_GAIN_FROM_ROWS:
+        return
+
+    now, doubled, quadrupled = (f"{share:.0%} with {count:,}" for count, share in shares.items())
+    yield Tip(
+        "More rows would certify larger savings. Estimated cost of model calls relative to "
+        f"{front.reference} alone, excluding the router: {now} rows, {doubled}, {quadrupled}."
+    )
+
+
+def _true_accuracy(stages: Stages, plan: Plan) -> LabeledAccuracy | None:
+    """Return a label-free plan's accuracy on the held-out rows that do have labels, or None if there are none."""
+    table = stages.predictions.table()
+    labels = stages.students.true_labels()
+    is_scored = (labels >= 0) & (table.splits != SEARCHED)
+    if not is_scored.any():
+        return None
+
+    cascade_is_right = route(plan.cascade.unmonitored, table).answer == labels
+    reference_is_right = reference_answers(table, plan.workload.reference) == labels
+    return LabeledAccuracy(
+        rows=int(is_scored.sum()),
+        accuracy=float(cascade_is_right[is_scored].mean()),
+        reference_accuracy=float(reference_is_right[is_scored].mean()),
+    )
+
+
+def _cheaper_model(stages: Stages, plan: Plan, conditions: Conditions) -> CheaperModel | None:
+    """Return another single model that costs no more than the plan, or None if there is none."""
+    compared = against_cheapest_single(plan)
+    month = monthly(compared)
+    saves_nothing = month.saved is not None and not month.is_single and (month.saved < 0 or month.is_same)
+    single = plan.unproven or (compared.baseline if saves_nothing else None)
+    if single is None or month.is_shadow or (single.member,) == plan.cascade.unmonitored.members:
+        return None
+
+    # A model that is cheaper at the peak need not be so over the month.
+    with_single = monthly(against_single(plan, single))
+    if plan.month is not None and (with_single.saved or 0.0) > 0 and not with_single.is_same:
+        return None
+
+    reference = conditions.workload.reference
+    reference_price = ""
+    if plan.baseline is not None and plan.baseline.member != reference:
+        reference_price = _reference_price(stages.plans, conditions)
+
+    sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
+    single_answers = sample.answers[:, sample.members.index(single.member)]
+    reference_is_right = sample.answers[:, sample.members.index(reference)] == sample.labels
+    recalls = recall_by_class(single_answers, sample, reference)
+    weakest = min(recalls, key=lambda recall: (recall.found - recall.by_reference) / recall.rows)
+    return CheaperModel(
+        single,
+        sample.mean(reference_is_right),
+        weakest,
+        reference_price,
+        None if plan.month is None else with_single.single_usd,
+    )
+
+
+def _reference_price(plans: Plans, conditions: Conditions) -> str:
+    """Return a sentence on the cost of the reference model alone, or on why it has no plan."""
+    reference = conditions.workload.reference
+    try:
+        usd = monthly(plans.single_model_plan(reference, conditions)).usd
+    except Infeasible as error:
+        conflict = "; ".join(error.conflict)
+        return f"The reference, {reference}, has no price, because no plan for it satisfies {conflict}."
+    return f"The reference, {reference}, would cost {dollars(usd)} a month alone."

@@ -1,0 +1,1 @@
+"""Conversions between the keys of `coe.yaml` and the values that the stages use."""

@@ -1,0 +1,1 @@
+"""Deployment, benchmarking and simulation of a project's plan."""

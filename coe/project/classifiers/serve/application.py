@@ -1,0 +1,66 @@
+"""Turns a project of classifiers into an application that Ray Serve deploys, for `serve run` and `serve deploy`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from coe.deploy import service
+from coe.deploy.blueprint import Blueprint
+from coe.errors import InvalidInput, Problem
+from coe.members.code import unload_modules
+from coe.project.classifiers.check.scaling_notes import deployment_notes
+from coe.project.classifiers.serve.check_samples import sample_files
+from coe.project.classifiers.serve.serve_config import file_references, project_digests, project_serve_config
+from coe.project.classifiers.serve.target_nodes import choose_target
+from coe.project.file import FILE
+from coe.project.folder import Notify
+from coe.project.rollout import packages
+from coe.project.running import Where
+from coe.serving.app import CascadeArgs
+
+if TYPE_CHECKING:
+    from coe.project.classifiers.project import ClassifierProject
+
+
+def build_application(project: ClassifierProject, *, is_local: bool, needs_nodes: bool, notify: Notify) -> Blueprint:
+    """Plan the project for the connected cluster and upload its models.
+
+    Args:
+        project: The project to serve.
+        is_local: Run every model on this process's node.
+        needs_nodes: Raise `Unavailable` if the cluster lacks nodes that the plan needs.
+        notify: Receives progress messages.
+    """
+    unload_modules(project.folder)  # after `serve run --reload`, this process may have the previous version
+
+    _check_builder_support(project)
+    settings = project.file.service
+    target = choose_target(project, is_local=is_local, needs_nodes=needs_nodes, notify=notify)
+    for note in deployment_notes(target.plan, settings.scaling, project.stages.requirements.load):
+        notify(note)
+
+    samples = sample_files(project, target.plan, notify)
+
+    # Upload through Ray even for a single node, whose other processes cannot import from the project's folder.
+    code = packages(project, "cluster", file_references(target.plan, settings.access.tokens), notify, samples)
+
+    is_apart = target.may_be_apart and service.has_direct_ingress()
+    where: Where = "local" if target.is_local else "cluster"
+    config = project_serve_config(project, target.plan, where, code, is_apart=is_apart)
+    return Blueprint(
+        args=CascadeArgs.model_validate(config["applications"][0]["args"]),
+        places=target.places,
+        digests=project_digests(project, target.plan, "cluster", samples),
+        config=config,
+        name=project.file.name,
+        route_prefix=settings.route_prefix if "route_prefix" in settings.model_fields_set else None,
+    )
+
+
+def _check_builder_support(project: ClassifierProject) -> None:
+    """Raise `InvalidInput` if the project needs something that an application builder cannot provide."""
+    if project.file.name is None and project.name.startswith("_ray_pkg_"):
+        rule = (
+            "is required when `working_dir` supplies the project, because that folder's name changes with each upload"
+        )
+        raise InvalidInput(Problem(f"{FILE}: name", rule, remedy="add `name: shop`"))

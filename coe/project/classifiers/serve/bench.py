@@ -1,0 +1,92 @@
+"""`coe bench` for classifiers: sends held-out rows to the running service and summarizes the results."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from coe.data.dataset import DataSet
+from coe.errors import Command, Unavailable
+from coe.project.classifiers.bills import BENCH
+from coe.project.classifiers.serve.load_test import drive
+from coe.project.on_cluster import SERVED, collect
+from coe.project.quantities import per_second
+from coe.project.running import running
+from coe.storage import files
+from coe.types import Plan, Workload
+from coe.types.records import Bench
+from coe.types.strata import Strata
+
+if TYPE_CHECKING:
+    from coe.project.classifiers.project import ClassifierProject
+
+
+def bench(
+    project: ClassifierProject,
+    *,
+    load: str | float | None = None,
+    seconds: float | None = None,
+    url: str | None = None,
+    token: str | None = None,
+) -> str:
+    """Run a load test, save its answers for `coe report`, and return a summary.
+
+    The test rows are sent, or the certification rows if the data has no test split.
+
+    Args:
+        project: The project whose rows are sent.
+        load: The request rate. Defaults to the planned load.
+        seconds: The duration. By default, every row is sent once.
+        url: The service's base URL. Defaults to that of the project's running service.
+        token: A bearer token, if the service requires one.
+    """
+    state = running(project)
+    url = url or (collect(project).url if state is None else state.url)
+    if not url:
+        raise Unavailable(f"no running service was found; run `{Command('up')}`, or pass --url")
+
+    workload = project.plan().workload
+    rate_per_s = workload.rate_per_s if load is None else per_second(load)
+    split = "test" if (project.data.splits == "test").any() else "certification"
+    rows = _rows_to_send(project, split)
+    run = drive(url, rows, rate_per_s=rate_per_s, seconds=seconds, source=f"{project.name}:{split}", token=token)
+
+    # Record the served plan, so that a report cannot credit this run to a later one.
+    served_path = project.cache.path(SERVED)
+    if served_path.exists():
+        run = run.model_copy(update={"plan_fingerprint": files.read(served_path, Plan).fingerprint()})
+    files.write(project.cache.path(BENCH), run)
+
+    return _summary(run, workload, rate_per_s)
+
+
+def _rows_to_send(project: ClassifierProject, split: str) -> DataSet:
+    """Return a split's rows, resampled to the class shares in production if `prevalence` is set."""
+    data = project.data.split(split)
+    if not project.file.prevalence:
+        return data
+
+    strata = Strata.of(data.y, project.pool.classes, project.prevalence)
+    return data.rows(strata.as_in_service(once=True))
+
+
+def _summary(run: Bench, workload: Workload, rate_per_s: float) -> str:
+    answered = [answer for answer in run.answers if answer.http_status == 200]
+    p50_s, p99_s = np.quantile([answer.latency_s for answer in answered], [0.5, 0.99], method="higher")
+
+    accuracy = sum(answer.answer == answer.label for answer in answered) / len(answered)
+    quality = f"accuracy {accuracy:.1%}"
+    if workload.is_label_free:  # the labels are the reference model's answers
+        quality = f"{1 - accuracy:.1%} differ from {workload.reference}"
+
+    summary = (
+        f"{len(answered):,} of {len(run.answers):,} queries answered at {rate_per_s:g}/s, {quality}; "
+        f"latency p50 {1000 * p50_s:.0f} ms, p99 {1000 * p99_s:.0f} ms"
+    )
+    if not run.has_kept_up:
+        summary += (
+            f"\nThe client could not keep up and sent queries up to {run.late_p99_s:.3f} s late, "
+            "which inflates the latencies."
+        )
+    return summary

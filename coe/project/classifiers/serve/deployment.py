@@ -1,0 +1,221 @@
+"""`coe up` for classifiers: deploys a project's plan and waits until the service answers.
+
+Nothing is rented. The plan is deployed to an existing Ray cluster, and an error names any planned nodes that the
+cluster lacks. With `local`, every model runs on this machine, and the costs are estimates for the planned nodes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from coe.cost import machines
+from coe.deploy import service
+from coe.deploy.build import header
+from coe.deploy.connection import connected
+from coe.deploy.package_reuse import reuse_packages, running_envs
+from coe.deploy.smoke_check import faults, self_check_alerts
+from coe.errors import Command, Unavailable
+from coe.members.base import make_runner
+from coe.project.classifiers.check.plan_text import plan_summary
+from coe.project.classifiers.check.scaling_notes import deployment_notes
+from coe.project.classifiers.serve.check_samples import sample_files
+from coe.project.classifiers.serve.serve_config import file_references, project_digests, project_serve_config
+from coe.project.classifiers.serve.target_nodes import match_cluster, replanning_advice
+from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
+from coe.project.deployed_files import record_files
+from coe.project.file import FILE
+from coe.project.folder import Notify
+from coe.project.on_cluster import SERVED, last_served, remember
+from coe.project.other_applications import find_place
+from coe.project.rollout import (
+    CONFIG,
+    change_to,
+    cluster_here,
+    environment,
+    forget_packages,
+    missing_nodes_remedy,
+    no_cluster,
+    packages,
+    refuse_taken_ports,
+    service_of,
+)
+from coe.project.running import STATE, RunningService, Where, running
+from coe.project.shared_serve import join_serve
+from coe.storage import files
+from coe.types import Fleet, Plan
+from coe.web.tokens import TokenList
+
+if TYPE_CHECKING:
+    from coe.project.classifiers.project import ClassifierProject
+
+
+def up(
+    project: ClassifierProject,
+    *,
+    local: bool = False,
+    address: str | None = None,
+    replace: bool = False,
+    notify: Notify = lambda _: None,
+) -> RunningService:
+    """Update the plan, deploy it, and return once the service answers. It is safe to call this repeatedly.
+
+    Args:
+        project: The project to serve.
+        local: Run every model on this machine.
+        address: The Ray cluster's address. Defaults to `RAY_ADDRESS`.
+        replace: Stop other applications that have this one's name or route prefix.
+        notify: Receives progress messages.
+
+    Raises:
+        Unavailable: There is no cluster, or it lacks nodes that the plan needs.
+    """
+    is_simulated = project.file.machines == (machines.LAPTOP,)
+    if local or is_simulated or machines.is_here(project.file.machines):
+        return _deploy_here(project, "simulated" if is_simulated else "local", replace=replace, notify=notify)
+
+    plan = project.plan()
+    address = address or os.environ.get("RAY_ADDRESS")
+    if address is None:
+        raise Unavailable(no_cluster({node.node_type: node.count for node in plan.nodes}))
+    return _deploy(project, plan, address, "cluster", owns_cluster=False, replace=replace, notify=notify)
+
+
+def _deploy_here(project: ClassifierProject, where: Where, *, replace: bool, notify: Notify) -> RunningService:
+    """Deploy to a cluster on this machine, and start that cluster if it is not running."""
+    refuse_taken_ports(project)
+    plan = project.plan() if where == "simulated" else plan_for_new_nodes(project, notify)
+    _check_prerequisites(project, plan, where)
+
+    fleet = _planned_nodes(plan) if where == "simulated" else local_fleet(project)
+    if where == "local":
+        stop_nodes_with_other_gpus(project, fleet, notify)
+
+    with cluster_here(project, fleet, notify) as address:
+        return _deploy(project, plan, address, where, owns_cluster=True, replace=replace, notify=notify)
+
+
+def _deploy(
+    project: ClassifierProject,
+    plan: Plan,
+    address: str,
+    where: Where,
+    *,
+    owns_cluster: bool,
+    replace: bool,
+    notify: Notify,
+) -> RunningService:
+    """Deploy a plan to the cluster at `address`, and return once the service answers."""
+    cache = project.cache
+    with connected(address):
+        # Match the plan to the cluster's nodes.
+        matching = match_cluster(project, plan) if where == "cluster" else service.matching(plan)
+        plan = matching.plan
+        if matching.missing():
+            raise Unavailable(f"{matching.shortage()} {missing_nodes_remedy()}.{replanning_advice(matching)}")
+        if where == "cluster":
+            for note in matching.assumptions():
+                notify(note)
+
+        # Upload the code and build the Serve config.
+        name = find_place(project, address, plan, running(project), replace=replace, log=notify)
+        samples = sample_files(project, plan, notify)
+        code = packages(project, where, file_references(plan, project.file.service.access.tokens), notify, samples)
+        previous_plan = _served_plan(project, address)
+        is_apart = service.routers_may_be_apart(matching)
+        config = project_serve_config(project, plan, where, code, name=name, is_apart=is_apart)
+        config["applications"][0]["runtime_env"] = environment()
+        join_serve(project, config, address, replace=replace, notify=notify)
+        notify(plan_summary(plan, previous_plan))
+        for note in deployment_notes(plan, project.file.service.scaling, project.stages.requirements.load):
+            notify(note)
+
+        # Unchanged deployments keep the packages that they are running from.
+        args = config["applications"][0]["args"]
+        args |= reuse_packages(plan, code, project_digests(project, plan, where, samples), running_envs(name))
+        code = args["code"]
+
+        # Record the new deployment, with a backup of the previous record in case the rollout fails.
+        comment = "".join(f"# {line}\n" for line in [*header(plan).splitlines(), *_portability_notes(code)])
+        backup = {}
+        if previous_plan is not None:
+            backup = {file: cache.path(file).read_bytes() for file in (CONFIG, SERVED, STATE)}
+        files.write_text(cache.path(CONFIG), comment + files.to_yaml(config))
+        remember(cache, plan)
+
+        # Roll it out.
+        state = service_of(config, address, where, owns_cluster=owns_cluster)
+        notify("deploying the models and the router")
+        try:
+            state = change_to(project, config, state, notify)
+        except Unavailable:
+            if backup and _is_ready(state):  # the previous plan is still being served and billed
+                for file, content in backup.items():
+                    files.write_text(cache.path(file), content.decode())
+            raise
+
+        forget_packages(project, code)
+        record_files(project, plan)
+        _run_smoke_test(project, plan, name)
+        for alert in self_check_alerts(name, plan) if samples else ():
+            notify(alert)
+    return state
+
+
+def _check_prerequisites(project: ClassifierProject, plan: Plan, where: Where) -> None:
+    """Raise `InvalidInput` if the settings cannot be served, or if the tokens file or an API key is missing."""
+    project_serve_config(project, plan, where, None)
+
+    if (tokens := project.file.service.access.tokens) is not None:
+        TokenList(project.folder / tokens)
+
+    for placement in plan.placements:
+        if placement.api is not None:
+            make_runner(plan.pool.member(placement.member), plan.pool, project.folder).load()  # sends no request
+
+
+def _served_plan(project: ClassifierProject, address: str) -> Plan | None:
+    """Return the plan that this cluster is serving, or None if there is none or its file cannot be read."""
+    state = running(project)
+    if state is None or state.address != address or state.where == "gateway":
+        return None
+    return last_served(project.cache)
+
+
+def _is_ready(state: RunningService) -> bool:
+    status = service.ask(f"{state.url}/readyz", from_head=service.head() != "")[0]
+    return status == 200
+
+
+def _run_smoke_test(project: ClassifierProject, plan: Plan, application_name: str) -> None:
+    """Send a row to the deployed models, and raise `Unavailable` if any of them fails."""
+    errors = faults(application_name, plan, project.data.x[:1], project.predictions())
+    if errors:
+        details = "; ".join(f"{member} raised {error}" for member, error in errors.items())
+        raise Unavailable(
+            f"the service is running, but {details} on a row of the data. Fix the error, then run: {Command('up')}"
+        )
+
+
+def _portability_notes(code: Mapping[str, str]) -> Iterator[str]:
+    """Yield comment lines on which clusters can run a Serve config whose deployments have their code at these URIs."""
+    if any(uri.startswith("gcs://") for uri in code.values()):
+        yield (
+            "Code and weights are stored in the cluster that `coe up` deployed to. To run this file on other clusters,"
+        )
+        yield f"set a shared location in {FILE}: `service: {{code: s3://bucket/coe}}`"
+    elif code:
+        yield f"It runs on any Ray cluster whose nodes can read {', '.join(sorted(set(code.values())))}"
+
+
+def _planned_nodes(plan: Plan) -> Fleet:
+    """Return only the simulated nodes that the plan uses, because every node takes a second to start."""
+    fleet = machines.laptop()
+    counts = {node.node_type: node.count for node in plan.nodes}
+    nodes = tuple(
+        node.model_copy(update={"count": counts[node.offer.node_type]})
+        for node in fleet.nodes
+        if node.offer.node_type in counts
+    )
+    return fleet.model_copy(update={"nodes": nodes})

@@ -1,0 +1,172 @@
+"""The Ray Serve config for a project of classifiers, and the cluster files of `coe plan --write` that contain it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from coe.deploy.build import serve_config
+from coe.deploy.deployment_packages import file_references as file_references
+from coe.deploy.node_groups import listens_on
+from coe.deploy.package import IN_IMAGE, left_out
+from coe.deploy.package_reuse import content_digests
+from coe.errors import InvalidInput, Problem
+from coe.members.remote import is_uri
+from coe.project.classifiers.check.scaling_notes import ceiling_notes
+from coe.project.classifiers.serve.check_samples import sample_files
+from coe.project.classifiers.serve.deployed_project import report_settings
+from coe.project.cluster_files import refuse_own_folder, write_files
+from coe.project.file import FILE
+from coe.project.offers import named_offers
+from coe.project.on_cluster import LEDGER, remote_ledger
+from coe.project.rollout import not_served, travelling
+from coe.project.running import Where
+from coe.router.audits import with_alert_threshold
+from coe.types import Offer, Plan
+
+if TYPE_CHECKING:
+    from coe.project.classifiers.project import ClassifierProject
+
+
+def project_serve_config(
+    project: ClassifierProject,
+    plan: Plan,
+    where: Where,
+    code: Mapping[str, str] | str | None,
+    *,
+    name: str | None = None,
+    is_apart: bool = False,
+    tokens: str | None = None,
+) -> dict[str, Any]:
+    """Return the content of `serve.yaml` for a plan, with the project's `service` settings.
+
+    Args:
+        project: The project to serve.
+        plan: Its plan.
+        where: Whether the service runs on a cluster or on this machine.
+        code: The URI of the code and weights, or one URI per deployment.
+        name: The application's name. Defaults to the project's.
+        is_apart: Whether a router may run on a node other than the head.
+        tokens: The path of the tokens file on the nodes, if it is not uploaded with the code.
+
+    Raises:
+        InvalidInput: A file that the service needs would not be uploaded.
+    """
+    settings = project.file.service
+    is_cluster = where == "cluster"
+
+    access = settings.access
+    if tokens is not None:
+        access = access.model_copy(update={"tokens": tokens})
+
+    required_files = {f"models.{name}": plan.pool.member(name).weights for name in plan.cascade.members}
+    if is_cluster:
+        required_files["service.access.tokens"] = access.tokens
+    _check_files_are_uploaded(project, required_files)
+
+    if not is_cluster and access.tokens is not None:
+        # Read the original file instead of a copy, so that revoking a token takes effect immediately.
+        access = access.model_copy(update={"tokens": str((project.folder / access.tokens).resolve())})
+
+    scaling = settings.scaling
+    if not is_cluster and scaling is not None:
+        # On one machine, several proxies would compete for the same port.
+        scaling = scaling.model_copy(update={"max_routers": 1})
+
+    max_routers = max(plan.router.replicas, (scaling and scaling.max_routers) or 1)
+    is_apart = is_apart or max_routers > plan.router.replicas
+    host = settings.host if "host" in settings.model_fields_set else None
+    ledger_dir = remote_ledger(project) if is_cluster else str(project.cache.path(LEDGER))
+
+    audits = project.audits()
+    if audits is not None:
+        audits = with_alert_threshold(audits, plan, project.predictions())
+
+    return serve_config(
+        plan,
+        package=code if isinstance(code, str) else None,
+        code=code if isinstance(code, Mapping) else None,
+        name=name or project.name,
+        route_prefix=settings.route_prefix,
+        is_everywhere=is_cluster and (max_routers > 1 or (is_apart and scaling is not None)),
+        logs=settings.logs,
+        folder=project.folder,
+        ledger_dir=ledger_dir,
+        ledger=settings.ledger,
+        access=access,
+        scaling=scaling,
+        audits=audits,
+        tracing=settings.tracing,
+        host=listens_on(host, access, is_apart=is_apart),
+        port=settings.port,
+        grpc_port=settings.grpc_port,
+        machines=_lookalike_offers(project, plan) if is_cluster else (),
+    )
+
+
+def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, ...]:
+    """Write the files that launch the plan's nodes and serve it, and return notes for the user."""
+    refuse_own_folder(project, folder)
+    plan = project.plan()
+
+    # A single router that shares its node with models stays on the head.
+    router = plan.router
+    router_nodes = next(node.count for node in plan.nodes if node.node_type == router.node_type)
+    is_apart = (router.replicas if router.shares_node else router_nodes) > 1
+
+    def config(code: str, tokens: str | None) -> dict[str, Any]:
+        return project_serve_config(project, plan, "cluster", code, is_apart=is_apart, tokens=tokens)
+
+    notes: list[str] = []
+    samples = sample_files(project, plan, notes.append)
+    generated = {path: text for texts in samples.values() for path, text in texts.items()}
+
+    references = list(file_references(plan).values())
+    notes += write_files(project, plan, references, config, folder, generated, report_settings(project))
+    return (*notes, *ceiling_notes(plan, project.file.service.scaling))
+
+
+def project_digests(
+    project: ClassifierProject, plan: Plan, where: Where, samples: Mapping[str, Mapping[str, str]]
+) -> dict[str, str]:
+    """Return a digest of each deployment's content; none if the files are in the user's own image."""
+    settings = project.file.service
+    if (settings.code or "").startswith(IN_IMAGE):
+        return {}
+
+    tokens = settings.access.tokens
+    not_uploaded = [] if where == "cluster" or tokens is None else [tokens]
+    contents = travelling(project, [*file_references(plan, tokens).values()], *not_uploaded)
+    sample_paths = {path for texts in samples.values() for path in texts}
+    return content_digests(plan, project.folder, contents.travelling, sample_paths, tokens)
+
+
+def _lookalike_offers(project: ClassifierProject, plan: Plan) -> list[Offer]:
+    """Return the project's instance types that the plan does not use, but whose nodes could be taken for the plan's."""
+    planned_types = {offer.node_type for offer in plan.offers}
+    planned_gpu_counts = {offer.accelerators_per_node for offer in plan.offers}
+    return [
+        offer
+        for offer in named_offers(project.file, project.prices)
+        if offer.node_type not in planned_types and offer.accelerators_per_node in planned_gpu_counts
+    ]
+
+
+def _check_files_are_uploaded(project: ClassifierProject, paths: Mapping[str, str | None]) -> None:
+    """Raise `InvalidInput` for files that would not be uploaded with the project. `paths` is keyed as in `coe.yaml`."""
+    if (project.file.service.code or "").startswith(IN_IMAGE):
+        return
+
+    relative_paths = {
+        key: path
+        for key, path in paths.items()
+        if path and not is_uri(path) and not Path(path).expanduser().is_absolute()
+    }
+    excluded = left_out(project.folder, relative_paths.values(), not_served(project))
+    if excluded:
+        rule = "must be in the project folder, and not hidden or part of the data, to be uploaded to the nodes"
+        remedy = "move it there, or use a symbolic link (ln -s)"
+        raise InvalidInput(
+            Problem(f"{FILE}: {key}", rule, path, remedy) for key, path in relative_paths.items() if path in excluded
+        )

@@ -1,0 +1,152 @@
+"""The plan that a project serves on the connected Ray cluster, and the nodes that run it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from coe.cluster.nodes import Matching, Node, Places, possible_offers
+from coe.cost import machines
+from coe.cost.model import node_lines
+from coe.deploy import service
+from coe.deploy.local_cluster import default_address
+from coe.errors import Unavailable
+from coe.project.classifiers.check.plan_text import plan_summary
+from coe.project.classifiers.serve.local_plan import one_node_of
+from coe.project.classifiers.serve.this_machine import plan_for_running_nodes
+from coe.project.folder import Notify
+from coe.project.offers import named_offers
+from coe.report.money import scale_month
+from coe.serving.occupancy import connected_nodes, match_connected
+from coe.types import Offer, Plan, PredictedCost
+
+if TYPE_CHECKING:
+    from coe.project.classifiers.project import ClassifierProject
+
+
+@dataclass(frozen=True)
+class Target:
+    """A plan with the nodes that run it.
+
+    Attributes:
+        plan: The plan to serve and bill.
+        places: The nodes of its replicas.
+        is_local: Whether everything runs on this machine.
+        may_be_apart: Whether a router may run on another machine than the head.
+    """
+
+    plan: Plan
+    places: Places
+    is_local: bool
+    may_be_apart: bool = False
+
+
+def choose_target(project: ClassifierProject, *, is_local: bool, needs_nodes: bool, notify: Notify) -> Target:
+    """Fit a project's plan to the connected cluster, for an application builder.
+
+    Args:
+        project: The project.
+        is_local: Whether to run every model on this machine, as `machines: here` always does.
+        needs_nodes: Whether missing nodes are an error. Otherwise, replicas wait for them.
+        notify: Receives the plan's summary and notes for the user.
+
+    Raises:
+        Unavailable: If the cluster cannot run the plan.
+    """
+    if is_local or machines.is_here(project.file.machines):
+        return _local_target(project, notify)
+
+    matching = match_cluster(project, project.plan())
+    notify(plan_summary(matching.plan, None))
+
+    if matching.missing() and needs_nodes:
+        remedies = "Add them, or pass local=true to run every model on one machine."
+        raise Unavailable(f"{matching.shortage()} {remedies}{replanning_advice(matching)}")
+    if matching.missing():
+        notify(matching.waiting_note())
+    for note in matching.assumptions():
+        notify(note)
+    return Target(matching.plan, matching, is_local=False, may_be_apart=service.routers_may_be_apart(matching))
+
+
+def _local_target(project: ClassifierProject, notify: Notify) -> Target:
+    nodes = connected_nodes(project.name)
+    this_node = next(node for node in nodes if node.id == service.own_node_id())
+    on_machine = sorted((node for node in nodes if node.address == this_node.address), key=lambda n: not n.is_head)
+
+    # The operator of a cluster has declared its GPUs; on a Ray that started just now, they were merely detected.
+    notes: list[str] = []
+    plan, places = plan_for_running_nodes(project, on_machine, notes.append, checks_gpus=default_address() is None)
+
+    for note in [plan_summary(plan, None), *notes]:
+        notify(note)
+    return Target(plan, places, is_local=True)
+
+
+def match_cluster(project: ClassifierProject, plan: Plan) -> Matching:
+    """Match a plan to the connected cluster. The result's plan includes the head node if that runs the router."""
+    nodes = connected_nodes(plan.name)
+    scaling = project.file.service.scaling
+    listed = _types_in_cluster(project, nodes)
+    matching = match_connected(plan, nodes, listed, scaling)
+
+    head = matching.unplanned_head
+    if head is None or matching.missing():
+        return matching
+
+    # Cluster files of earlier releases gave the head a type from the price list that `machines` does not name.
+    labeled = (offer for offer in machines.price_list().offers if offer.node_type == head.node_type)
+    offer = matching.offer_of(head) or next(labeled, None)
+    if offer is None or any(node.node_type == offer.node_type for node in plan.nodes):
+        return matching
+    return match_connected(with_router_on(plan, offer), nodes, listed, scaling)
+
+
+def _types_in_cluster(project: ClassifierProject, nodes: Sequence[Node]) -> list[Offer]:
+    """Return the instance types that `machines` names, and those of its patterns that a node clearly has."""
+    available = [offer for offer in project.prices.offers if not offer.for_routers]
+    candidates_by_node = (possible_offers(node, available) for node in nodes)
+    identified = [candidates[0] for candidates in candidates_by_node if len(candidates) == 1]
+    return list(dict.fromkeys([*named_offers(project.file, project.prices), *identified]))
+
+
+def with_router_on(plan: Plan, head: Offer) -> Plan:
+    """Return a plan with its router on an additional node, which the baseline would need on this cluster too."""
+    router = plan.router.model_copy(update={"node_type": head.node_type})
+    nodes = (one_node_of(head), *plan.nodes)
+    fees = [line for line in plan.allocation_lines if line.unit != "node-h"]
+
+    def with_head(cost: PredictedCost, accuracy: float) -> PredictedCost:
+        allocation_usd_per_hour = cost.usd_per_hour_allocation + head.usd_per_hour
+        return PredictedCost.of(cost.usd_per_hour_usage, allocation_usd_per_hour, plan.workload.rate_per_s, accuracy)
+
+    baseline = plan.baseline
+    if baseline is not None:
+        baseline = baseline.model_copy(update={"cost": with_head(baseline.cost, baseline.accuracy)})
+
+    changes = {
+        "router": router,
+        "nodes": nodes,
+        "offers": (head, *(offer for offer in plan.offers if offer.node_type != head.node_type)),
+        "allocation_lines": (*node_lines(nodes, router, head), *fees),
+        "cost": with_head(plan.cost, plan.stats.accuracy),
+        "baseline": baseline,
+        "month": scale_month(plan.month, extra_usd_per_hour=head.usd_per_hour),
+        "saving_steps": tuple(
+            step.model_copy(update={"usd_per_hour": step.usd_per_hour + head.usd_per_hour})
+            for step in plan.saving_steps
+        ),
+        "loads": (),  # computed without the head
+    }
+    return plan.model_copy(update=changes)
+
+
+def replanning_advice(matching: Matching) -> str:
+    """Return a sentence on how to plan for the nodes that the cluster has; empty if none is of a listed type."""
+    if not (names := matching.listed_types()):
+        return ""
+    return (
+        f" To plan for the nodes that are running, keep only {', '.join(names)} in `machines`, and nest the list "
+        "like this: `machines: {cluster: [...]}`."
+    )

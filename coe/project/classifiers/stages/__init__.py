@@ -1,0 +1,1 @@
+"""The cached stages from `coe.yaml` to a plan. `pipeline` lists and connects them."""

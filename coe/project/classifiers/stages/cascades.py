@@ -1,0 +1,291 @@
+"""The stage that finds and certifies a project's cascades. Pareto fronts are cached in `.coe`.
+
+The candidates come from a search, or from the explicit cascade that the key `cascade` describes. Every certification
+is recorded by `ErrorBudget`, because repeated tests on the same rows share one budget.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
+from coe.cascade.rules import rule_of
+from coe.cascade.search import SPLIT, search
+from coe.cascade.space import Space, last_tier_rule
+from coe.cascade.thresholds import threshold_front
+from coe.cascade.user_defined import WrittenCascade, WrittenTier
+from coe.cost.calls import CallCosts
+from coe.errors import InvalidInput
+from coe.members.code import make_importable
+from coe.methods.gate_learner import LogisticGateLearner
+from coe.planner.call_prices import call_prices
+from coe.project.cache import digest
+from coe.project.classifiers.keys.cascade_key import parse_tiers
+from coe.project.classifiers.stages.distillation import Distillation
+from coe.project.classifiers.stages.error_budget import ErrorBudget
+from coe.project.classifiers.stages.missing_students import check_students_exist
+from coe.project.classifiers.stages.not_certified import NotCertified, explain_failure
+from coe.project.classifiers.stages.predictions import Predictions
+from coe.project.classifiers.stages.pricing import Pricing
+from coe.project.classifiers.stages.requirements import Requirements
+from coe.project.classifiers.stages.timings import Timings
+from coe.project.entries import TierEntry
+from coe.project.folder import ProjectFolder, location
+from coe.storage import files
+from coe.types import Cascade, Front, Workload
+from coe.types.tables import PredictionTable
+
+FRONT_FILE = "front.json"
+EXPLICIT_FRONT_FILE = "written-front.json"
+COSTING_BATCH_SIZE = 8.0
+"""The batch size at which the search prices calls.
+
+It is the same for every load, so that another load needs no new certification. The planner then decides which of the
+certified cascades is cheapest."""
+
+
+class Cascades:
+    """The cascades of a project that meet its accuracy guarantee."""
+
+    def __init__(
+        self,
+        project: ProjectFolder,
+        pricing: Pricing,
+        students: Distillation,
+        predictions: Predictions,
+        timings: Timings,
+        requirements: Requirements,
+    ) -> None:
+        self._project = project
+        self._pricing = pricing
+        self._students = students
+        self._predictions = predictions
+        self._timings = timings
+        self._requirements = requirements
+
+    def certified(self) -> tuple[Cascade, ...]:
+        """Return the certified cascades, from the cheapest to the reference model alone.
+
+        With an explicit cascade, only its certified configurations are returned.
+
+        Raises:
+            NotCertified: No configuration of the explicit cascade passes.
+        """
+        check_students_exist(self._project, self._students)
+        if not self._project.file.cascade:
+            return self._certify(self.front())
+
+        for name in (FRONT_FILE, EXPLICIT_FRONT_FILE):
+            already_certified = self._explicit_cascade_in(name)
+            if already_certified is not None:
+                return (already_certified,)
+
+        front = self.candidate_front()
+        *passed, reference = self._certify(front)
+        if front.candidates and not passed:
+            raise self._not_certified(front, reference)
+        return tuple(passed) or (reference,)
+
+    def preview(self, models: Sequence[str]) -> tuple[Cascade, ...]:
+        """Return what `certified` would return for an explicit cascade with one of these models in each tier.
+
+        The test is the one that the next `coe check` would run and record. The result is empty if it would fail.
+        """
+        table = self._predictions.table()
+        workload = self._requirements.workload()
+        tiers = self._parse_tiers([TierEntry(ask=(model,)) for model in models])
+        written = WrittenCascade(tiers, table, self._call_costs(table, workload), workload)
+
+        front = written.front(workload.max_accuracy_loss)
+        *passed, reference = certify_all(front, table, self._error_budget().looks)
+        return tuple(passed) if front.candidates else (reference,)
+
+    def front(self) -> Front:
+        """Return the Pareto front of cost and accuracy that the search finds."""
+        return self._cached_front(FRONT_FILE, {"most_tiers": str(self._project.file.most_tiers)}, self._search)
+
+    def candidate_front(self) -> Front:
+        """Return the front that is certified: that of the explicit cascade if there is one, or else the search's."""
+        if not self._project.file.cascade:
+            return self.front()
+
+        # Replacing the front that a pasted cascade came from would lose its certificate.
+        if self._explicit_cascade_in(EXPLICIT_FRONT_FILE) is not None:
+            return files.read(self._project.cache.path(EXPLICIT_FRONT_FILE), Front)
+
+        inputs = {"cascade": digest(*self._explicit_tiers())}
+        max_loss = self._requirements.workload().max_accuracy_loss
+        return self._cached_front(EXPLICIT_FRONT_FILE, inputs, lambda: self._explicit_cascade().front(max_loss))
+
+    # --- Search -------------------------------------------------------------------------------------------------------
+
+    def _search(self) -> Front:
+        project = self._project
+        table = self._predictions.table()
+        workload = self._requirements.workload()
+        costs = self._call_costs(table, workload)
+
+        gates = LogisticGateLearner(project.folder) if self._learns_gates else None
+        if workload.is_label_free and (project.file.trains_students or gates is not None):
+            return threshold_front(
+                table,
+                costs,
+                workload.reference,
+                workload.max_accuracy_loss,
+                workload.delta,
+                workload.max_class_loss,
+                gates,
+            )
+
+        # A cascade that costs more than the reference model alone cannot save anything.
+        is_searched = table.splits == SPLIT
+        reference_cost = costs.rows(is_searched).of([workload.reference], int(is_searched.sum())).mean()
+        space = Space(rules=self._allowed_rules, tiers=project.file.most_tiers, most_cost=float(reference_cost))
+
+        front = search(
+            table,
+            costs,
+            workload.reference,
+            workload.max_accuracy_loss,
+            workload.delta,
+            space,
+            max_class_loss=workload.max_class_loss,
+            claim=workload.claim,
+            progress=lambda done, total: project.progress("searching cascades", done, total),
+        )
+        if self._allowed_rules is None:
+            return front
+        return front.model_copy(update={"path": ()})  # the cascades of the path pool probabilities instead of voting
+
+    @property
+    def _learns_gates(self) -> bool:
+        return self._project.file.escalate_on == "learned"
+
+    @property
+    def _allowed_rules(self) -> tuple[str, ...] | None:
+        """The deferral rules that `escalate_on` allows, or None for all that the predictions support."""
+        return ("vote",) if self._project.file.escalate_on == "disagreement" else None
+
+    def _call_costs(self, table: PredictionTable, workload: Workload) -> CallCosts:
+        """Return the approximate cost of one call of each model."""
+        return call_prices(
+            table,
+            pool=self._students.pool,
+            profiles=self._timings.profiles(),
+            prices=self._pricing.hardware.profiled,
+            workload=workload,
+            batch=COSTING_BATCH_SIZE,
+            where="machines",
+        )
+
+    def _cached_front(self, name: str, extra_inputs: Mapping[str, str], compute: Callable[[], Front]) -> Front:
+        costs = self._call_costs(self._predictions.table(), self._requirements.workload())
+        inputs = {**self._certificate_inputs(), "costs of calls": digest(costs.per_call.tolist()), **extra_inputs}
+        if self._project.file.escalate_on != "uncertainty":
+            inputs["escalate_on"] = self._project.file.escalate_on
+        if self._learns_gates:
+            make_importable(self._project.folder)  # the files of gates are looked up on the import path
+
+        # Another release might find other cascades, and testing those would spend more of the error budget.
+        return self._project.cache.get(
+            name,
+            inputs,
+            compute=compute,
+            read=self._read_front,
+            write=files.write,
+            survives_upgrade=True,
+        )
+
+    def _read_front(self, path: Path) -> Front:
+        """Read a cached front. If its learned gate has been deleted, the error makes the cache search again."""
+        front = files.read(path, Front)
+        if self._learns_gates and front.path:
+            rule_of(front.path[-1].cascade.tiers[0])
+        return front
+
+    # --- Certification ------------------------------------------------------------------------------------------------
+
+    def _certify(self, front: Front) -> tuple[Cascade, ...]:
+        """Test a front's cascades, record the test, and return those that pass."""
+        budget = self._error_budget()
+        passed = certify_all(front, self._predictions.table(), budget.looks)
+
+        certificate = passed[0].certificate
+        assert certificate is not None
+        budget.record(certificate.looks)
+        return passed
+
+    def _error_budget(self) -> ErrorBudget:
+        sample = self._predictions.table().split(CERTIFICATION_SPLIT)
+        data = self._students.data
+        return ErrorBudget(self._project.cache, sample, input_format=digest(data.features, data.x.shape[1:]))
+
+    def _certificate_inputs(self) -> dict[str, str]:
+        """Return the fingerprints of what a certificate is about: the predictions and the guarantee."""
+        workload = self._requirements.workload()
+        class_limits = sorted((workload.max_class_loss or {}).items())
+        guarantee = digest(workload.reference, workload.max_accuracy_loss, workload.delta, *class_limits)
+        return {"predictions": self._predictions.table().fingerprint(), f"{workload.measure} promised": guarantee}
+
+    # --- Explicit cascades --------------------------------------------------------------------------------------------
+
+    def _explicit_tiers(self) -> tuple[WrittenTier, ...]:
+        check_students_exist(self._project, self._students)
+        return self._parse_tiers(self._project.file.cascade)
+
+    def _parse_tiers(self, entries: Sequence[TierEntry]) -> tuple[WrittenTier, ...]:
+        project = self._project
+        table = self._predictions.table()
+        rules = Space(rules=self._allowed_rules).rules_for(table)
+        tiers = parse_tiers(entries, rules, last_tier_rule(table), location(project, "cascade"))
+        make_importable(project.folder)  # a custom rule may be in one of the project's files
+        return tiers
+
+    def _explicit_cascade(self) -> WrittenCascade:
+        table = self._predictions.table()
+        workload = self._requirements.workload()
+        tiers = self._explicit_tiers()
+        try:
+            return WrittenCascade(tiers, table, self._call_costs(table, workload), workload)
+        except InvalidInput as error:
+            where = location(self._project, "cascade")
+            problems = (replace(problem, where=f"{where}: {problem.where}") for problem in error.problems)
+            raise InvalidInput(problems) from None
+
+    def _explicit_cascade_in(self, front_file: str) -> Cascade | None:
+        """Return the explicit cascade with its certificate, if it has been certified as part of a cached front.
+
+        Pasting the output of `coe plan --yaml` thus causes no second test on the same rows, which would be stricter.
+        """
+        cache = self._project.cache
+        tiers = self._explicit_tiers()
+        looks = self._error_budget().looks
+        if any(tier.is_open for tier in tiers):
+            return None
+
+        is_search_current = self._certificate_inputs().items() <= cache.recorded_inputs(front_file).items()
+        if not is_search_current:
+            return None
+
+        explicit = tuple(tier.choices[0] for tier in tiers)
+        front = files.read(cache.path(front_file), Front)
+        for cascade in certify_all(front, self._predictions.table(), looks):
+            # Unchanged looks show that this test has been recorded before.
+            if cascade.tiers == explicit and cascade.certificate and cascade.certificate.looks == looks:
+                return cascade
+        return None
+
+    def _not_certified(self, front: Front, reference: Cascade) -> NotCertified:
+        """Return the error for an explicit cascade of which only the reference model passed."""
+        assert reference.certificate is not None
+        reason = explain_failure(
+            front,
+            reference,
+            self._predictions.table().split(CERTIFICATION_SPLIT),
+            find_limit=partial(self._explicit_cascade().certifiable_loss, reference.certificate.looks),
+            is_label_free=self._project.file.is_label_free,
+        )
+        return NotCertified(reason, front.candidates[0].cascade)

@@ -1,0 +1,239 @@
+"""The stage that uses the reference model as a teacher.
+
+Its answers replace the labels if the guarantee is `differs`, and students are trained on them. In a project with
+neither, this stage passes the rows and the models through unchanged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
+from functools import cached_property, partial
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.data.dataset import DataSet, content_hashes, drawn_splits
+from coe.errors import InvalidInput, Problem
+from coe.members.base import make_runner
+from coe.members.code import fingerprint
+from coe.members.predict import answered, batch_size
+from coe.project.cache import digest
+from coe.project.classifiers.keys.remedy_lines import guarantee_line
+from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
+from coe.project.classifiers.stages.inputs import Inputs
+from coe.project.classifiers.stages.pricing import Pricing
+from coe.project.classifiers.stages.reference_answers import reference_predictions
+from coe.project.folder import ProjectFolder, location
+from coe.students.recipe import Targets, TrainingSet
+from coe.students.training import load_or_train_students, newer_than_stored, recipes_for
+from coe.types import BEST, BoolArray, IntArray, Member, Pool
+from coe.types.pool import STUDENTS
+from coe.types.tables import PredictionTable
+
+TRAINING_SHARES = {"calibration": 0.5, "certification": 0.3, "test": 1.0}
+"""The share of each split that trains students. In total, 50% of the rows train, 15% are searched and 35% certify."""
+MIN_TRAINING_ROWS = 20
+MAX_TRAINING_ROWS = 20_000
+"""More rows are sampled down to this number, so that training takes minutes at most."""
+
+
+class Distillation:
+    """The students of a project, and the rows that are left for search and certification."""
+
+    def __init__(self, project: ProjectFolder, inputs: Inputs, pricing: Pricing) -> None:
+        self._project = project
+        self._inputs = inputs
+        self._pricing = pricing
+
+    @cached_property
+    def teacher(self) -> Member | None:
+        """The reference model if its answers are needed before the search, and None otherwise."""
+        file = self._project.file
+        if not (file.is_label_free or file.trains_students):
+            return None
+
+        if file.reference == BEST:
+            line = guarantee_line(file, is_label_free=file.is_label_free)
+            rule = "must name the reference model, because there are several models"
+            raise InvalidInput(Problem(location(self._project, "promise"), rule, remedy=f"write `{line}`"))
+        return self._inputs.pool.member(file.reference)
+
+    @cached_property
+    def pool(self) -> Pool:
+        """The trained students, followed by the models of `coe.yaml`."""
+        trained = [outcome for _, outcome in self._training_outcomes if isinstance(outcome, Member)]
+        configured = self._inputs.pool
+        return configured.model_copy(update={"members": (*trained, *configured.members)})
+
+    @cached_property
+    def data(self) -> DataSet:
+        """The rows that no student is trained on. With `differs`, the labels are the teacher's answers."""
+        if self.teacher is None:
+            return self._inputs.rows
+
+        rows = self._inputs.rows
+        if self._project.file.is_label_free:
+            labels = answers_as_labels(self._teacher_predictions.answers[:, 0])
+            rows = replace(rows, y=labels, classes=self._inputs.pool.classes)
+
+        held_out = rows.rows(~self._is_training)
+        if rows.found is None or not self._is_training.any():
+            return held_out
+
+        names, counts = np.unique(held_out.splits, return_counts=True)
+        split_sizes = {"training students": int(self._is_training.sum())}
+        split_sizes.update(zip(names.tolist(), counts.tolist(), strict=True))
+        return replace(held_out, found=replace(rows.found, splits=split_sizes))
+
+    @cached_property
+    def data_fingerprint(self) -> str:
+        """The fingerprint of `data`, including the teacher's answers."""
+        if self.teacher is None:
+            return self._inputs.rows_fingerprint
+        return digest(
+            self._inputs.rows_fingerprint,
+            self._is_training.sum(),
+            *self._teacher_predictions.answers[:, 0],
+            self._project.file.is_label_free,
+        )
+
+    def true_labels(self) -> IntArray:
+        """Return the data file's labels for the rows of `data` as class indices, with -1 for unlabeled rows."""
+        if self.teacher is None:
+            return self._file_labels
+        return self._file_labels[~self._is_training]
+
+    def held_out_predictions(self) -> PredictionTable | None:
+        """Return the teacher's predictions for the rows of `data`, or None if there is no teacher."""
+        if self.teacher is None:
+            return None
+        held_out = self._teacher_predictions.rows(~self._is_training)
+        return replace(held_out, labels=self.data.in_classes(self.pool.classes).y)
+
+    def failure_of(self, recipe: str) -> str | None:
+        """Return a sentence on why a recipe gave no student, if it was tried."""
+        outcome = dict(self._training_outcomes).get(recipe)
+        return outcome if isinstance(outcome, str) else None
+
+    def notes(self) -> Iterator[str]:
+        """Yield the warnings about students that were not trained, and about rows that the teacher did not answer."""
+        yield from (outcome for _, outcome in self._training_outcomes if isinstance(outcome, str))
+        if self.teacher is None:
+            return
+
+        unanswered = int((self._teacher_predictions.answers < 0).sum())
+        if unanswered:
+            yield (
+                f"{self.teacher.name} returned no answer for {unanswered:,} rows. Any answer to these rows counts as "
+                "differing."
+            )
+
+    @cached_property
+    def _file_labels(self) -> IntArray:
+        """The label of every row as an index into the pool's classes, or -1."""
+        rows = self._inputs.rows
+        labels = rows.y.copy()
+        is_labeled = rows.y >= 0
+        if is_labeled.any():
+            labels[is_labeled] = rows.rows(is_labeled).in_classes(self._inputs.pool.classes).y
+        return labels
+
+    @cached_property
+    def _is_training(self) -> BoolArray:
+        """The mask of the rows that are reserved for training students."""
+        assert self.teacher is not None
+        file = self._project.file
+        if file.trains_students and recipes_for(self.teacher, self._inputs.pool, file.recipes):
+            return training_mask(self._inputs.rows)
+        return np.zeros(len(self._inputs.rows), dtype=np.bool_)
+
+    @cached_property
+    def _teacher_predictions(self) -> PredictionTable:
+        """The teacher's predictions for all rows, including those for training."""
+        assert self.teacher is not None
+        pool = self._inputs.pool.model_copy(update={"members": (self.teacher,)})
+        rows = replace(self._inputs.rows, y=self._file_labels, classes=pool.classes)
+        return reference_predictions(self._project, pool, rows, self._pricing.confirm_requests)
+
+    @cached_property
+    def _training_outcomes(self) -> list[tuple[str, Member | str]]:
+        """Each recipe's name, with the trained student or a sentence on why there is none."""
+        if self.teacher is None or not self._project.file.trains_students:
+            return []
+        return self._train_students(self.teacher)
+
+    def _train_students(self, teacher: Member) -> list[tuple[str, Member | str]]:
+        project = self._project
+        pool = self._inputs.pool
+        predictions = self._teacher_predictions
+        assert predictions.content is not None
+
+        recipes = recipes_for(teacher, pool, project.file.recipes)
+        if not recipes:
+            note = f"No student recipe applies to {teacher.name} on this input type. Add a cheaper model to `models`."
+            return [("", note)]
+
+        # Sorting by content hash draws a random sample that does not depend on the order of the file.
+        rows = np.flatnonzero(self._is_training & (predictions.answers[:, 0] >= 0))
+        rows = rows[np.argsort(predictions.content[rows], kind="stable")][:MAX_TRAINING_ROWS]
+        x = self._inputs.rows.x[rows]
+        answers = predictions.answers[rows, 0]
+        probs = None if predictions.probs is None else predictions.probs[rows, 0]
+
+        distinct_answers = len(np.unique(answers))
+        if len(x) < MIN_TRAINING_ROWS or distinct_answers < 2:
+            rule = f"must have at least {MIN_TRAINING_ROWS} rows and two distinct answers to train students"
+            actual = f"{len(x):,} rows, with {distinct_answers} distinct answers from {teacher.name}"
+            raise InvalidInput(Problem(location(project, "data"), rule, actual, "provide at least 1,000 rows"))
+
+        # Recipes may label synthetic rows with the teacher, unless its calls can cost money.
+        label_rows = None if teacher.runner in REMOTE_RUNNERS else partial(self._run_teacher, teacher)
+        training_set = TrainingSet.from_outputs(teacher, pool, project.folder, x, answers, probs, label_rows)
+        training_fingerprint = digest(
+            fingerprint(teacher, project.folder), pool.classes, pool.columns, *predictions.content[rows], *answers
+        )
+
+        newer = (
+            [] if project.file.recipes else newer_than_stored(recipes, project.folder / STUDENTS, training_fingerprint)
+        )
+        recipes = [recipe for recipe in recipes if recipe not in newer]
+        outcomes = [
+            (recipe.name, outcome)
+            for recipe in recipes
+            for outcome in load_or_train_students(training_set, training_fingerprint, [recipe], project.progress)
+        ]
+        if newer:
+            names = ", ".join(recipe.name for recipe in newer)
+            note = f"The stored students are kept. To try newer recipes too ({names}), delete {STUDENTS}/."
+            outcomes.append(("", note))
+        return outcomes
+
+    def _run_teacher(self, teacher: Member, x: NDArray[Any]) -> Targets:
+        """Return the teacher's outputs for some rows."""
+        size = batch_size(self._inputs.rows)
+        with closing(make_runner(teacher, self._inputs.pool, self._project.folder)) as runner:
+            runner.load()
+            replies = [runner.ask(x[start : start + size]) for start in range(0, len(x), size)]
+
+        answers = np.concatenate([answered(reply.probs, reply.answers) for reply in replies])
+        return Targets(answers_as_labels(answers), np.concatenate([reply.probs for reply in replies]))
+
+
+def training_mask(data: DataSet, seed: int = 1) -> BoolArray:
+    """Return the mask of the rows that train students. Like the splits, they are drawn by content or by group."""
+    content = content_hashes(data.x)
+    is_training = np.zeros(len(data), dtype=np.bool_)
+    for split, share in TRAINING_SHARES.items():
+        drawn = drawn_splits(content, seed, {"train": share, "held": 1 - share}, groups=data.groups)
+        is_training |= (data.splits == split) & (drawn == "train")
+    return is_training
+
+
+def answers_as_labels(answers: IntArray) -> IntArray:
+    """Return a model's answers as labels. Unanswered rows get the most frequent answer, to distort no rare class."""
+    is_answered = answers >= 0
+    most_frequent = np.bincount(answers[is_answered], minlength=1).argmax()
+    return np.where(is_answered, answers, most_frequent)

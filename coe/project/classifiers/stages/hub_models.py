@@ -1,0 +1,159 @@
+"""The extra steps for models from the Hugging Face Hub.
+
+These models may have classes that the data lack. They are also slow, so before the full run they are compared with
+their `transformers` pipelines and run on a sample, which gives early results.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+
+from coe.cascade.search import search
+from coe.cascade.space import Space
+from coe.data.dataset import DataSet
+from coe.errors import CoeError, gathered
+from coe.members.base import make_runner
+from coe.members.checks.preflight import FirstLook, compared, first_look
+from coe.members.code import fingerprint
+from coe.members.hub.source import Source
+from coe.project.cache import ProjectCache, digest
+from coe.project.folder import ProjectFolder
+from coe.storage import files
+from coe.types import Member, Pool, Workload
+from coe.types.base import significant
+
+RUNNER = "transformers"
+CLASSES_FILE = "classes.json"
+REMOTE_RUNNERS = ("openai", "endpoint")
+"""Runners whose calls may cost money and take no time on this machine. The preflight skips them."""
+LONG_RUN_S = 20.0
+"""A full run that takes at least this long is worth a search on the sample, to predict the savings."""
+LIKELY_SAVINGS_BELOW = 0.75
+"""Savings are called likely if a cascade takes less than this share of the reference model's time on the sample."""
+
+
+def all_read_image_files(members: Sequence[Member]) -> bool:
+    """Return whether all models decode images with their own processors. The option `white` implies arrays instead."""
+    return all(member.runner == RUNNER and "white" not in member.options for member in members)
+
+
+def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
+    """Return the pool with the classes that its Hub models have and the data lack, so that they can be answers.
+
+    The pool is unchanged if any model's outputs are tied to the data's classes. Hub models then abstain instead.
+    """
+    from_hub = [member for member in pool.members if member.runner == RUNNER]
+    if not from_hub or any(_has_fixed_classes(member) for member in pool.members):
+        return pool
+
+    # This is checked first, because importing torch takes seconds.
+    gathered(*(Source(member, folder).check_pinned for member in from_hub))
+
+    inputs = {"classes": digest(*pool.classes)}
+    inputs |= {f"model {member.name}": fingerprint(member, folder) for member in from_hub}
+    if cache.is_fresh(CLASSES_FILE, inputs):
+        return pool.model_copy(update={"classes": tuple(cache.read_json(CLASSES_FILE))})
+
+    def extra_classes(pool: Pool) -> list[tuple[str, ...]]:
+        return gathered(*(make_runner(member, pool, folder).inner.further_classes for member in from_hub))
+
+    longest = max(extra_classes(pool), key=len)
+    if longest:
+        extended = pool.model_copy(update={"classes": (*pool.classes, *longest)})
+        with suppress(CoeError):
+            extra_classes(extended)  # fails if the models name their extra classes differently
+            pool = extended
+
+    cache.try_store_text(CLASSES_FILE, inputs, json.dumps(pool.classes))
+    return pool
+
+
+def _has_fixed_classes(member: Member) -> bool:
+    return member.runner not in (RUNNER, "sklearn") or "hypothesis" in member.options
+
+
+def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet) -> FirstLook | None:
+    """Compare the models with their pipelines and run them on a sample. Return None if no model is from the Hub."""
+    if all(member.runner != RUNNER for member in pool.members):
+        return None
+
+    folder = project.folder
+    local_members = tuple(member for member in pool.members if member.runner not in REMOTE_RUNNERS)
+    local_pool = pool.model_copy(update={"members": local_members})
+
+    results = compared(local_pool, folder, data, partial(project.progress, "loading and testing the models"))
+    for name, result in results.items():
+        if result:
+            inputs = {"model": fingerprint(pool.member(name), folder)}
+            project.cache.store_text(_comparison_file(name), inputs, f"{name} {result}.")
+
+    return first_look(local_pool, folder, data, partial(project.progress, "running the models on a sample"))
+
+
+def pipeline_comparisons(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
+    """Return a sentence for each model whose current version has been compared with its pipeline."""
+    sentences = []
+    for member in pool.members:
+        name = _comparison_file(member.name)
+        if member.runner == RUNNER and project.cache.is_fresh(name, {"model": fingerprint(member, project.folder)}):
+            sentences.append(files.read_text(project.cache.path(name)))
+    return tuple(sentences)
+
+
+def _comparison_file(model: str) -> str:
+    return f"compared/{digest(model)[:16]}.txt"
+
+
+def early_results(preflight: FirstLook, total_rows: int, workload: Workload | None) -> Iterator[str]:
+    """Yield sentences on each model's speed and accuracy on the sample, and on what to expect of the full run.
+
+    Args:
+        preflight: The results on the sample.
+        total_rows: The number of rows of the full run.
+        workload: The guarantee for which savings are predicted. With None, they are not.
+    """
+    sample = preflight.table
+    accuracies = (sample.answers == sample.labels[:, None]).mean(axis=0)
+    majority_share = np.bincount(sample.labels).max() / len(sample)
+
+    for name, accuracy in zip(sample.members, accuracies, strict=True):
+        row_ms = significant(1e3 * preflight.core_s[name], 2)
+        sentence = f"{name} takes {row_ms} ms per row and has {accuracy:.0%} accuracy on {len(sample)} rows"
+        if accuracy <= majority_share < 0.9:
+            sentence += "; that is no better than guessing, so check its tokenizer and classes"
+        yield f"{sentence}."
+
+    remaining_rows = total_rows - len(sample)
+    remaining_s = sum(preflight.row_s.values()) * remaining_rows
+    if remaining_s < LONG_RUN_S:
+        return
+
+    if workload is not None and len(sample.members) > 1:
+        yield _predict_savings(preflight, workload.reference, workload.max_accuracy_loss)
+    duration = f"{remaining_s / 60:.0f} minutes" if remaining_s >= 90 else f"{remaining_s:.0f} seconds"
+    yield f"The remaining {remaining_rows:,} rows will take about {duration}."
+
+
+def _predict_savings(preflight: FirstLook, reference: str, max_loss: float) -> str:
+    """Search two-tier cascades on the sample, and return a sentence on whether savings are likely."""
+    front = search(preflight.table, preflight.core_s, reference, max_loss, space=Space(tiers=2))
+
+    # Certification needs the other half of the allowed loss as a margin.
+    min_accuracy = (front.alone.stats.accuracy or 0.0) - max_loss / 2
+    accurate = [point for point in front.points if (point.stats.accuracy or 0.0) >= min_accuracy]
+    fastest = min([front.alone, *accurate], key=lambda point: point.cost_per_1k)
+
+    time_share = fastest.cost_per_1k / front.alone.cost_per_1k
+    if time_share >= LIKELY_SAVINGS_BELOW:
+        return f"Savings are unlikely: on this sample, nothing as accurate as {front.reference} is much faster."
+    return (
+        f"Savings are likely if the load fills several nodes: on this sample, {fastest.cascade.in_words} is about as "
+        f"accurate as {front.reference} in {max(time_share, 0.01):.0%} of its time. A certified cascade will need more "
+        "time."
+    )

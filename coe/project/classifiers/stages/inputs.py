@@ -1,0 +1,287 @@
+"""The first stage of a project of classifiers: the rows and the models that its `coe.yaml` names."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Literal
+
+from coe.data.dataset import DataSet, content_hashes, read_data
+from coe.data.labels import spelled
+from coe.data.table_files import is_table, parts_by_content
+from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
+from coe.members.code import fingerprint
+from coe.members.images.options import states_geometry, with_fast_preprocessing
+from coe.members.images.pixel_conventions import is_image_graph
+from coe.members.inferred_options import InferredOptions
+from coe.members.own_classes import own_classes
+from coe.members.score_scale import infer_score_scale, is_scale_open, score_scale_note
+from coe.members.shorthand import member_from
+from coe.project.cache import digest, file_digest
+from coe.project.classifiers.keys.remedy_lines import with_project_values
+from coe.project.classifiers.stages import hub_models
+from coe.project.classifiers.stages.input_options import infer_input_options, with_input_options
+from coe.project.classifiers.stages.model_inputs import model_inputs, with_text_columns
+from coe.project.file import FILE, Data, Promise
+from coe.project.folder import ProjectFolder, location
+from coe.storage import files
+from coe.storage.proposed_keys import DataKeys
+from coe.types import BEST, Member, Pool
+
+REFERENCE_CLASSES_FILE = "reference-classes.json"
+TRIAL_ROWS = 64
+"""The rows on which a function is tried, to see whether it returns probabilities or scores."""
+
+
+class Inputs:
+    """A project's rows and models, read and validated on first use.
+
+    Args:
+        project: The project.
+        load_rows: Returns the rows. By default they are read from the file that `data` names.
+        no_classes_problem: Gets the name of a reference model that provides no class names for unlabeled rows, and
+            returns the error to report. The default recommends `data.classes`.
+        labeled: The inputs of the same models with labeled rows, if `load_rows` returns unlabeled ones. The
+            preprocessing of images is then taken from there.
+    """
+
+    def __init__(
+        self,
+        project: ProjectFolder,
+        load_rows: Callable[[], DataSet] | None = None,
+        no_classes_problem: Callable[[str], Problem] | None = None,
+        labeled: Inputs | None = None,
+    ) -> None:
+        self._labeled = labeled
+        self._project = project
+        self._load_rows = load_rows or partial(read_rows, project)
+        self._no_classes_problem = no_classes_problem or partial(_no_classes_problem, project)
+
+    @cached_property
+    def rows(self) -> DataSet:
+        """All rows with their splits, except duplicates and rows that a model was trained on."""
+        return self._load_rows()
+
+    @cached_property
+    def pool(self) -> Pool:
+        """The models of `coe.yaml`, with the data's classes and input format. It has no students."""
+        return with_input_options(self._configured_pool, self._input_options)
+
+    @cached_property
+    def _input_options(self) -> dict[str, InferredOptions]:
+        pool = self._configured_pool
+        has_image_graph = any(is_image_graph(member, pool) for member in pool.members)
+        if self._labeled is not None and (pool.is_pixels or has_image_graph):
+            return self._labeled._input_options
+        return infer_input_options(self._project, pool, self.rows)
+
+    @cached_property
+    def _configured_pool(self) -> Pool:
+        """The pool without inferred input options."""
+        project = self._project
+        is_label_free = project.file.is_label_free
+
+        # Problems in the data and in all models are reported together.
+        parse_models = [
+            partial(member_from, name, entry, project.folder) for name, entry in project.file.models.items()
+        ]
+        rows, *members = gathered(lambda: self.rows, *parse_models)
+        assert rows.found is not None
+        if rows.is_picture and project.file.preprocessing == "fast":
+            members = [with_fast_preprocessing(member) for member in members]
+
+        settings = data_settings(project)
+        pool = Pool(
+            name=project.name,
+            classes=("0", "1") if is_label_free else _label_names(rows),  # without labels, a placeholder for now
+            input_shape=rows.x.shape[1:],
+            input_dtype=_input_dtype(rows),
+            is_pixels=not rows.is_picture and rows.found.has_images,
+            columns=rows.columns,
+            ignored_columns=rows.found.other_columns if rows.columns else (),
+            members=tuple(with_text_columns(member, settings, bool(rows.columns)) for member in members),
+        )
+        pool = pool.model_copy(update={"members": tuple(self._with_score_scale(m, pool) for m in pool.members)})
+        if is_label_free:
+            return pool.model_copy(update={"classes": self._classes_without_labels(pool)})
+        return hub_models.with_extra_classes(pool, project.folder, project.cache)
+
+    @cached_property
+    def rows_fingerprint(self) -> str:
+        """The fingerprint of the data files and of the options for reading them."""
+        project = self._project
+        settings = data_settings(project)
+        summary = self.rows.found
+
+        parts: list[object] = [settings.fingerprint()]
+        for root in project.data_files:
+            for path in _files_under(root):
+                parts += [file_digest(path), *path.relative_to(root).parts]  # in a folder, the path holds the label
+            parts += parts_by_content(root)  # results from before such parts were read do not cover their rows
+
+        if summary is not None:
+            parts += summary.unread  # rows that differ only in unread columns are duplicates
+            if summary.has_images and is_table(project.folder / settings.file):
+                parts.extend(content_hashes(self.rows.x))  # the table may hold only the images' paths
+            if self.rows.is_picture and any(map(states_geometry, self._configured_pool.members)):
+                parts.append("image files")  # images of one size are otherwise pixels, which have other splits
+        return digest(*parts)
+
+    def notes(self) -> list[str]:
+        """Return the warnings about the data, and about the options that were inferred."""
+        project = self._project
+        summary = self.rows.found
+        repeated_ids = () if summary is None else summary.repeated_ids
+        notes = [
+            str(with_project_values(column.warning(data_settings(project).file), project)) for column in repeated_ids
+        ]
+
+        for member in self.pool.members:
+            if member.score and is_scale_open(
+                member_from(member.name, project.file.models[member.name], project.folder)
+            ):
+                notes.append(score_scale_note(member, project.folder))
+        return [note for note in notes if note] + self.input_option_notes()
+
+    def input_option_notes(self) -> list[str]:
+        """Return the notes about input options that were inferred, or that remain a guess."""
+        return [inferred.note for inferred in self._input_options.values() if inferred.note]
+
+    def _with_score_scale(self, member: Member, pool: Pool) -> Member:
+        """Fill in the key `score` of a model with one output. The result is cached, since loading it may be slow."""
+        if not is_scale_open(member):
+            return member
+
+        folder = self._project.folder
+        scale = self._project.cache.get(
+            f"score-scales/{digest(member.name)[:16]}.json",
+            {"model": fingerprint(member, folder)},
+            compute=lambda: infer_score_scale(member, pool, folder, self.rows.x[:TRIAL_ROWS]),
+            read=lambda path: json.loads(files.read_text(path)),
+            write=lambda path, scale: files.write_text(path, json.dumps(scale)),
+        )
+        return member.model_copy(update={"score": scale})
+
+    def _classes_without_labels(self, pool: Pool) -> tuple[str, ...]:
+        """Return the class names from `data.classes`, or else from the reference model."""
+        project = self._project
+        configured = data_settings(project).classes
+        if configured:
+            return tuple(map(spelled, configured))
+
+        reference = pool.members[-1] if project.file.reference == BEST else pool.member(project.file.reference)
+        classes = self._classes_of(reference, pool)
+
+        # If the model only numbers its classes, the labels that some rows have may name them.
+        labels = self.rows.classes or ()
+        if all(name.isdecimal() for name in classes) and len(labels) >= max(2, len(classes)):
+            classes = labels
+
+        if len(classes) < 2:
+            raise InvalidInput(self._no_classes_problem(reference.name))
+        return classes
+
+    def _classes_of(self, member: Member, pool: Pool) -> tuple[str, ...]:
+        """Return the class names that a model provides. They are cached, since loading it may be slow."""
+        folder = self._project.folder
+        names = self._project.cache.get(
+            REFERENCE_CLASSES_FILE,
+            {"model": fingerprint(member, folder)},
+            compute=lambda: list(own_classes(member, pool, folder, self.rows.x[:2])),
+            read=lambda path: list(json.loads(files.read_text(path))),
+            write=lambda path, names: files.write_text(path, json.dumps(names)),
+        )
+        return tuple(names)
+
+
+def read_rows(project: ProjectFolder) -> DataSet:
+    """Read the file that `data` names, and split its rows for search and certification."""
+    settings = data_settings(project)
+    step = f"reading {settings.file}"
+    project.progress(step, 0, 1)
+
+    read_by, inputs = model_inputs(project.file, settings, project.folder, project.cache)
+    read = partial(
+        read_data,
+        project.folder / settings.file,
+        label=settings.label,
+        sample=settings.sample,
+        trained_on=[project.folder / name for name in settings.trained_on],
+        read_by=read_by,
+        inputs=inputs,
+        as_files=models_read_image_files(project),
+        group=settings.group,
+        needs_labels=not project.file.is_label_free,
+    )
+    try:
+        rows = read()
+    except InvalidInput as error:
+        problems = [replace(problem, remedy=with_project_values(problem.remedy, project)) for problem in error.problems]
+        raise type(error)(problems) from None
+
+    project.progress(step, 1, 1)
+    return rows
+
+
+def models_read_image_files(project: ProjectFolder) -> bool:
+    """Return whether the models get image files, even if all images have one size."""
+    with suppress(CoeError):  # `Inputs.pool` reports invalid models
+        members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
+        return hub_models.all_read_image_files(members) or any(map(states_geometry, members))
+    return False
+
+
+def data_settings(project: ProjectFolder) -> Data:
+    """Return the `data` key, or raise `InvalidInput` if it is missing."""
+    if project.file.data is None:
+        remedy = "specify a file of labeled rows that no model was trained on: `data: rows.csv`"
+        raise _missing_key(project, "data", remedy)
+    return project.file.data
+
+
+def promise_settings(project: ProjectFolder) -> Promise:
+    """Return the `promise` key, or raise `InvalidInput` if it is missing."""
+    if project.file.promise is None:
+        remedy = "add it: `promise: {accuracy: within 1% of best, p99: 200 ms, load: 100/s}`"
+        raise _missing_key(project, "promise", remedy)
+    return project.file.promise
+
+
+def _missing_key(project: ProjectFolder, key: str, remedy: str) -> InvalidInput:
+    if project.file.routes:
+        rule = "describes an LLM gateway, not classifiers"
+        return InvalidInput(Problem(location(project), rule, remedy=f"list its routes with `{Command('check')}`"))
+    return InvalidInput(Problem(location(project, key), "is missing", remedy=remedy))
+
+
+def _no_classes_problem(project: ProjectFolder, model: str) -> Problem:
+    keys = DataKeys(file=data_settings(project).file, classes=["first", "second"])
+    rule = f"must list the classes, because the rows have no labels and {model} does not provide class names"
+    remedy = Remedy("write ", keys, ", in the model's order")
+    return Problem(location(project, "data"), rule, remedy=with_project_values(remedy, project))
+
+
+def _label_names(rows: DataSet) -> tuple[str, ...]:
+    return rows.classes or tuple(str(number) for number in range(int(rows.y.max()) + 1))
+
+
+def _input_dtype(rows: DataSet) -> Literal["record", "text", "picture", "float32"]:
+    if rows.columns:
+        return "record"
+    if rows.is_text:
+        return "text"
+    return "picture" if rows.is_picture else "float32"
+
+
+def _files_under(path: Path) -> list[Path]:
+    """Return the file itself, or all files below a folder in a fixed order."""
+    if not path.exists():
+        remedy = f"correct the path, which is relative to the folder of {FILE}"
+        raise InvalidInput(Problem(str(path), "does not exist", remedy=remedy))
+    if path.is_file():
+        return [path]
+    return sorted(child for child in path.rglob("*") if child.is_file())

@@ -1,0 +1,385 @@
+"""The stage that runs a project's models on its rows. The results are cached in `.coe/predictions.npz`.
+
+A function may read files that no fingerprint covers, so cached predictions are verified on a few rows, once per opened
+project. Hosted models are exempt, because they cost money. So are models that consist only of fingerprinted files, as
+long as the installed packages stay the same.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.data.dataset import DataSet
+from coe.data.images import has_16_bits
+from coe.data.records import as_dicts
+from coe.errors import InvalidInput, gathered
+from coe.members.checks import library_answers
+from coe.members.checks.majority import no_better_than_majority
+from coe.members.checks.staleness import asked_again
+from coe.members.code import fingerprint
+from coe.members.packaged.mlflow_models import is_mlflow_uri
+from coe.members.predict import predict
+from coe.planner.hosted import HOSTED_RUNNER
+from coe.project.by_class import named
+from coe.project.cache import digest
+from coe.project.classifiers.stages import hub_models
+from coe.project.classifiers.stages.distillation import Distillation
+from coe.project.classifiers.stages.inputs import Inputs, data_settings
+from coe.project.classifiers.stages.pricing import Pricing
+from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
+from coe.project.folder import ProjectFolder, announce, location
+from coe.storage import files
+from coe.types import Member, Pool
+from coe.types.strata import Strata
+from coe.types.tables import PredictionTable
+from coe.utils.release import release_id
+
+REVISIONS_FILE = "revisions.json"
+CHECKPOINT_INTERVAL_S = 5.0
+"""While models run, the finished ones' predictions are stored at most this often."""
+SELF_CONTAINED_RUNNERS = (*library_answers.RUNNERS, hub_models.RUNNER, "encoder", "overlap", "table")
+"""Runners that read only files that their fingerprint covers, unless an option lets them run code."""
+INSPECTED_ROWS = 100
+"""The number of rows that are searched for zeros and for 16-bit images."""
+
+
+class Predictions:
+    """The outputs of a project's models, including its students, for the rows of search and certification."""
+
+    def __init__(self, project: ProjectFolder, inputs: Inputs, pricing: Pricing, students: Distillation) -> None:
+        self._project = project
+        self._inputs = inputs
+        self._pricing = pricing
+        self._students = students
+
+        self._is_cache_verified = False
+        self._nondeterministic: list[str] = []
+        # The last results of two steps that every later stage repeats, each with the input that it belongs to.
+        self._last_weighted: tuple[PredictionTable, PredictionTable] | None = None
+        self._last_comparison: tuple[dict[str, str], list[str]] | None = None
+
+    def table(self) -> PredictionTable:
+        """Return every model's predictions for every row. Only new or changed models are run.
+
+        Raises:
+            InvalidInput: A model's answers differ from those of its library's own `predict`.
+        """
+        self._verify_cache()
+        table = self.unverified_table()
+        self._compare_with_libraries()
+        return table
+
+    def unverified_table(self) -> PredictionTable:
+        """Return the predictions without rerunning any model to verify the cache."""
+        fingerprints = self._model_fingerprints()
+        table = self._project.cache.get(
+            PREDICTIONS_FILE,
+            self._cache_inputs(fingerprints),
+            compute=lambda: self._predict_missing(fingerprints),
+            read=files.read_predictions,
+            write=files.write_predictions,
+        )
+        return self._with_prevalence(table) if self._project.file.prevalence else table
+
+    @property
+    def prevalence(self) -> dict[str, float]:
+        """The class shares in production, from `prevalence` in `coe.yaml`."""
+        project = self._project
+        return named(location(project, "prevalence"), project.file.prevalence, self._students.pool.classes)
+
+    def revision(self, model: str) -> str:
+        """Return a digest that changes whenever a model's outputs change although its fingerprint does not.
+
+        It is empty until that first happens.
+        """
+        self._verify_cache()
+        return self._read_revisions().get(model, "")
+
+    def notes(self) -> Iterator[str]:
+        """Yield the warnings about the models' outputs."""
+        table = self.table()
+        file = self._project.file
+        pool = self._students.pool
+        data = self._students.data
+        first_rows = data.x[:INSPECTED_ROWS]
+
+        yield from self._compare_with_libraries()
+
+        for member in pool.members:
+            if is_mlflow_uri(member.description):
+                yield f"{member.name}: {member.description}."
+
+        if not file.is_label_free:
+            yield from no_better_than_majority(table.only(list(file.models)), pool, _has_zeros(data, first_rows))
+
+        for name in self._nondeterministic:
+            yield (
+                f"{name} is nondeterministic. Its figures are based on one cached run, and a small change to the "
+                "model may go unnoticed. Turn off dropout and sampling, or fix the seed."
+            )
+
+        from_hub = [member.name for member in pool.members if member.runner == hub_models.RUNNER]
+        if from_hub and data.is_picture and any(map(has_16_bits, first_rows[:, 0])):
+            yield (
+                f"The images are 16-bit, and for {', '.join(from_hub)} every value above 255 is clipped to white, as "
+                "in transformers pipelines. If you rescaled them for training, save them rescaled, or wrap the model "
+                "in a function."
+            )
+
+    def _with_prevalence(self, table: PredictionTable) -> PredictionTable:
+        """Return the predictions weighted by the class shares in production."""
+        if self._last_weighted is not None and self._last_weighted[0] is table:
+            return self._last_weighted[1]
+
+        prevalence = self.prevalence
+        try:
+            weighted = replace(table, prevalence=prevalence)
+            Strata.of(table.labels, table.classes, prevalence)  # validates the shares
+        except InvalidInput as error:
+            problems = (replace(problem, where=location(self._project, problem.where)) for problem in error.problems)
+            raise InvalidInput(problems) from None
+
+        self._last_weighted = (table, weighted)
+        return weighted
+
+    # --- Running the models -------------------------------------------------------------------------------------------
+
+    def _predict_missing(self, fingerprints: Mapping[str, str]) -> PredictionTable:
+        """Return all predictions, after running the models that have no valid ones."""
+        pool = self._students.pool
+        table = self._load_reusable(fingerprints)
+
+        from_teacher = self._students.held_out_predictions()
+        if from_teacher is not None:
+            others = [] if table is None else [name for name in table.members if name not in from_teacher.members]
+            table = table.only(others).beside(from_teacher) if table is not None and others else from_teacher
+
+        missing = tuple(member for member in pool.members if table is None or member.name not in table.members)
+        if missing:
+            missing_pool = pool.model_copy(update={"members": missing})
+            self._pricing.confirm_requests(missing_pool, len(self._students.data.distinct()))
+            new = self._run_models(missing_pool, self._checkpointer(table, fingerprints))
+            table = new if table is None else table.beside(new)
+            for member in filter(_is_self_contained, missing):
+                self._mark_verified(member)
+
+        assert table is not None
+        return table.only(list(fingerprints))
+
+    def _run_models(self, pool: Pool, checkpoint: Callable[[PredictionTable], None]) -> PredictionTable:
+        """Run the models on all rows. If one is from the Hub, they first run on a sample for early results."""
+        project = self._project
+        data = self._students.data
+        progress = partial(project.progress, "running the models")
+
+        preflight = None if project.file.is_label_free else hub_models.run_preflight(project, pool, data)
+        if preflight is None:
+            return predict(pool, project.folder, data, progress, checkpoint)
+
+        # Savings can be predicted only from a sample that covers all models.
+        promise = project.file.promise
+        workload = None
+        if promise is not None and len(preflight.table.members) == len(self._students.pool.members):
+            workload = promise.workload(promise.accuracy.of, None)
+        for sentence in hub_models.early_results(preflight, len(data), workload):
+            announce(project, sentence)
+
+        return predict(pool, project.folder, data, preflight.by_time(pool, progress), checkpoint, known=preflight.table)
+
+    def _checkpointer(
+        self, reused: PredictionTable | None, fingerprints: Mapping[str, str]
+    ) -> Callable[[PredictionTable], None]:
+        """Return a callback that stores each finished model's predictions, so that an interrupted run can resume.
+
+        Fast models are stored together with the next slow one.
+        """
+        tables = [] if reused is None else [reused]
+        last_stored_s = time.monotonic()
+
+        def checkpoint(finished: PredictionTable) -> None:
+            nonlocal tables, last_stored_s
+            tables.append(finished)
+            if time.monotonic() - last_stored_s >= CHECKPOINT_INTERVAL_S:
+                tables = [functools.reduce(PredictionTable.beside, tables)]
+                self._store(tables[0], fingerprints)
+                last_stored_s = time.monotonic()
+
+        return checkpoint
+
+    # --- The cache ----------------------------------------------------------------------------------------------------
+
+    def _model_fingerprints(self) -> dict[str, str]:
+        return {member.name: fingerprint(member, self._project.folder) for member in self._students.pool.members}
+
+    def _cache_inputs(self, fingerprints: Mapping[str, str]) -> dict[str, str]:
+        models = {f"model {name}": model_fingerprint for name, model_fingerprint in fingerprints.items()}
+        return {"data": self._students.data_fingerprint, **models}
+
+    def _store(self, table: PredictionTable, fingerprints: Mapping[str, str]) -> None:
+        """Replace the cached predictions with those of some of the models."""
+        inputs = self._cache_inputs({name: fingerprints[name] for name in table.members})
+        self._project.cache.store(PREDICTIONS_FILE, inputs, lambda path: files.write_predictions(path, table))
+
+    def _load_reusable(self, fingerprints: Mapping[str, str]) -> PredictionTable | None:
+        """Return the cached predictions of unchanged models for the same rows, or None if there are none."""
+        cache = self._project.cache
+        pool = self._students.pool
+        recorded = cache.recorded_inputs(PREDICTIONS_FILE)
+        if recorded.get("data") != self._students.data_fingerprint:
+            return None
+
+        table = files.read_predictions(cache.path(PREDICTIONS_FILE))
+        if table.classes != pool.classes:
+            return None
+
+        unchanged = [name for name in table.members if table.sources.get(name) == fingerprints.get(name)]
+        if recorded.get("coe") != release_id():  # another release may read rows or outputs differently
+            unchanged = [name for name in unchanged if self._survives_upgrade(pool.member(name), table)]
+        return table.only(unchanged) if unchanged else None
+
+    def _survives_upgrade(self, member: Member, cached: PredictionTable) -> bool:
+        """Return whether predictions from another release are kept.
+
+        Paid ones are. So are random ones, because a new draw would spend part of the certification's error budget.
+        """
+        return member.runner == HOSTED_RUNNER or self._recheck(member, cached) == "random"
+
+    # --- Verifying the cache ------------------------------------------------------------------------------------------
+
+    def _verify_cache(self) -> None:
+        """Rerun models on a few rows, and discard the cached predictions of those whose outputs have changed."""
+        if self._is_cache_verified:
+            return
+
+        fingerprints = self._model_fingerprints()
+        unverified = [member for member in self._students.pool.members if self._needs_verification(member)]
+        cached = self._load_reusable(fingerprints) if unverified else None
+
+        if cached is not None:
+            changed = []
+            for member in unverified:
+                if member.name not in cached.members:
+                    continue
+                verdict = self._recheck(member, cached)
+                if verdict == "changed":
+                    changed.append(member.name)
+                    announce(self._project, _changed_model_message(member))
+                elif verdict == "random":
+                    self._nondeterministic.append(member.name)
+                elif _is_self_contained(member):
+                    self._mark_verified(member)
+            if changed:
+                self._discard(changed, cached, fingerprints)
+
+        self._is_cache_verified = True
+
+    def _needs_verification(self, member: Member) -> bool:
+        # `reference_predictions` verifies the teacher.
+        if member.runner == HOSTED_RUNNER or member == self._students.teacher:
+            return False
+        if not _is_self_contained(member):
+            return True
+        return not self._project.cache.is_fresh(*self._test_record("verified", member))
+
+    def _recheck(self, member: Member, cached: PredictionTable) -> str:
+        return asked_again(member, self._students.pool, self._project.folder, self._students.data, cached)
+
+    def _mark_verified(self, member: Member) -> None:
+        self._project.cache.try_store_text(*self._test_record("verified", member), member.name)
+
+    def _test_record(self, test: str, member: Member) -> tuple[str, dict[str, str]]:
+        """Return the name and the inputs of the cached file that records a test of a model."""
+        inputs = {
+            "model": fingerprint(member, self._project.folder),
+            "data": self._students.data_fingerprint,
+            "packages": _packages_fingerprint(),
+        }
+        return f"{test}/{digest(member.name)[:16]}.txt", inputs
+
+    def _discard(self, changed: list[str], cached: PredictionTable, fingerprints: Mapping[str, str]) -> None:
+        """Remove the cached predictions of the changed models, and give those models a new revision."""
+        cache = self._project.cache
+        revisions = self._read_revisions()
+        for name in changed:
+            revisions[name] = digest(revisions.get(name), cached.fingerprint([name]))
+        cache.store_text(REVISIONS_FILE, {}, json.dumps(revisions))
+
+        unchanged = [name for name in cached.members if name not in changed]
+        if unchanged:
+            self._store(cached.only(unchanged), fingerprints)
+        else:
+            cache.path(PREDICTIONS_FILE).unlink()
+
+    def _read_revisions(self) -> dict[str, str]:
+        cache = self._project.cache
+        return dict(cache.read_json(REVISIONS_FILE)) if cache.recorded_inputs(REVISIONS_FILE) else {}
+
+    # --- Comparing with the models' libraries -------------------------------------------------------------------------
+
+    def _compare_with_libraries(self) -> list[str]:
+        """Compare each new or changed model with its library's own `predict`, and return all models' warnings."""
+        fingerprints = self._model_fingerprints()
+        if self._last_comparison is not None and self._last_comparison[0] == fingerprints:
+            return self._last_comparison[1]
+
+        project = self._project
+        pool = self._students.pool
+        data = self._students.data.in_classes(pool.classes)
+        data_path = project.folder / data_settings(project).file
+        read_sample = functools.cache(partial(library_answers.file_sample, data_path, data))
+
+        def compare(member: Member) -> list[str]:
+            name, inputs = self._test_record("library", member)
+            if project.cache.is_fresh(name, inputs):
+                return list(project.cache.read_json(name))
+            warnings = library_answers.compare(member, pool, project.folder, read_sample())
+            project.cache.try_store_text(name, inputs, json.dumps(warnings))
+            return warnings
+
+        comparisons = [
+            partial(compare, member)
+            for member in self._inputs.pool.members
+            if member.runner in library_answers.RUNNERS and data.x.ndim == 2
+        ]
+        warnings = [warning for of_model in gathered(*comparisons) for warning in of_model]
+        self._last_comparison = (fingerprints, warnings)
+        return warnings
+
+
+def _is_self_contained(member: Member) -> bool:
+    """Return whether a model's fingerprint covers everything that it reads."""
+    runs_code = member.options.get("trusted") or member.options.get("pickle")
+    return member.runner in SELF_CONTAINED_RUNNERS and not runs_code
+
+
+def _changed_model_message(member: Member) -> str:
+    message = f"The outputs of {member.name} no longer match its cached predictions, so it is run again."
+    if member.runner == "callable" and not member.weights:
+        message += " List the files that it reads in `weights`."
+    return message
+
+
+def _has_zeros(data: DataSet, x: NDArray[Any]) -> bool:
+    """Return whether any feature is zero in some rows of a table."""
+    if data.columns:
+        return any(cell == 0 for row in as_dicts(x) for cell in row.values())
+    return x.ndim == 2 and x.dtype.kind == "f" and bool(np.any(x == 0))
+
+
+@functools.cache
+def _packages_fingerprint() -> str:
+    """Return a fingerprint of the names and versions of the installed packages."""
+    folders = [folder for folder in sys.path if folder.endswith("-packages") and os.path.isdir(folder)]
+    metadata = {name for folder in folders for name in os.listdir(folder) if name.endswith("-info")}
+    return digest(*sorted(metadata))

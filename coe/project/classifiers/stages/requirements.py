@@ -1,0 +1,108 @@
+"""The stage that resolves a project's `promise` and `mistakes` against its classes and predictions."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from coe.cascade.search import SPLIT, most_accurate
+from coe.data.labels import in_yaml
+from coe.errors import InvalidInput, Problem
+from coe.project.by_class import is_balanced, named
+from coe.project.classifiers.stages.distillation import Distillation
+from coe.project.classifiers.stages.inputs import Inputs, promise_settings
+from coe.project.classifiers.stages.payloads import payload_of
+from coe.project.classifiers.stages.predictions import Predictions
+from coe.project.folder import ProjectFolder, location
+from coe.project.kind import Load
+from coe.project.load.curve import project_load
+from coe.project.quantities import per_second
+from coe.types import BEST, Workload
+from coe.types.loads import LoadCurve
+from coe.types.workloads import Payload
+
+
+class Requirements:
+    """The load, the latency SLO, the accuracy guarantee and the costs of errors of a project."""
+
+    def __init__(
+        self, project: ProjectFolder, inputs: Inputs, students: Distillation, predictions: Predictions
+    ) -> None:
+        self._project = project
+        self._inputs = inputs
+        self._students = students
+        self._predictions = predictions
+
+    @cached_property
+    def load(self) -> LoadCurve:
+        """The load over time."""
+        promise_settings(self._project)
+        return project_load(self._project)
+
+    @cached_property
+    def payload(self) -> Payload | None:
+        """The size of a query. It needs the data, so `workload` leaves it out, but it runs no model."""
+        return payload_of(self._inputs.rows, self._project.file.service.request_format)
+
+    def workload(self, load: Load = None) -> Workload:
+        """Return the requirements, with the reference model resolved to its name and optionally another load."""
+        file = self._project.file
+        promise = promise_settings(self._project)
+
+        reference = file.reference
+        if reference == BEST:
+            reference = most_accurate(self._predictions.table().split(SPLIT))
+        workload = promise.workload(reference, self._max_recall_losses(), promise.load or self.load.peak_per_s)
+
+        changes: dict[str, object] = {
+            "router_s_per_query": file.service.router_time,
+            "rejects_degraded": file.service.degraded == "reject",
+            "mistake_usd": self._error_costs_usd(),
+        }
+        if load is not None:
+            changes["rate_per_s"] = per_second(load)
+        return workload.model_copy(update=changes)
+
+    def may_be_rebalanced(self) -> bool:
+        """Return whether per-class guarantees rest on balanced data, without a `prevalence` that confirms it."""
+        file = self._project.file
+        if not promise_settings(self._project).each_class or file.prevalence or file.is_label_free:
+            return False
+        return is_balanced(self._predictions.table())
+
+    def _max_recall_losses(self) -> dict[str, float] | None:
+        """Return the recall that each class may lose, or None without per-class guarantees."""
+        limits = promise_settings(self._project).each_class
+        if limits is None:
+            return None
+        if isinstance(limits, dict):
+            return named(location(self._project, "promise.each_class"), limits, self._students.pool.classes)
+
+        # A single limit applies to every class that occurs in the data.
+        labels = set(self._predictions.table().labels.tolist())
+        return {name: limits for index, name in enumerate(self._students.pool.classes) if index in labels}
+
+    def _error_costs_usd(self) -> dict[str, dict[str, float]] | None:
+        """Return the cost of each wrong answer by true class and answer, or None without `mistakes`."""
+        file = self._project.file
+        if not file.mistakes:
+            return None
+
+        where = location(self._project, "mistakes")
+        classes = self._students.pool.classes
+        by_true_class = named(where, file.mistakes, classes)
+        costs = {name: named(f"{where}.{name}", by_answer, classes) for name, by_answer in by_true_class.items()}
+
+        # Balanced data were most likely sampled that way, and would give the wrong total.
+        if not file.prevalence and is_balanced(self._predictions.table()):
+            raise InvalidInput(self._missing_prevalence_problem(next(iter(costs))))
+        return costs
+
+    def _missing_prevalence_problem(self, class_name: str) -> Problem:
+        label = self._students.pool.classes.index(class_name)
+        share = f"{100 * (self._predictions.table().labels == label).mean():.3g}%"
+        rule = f"must give the share of queries in class '{class_name}', because the classes are balanced in the data"
+        remedy = (
+            f"add `prevalence: {{{in_yaml([class_name])[1:-1]}: 0.5%}}` with the true share, or {share} if production "
+            "traffic is balanced too"
+        )
+        return Problem(location(self._project, "prevalence"), rule, "", remedy)
