@@ -289,7 +289,7 @@ class ServiceSettings(FrozenModel):
     """
     self_check: bool = True
     """Deploy up to 32 rows of the data with each local model, and alert if a new replica's outputs differ from the
-    certified ones.
+    certified ones. Synthetic inputs replace the rows if `.coeignore` names the data.
     """
 
     host: str = "127.0.0.1"
@@ -309,6 +309,10 @@ class ServiceSettings(FrozenModel):
     degraded: Literal["answer", "reject"] = "answer"
     """If a model that a query needs is down or late: `answer` with the other models' flagged answer, which the
     certificate does not cover, or `reject` with 503.
+    """
+    readiness: Literal["first_tier", "all_tiers"] = "first_tier"
+    """The tiers that must be able to answer for `/readyz` to return 200. `all_tiers` lets a load balancer switch to
+    another cluster when a later tier goes down.
     """
     audits: AuditSettings | None = None
     """Drift detection. On with `monitoring` or `differs`; `null` turns them off."""
@@ -401,6 +405,10 @@ class ProjectFile(FrozenModel):
     placement: dict[Name, Places] = Field(default_factory=dict)
     """Placement by model, such as `{a: T4, large: {machine: aws/g6.xlarge, replicas: 2}}`. Anything omitted is
     optimized.
+    """
+    share_replicas: bool = True
+    """Whether the image models of a tier may share replicas and preprocessing. With `false`, every model has its own
+    deployments and its own entries in a plan's `placements`.
     """
     prevalence: Prevalence = Field(default_factory=dict)
     """Class shares in production, if they differ from the data, such as `{fraud: 0.2%}`. Unlisted classes split the
