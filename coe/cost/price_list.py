@@ -1,0 +1,106 @@
+"""The instance types and hosted models that have a list price."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+
+import yaml
+
+from coe.cost import accelerators, instance_types
+from coe.cost.instance_types import canonical_name
+from coe.storage import files
+from coe.types import Fleet, Offer, Prices
+
+PRICE_LIST = Path(__file__).with_name("prices.json")
+OWN_PRICES = "prices.json"
+"""The user's own list, which `coe import prices latest` writes."""
+_GCP_GBIT_PER_VCPU = 2.0
+_GCP_MAX_GBIT = 16.0
+"""A low estimate of Google Cloud's egress limits. Its large machine types have more."""
+
+
+@cache
+def price_list() -> Prices:
+    """Return the bundled prices, updated with the newer ones that this user has fetched."""
+    shipped = files.read_prices(PRICE_LIST)
+    own = files.of_user(OWN_PRICES)
+    return newest_prices(shipped, files.read_prices(own)) if own.exists() else shipped
+
+
+def newest_prices(first: Prices, second: Prices) -> Prices:
+    """The newer price of everything in two lists; of two from one day, the second."""
+    offers = {(offer.provider, offer.region, offer.node_type): offer for offer in first.offers}
+    for offer in second.offers:
+        key = (offer.provider, offer.region, offer.node_type)
+        if key not in offers or offer.date >= offers[key].date:
+            offers[key] = offer
+    apis = {(api.provider, api.model): api for api in first.apis}
+    for api in second.apis:
+        if (api.provider, api.model) not in apis or api.date >= apis[api.provider, api.model].date:
+            apis[api.provider, api.model] = api
+    return Prices(offers=tuple(offers.values()), apis=tuple(apis.values()))
+
+
+@cache
+def laptop() -> Fleet:
+    """Ten simulated machines that fit on two cores: to try a plan out, and for the demo."""
+    return files.read(PRICE_LIST.with_name("laptop.yaml"), Fleet)
+
+
+def bandwidth_gbit_per_s(offer: Offer) -> float | None:
+    """Return the bandwidth that a node sustains in each direction, or None if it is unknown."""
+    if offer.network_gbit_per_s is not None:
+        return offer.network_gbit_per_s
+
+    cloud, _, instance_type = instance_types.full_type(offer).partition("/")
+    if cloud == "aws":
+        family, _, size = instance_type.partition(".")
+        return _aws_bandwidths().get(family, {}).get(size)
+    if cloud == "gcp":
+        return min(_GCP_GBIT_PER_VCPU * offer.vcpus, _GCP_MAX_GBIT)
+    return None
+
+
+@cache
+def _aws_bandwidths() -> Mapping[str, Mapping[str, float]]:
+    return dict(yaml.safe_load(files.read_text(PRICE_LIST.with_name("aws_bandwidth.yaml"))))
+
+
+def name_of(offer: Offer) -> str:
+    """The name of an offer in ``machines``, such as aws/g6.xlarge."""
+    return f"{(offer.provider or '').lower()}/{offer.node_type}"
+
+
+@cache
+def listed_offers() -> Mapping[str, Offer]:
+    """Canonical name -> offer. Serverless machines cannot join a cluster and are left out."""
+    rentable = (offer for offer in price_list().offers if offer.market != "serverless")
+    return {canonical_name(name_of(offer)): _with_usable_memory(offer) for offer in rentable}
+
+
+def find_listed(name: str) -> Offer | None:
+    """Return the offer in the price list with this name, in any spelling. The cloud may be omitted."""
+    if "/" in name:
+        return listed_offers().get(canonical_name(name))
+
+    candidates = (listed_offers().get(canonical_name(f"{cloud}/{name}")) for cloud in listed_clouds())
+    return next(filter(None, candidates), None)
+
+
+def current_offers() -> list[Offer]:
+    """Return the offers in the price list that can still be rented as nodes."""
+    return [offer for offer in listed_offers().values() if not instance_types.is_retired(offer)]
+
+
+def listed_clouds() -> list[str]:
+    return sorted({offer.provider.lower() for offer in listed_offers().values() if offer.provider})
+
+
+def _with_usable_memory(offer: Offer) -> Offer:
+    """Limit an offer's GPU memory to the device's. Lists that earlier releases imported have 16 GiB for a T4."""
+    kind = accelerators.find(offer.accelerator)
+    if kind is None or offer.accelerator_memory_gib <= kind.memory_gib:
+        return offer
+    return offer.model_copy(update={"accelerator_memory_gib": kind.memory_gib})
