@@ -21,7 +21,7 @@ from coe.ledger.part import sums_path
 from coe.ledger.summing import Tally
 from coe.storage.permissions import private_mode
 from coe.types.records import Auditing, NodeSpan
-from coe.types.sums import HourSums, add_counts
+from coe.types.sums import HourSums, Work, add_counts, add_work
 
 HOURS = 6
 """Hours in a file before the next is begun: few files a month, and little to write again."""
@@ -82,6 +82,8 @@ class SumsWriter:
         self._tally, self.lost = Tally(), LostRecords()
         self.teams: dict[str, int] = {}
         """Queries by team, which the next `save` adds to the latest hour."""
+        self.work: dict[str, Work] = {}
+        """Their costs, likewise."""
 
     def following(self) -> Tally:
         """An empty tally for the next records, to `add` once their lines are written."""
@@ -98,8 +100,11 @@ class SumsWriter:
         if not (tally.hours or reached.records):
             return
         if self.teams and tally.hours:
-            add_counts(max(tally.hours, key=lambda hour: hour.start_s).teams, self.teams)
+            latest = max(tally.hours, key=lambda hour: hour.start_s)
+            add_counts(latest.teams, self.teams)
+            add_work(latest.work, self.work)
             self.teams = {}
+            self.work = {}
         content = SumsFile(self._records_before, reached, tally.auditing, tally.hours, tally.spans.found, self.lost)
         content.save(sums_path(self._beside, self._number), self._header)
         if content.is_full:

@@ -31,7 +31,7 @@ from coe.ledger.unwritten import MarkerFile, Unwritten, plan_prefix
 from coe.storage.permissions import close_file, is_shared, private_folder
 from coe.types import LedgerLimits, Plan
 from coe.types.records import Answer, Record
-from coe.types.sums import HOUR_S, add_counts
+from coe.types.sums import HOUR_S, Work, add_counts, add_work
 
 RECORDS_PER_WRITE = 2000
 """The size of one write, which bounds the work that is wasted on a full disk."""
@@ -111,6 +111,7 @@ class Ledger:
         # Filled by the calling thread.
         self._buffer: list[Record] = []
         self._queries_by_team: dict[str, int] = {}
+        self._work_by_team: dict[str, Work] = {}
         self._overflow = LostRecords()
         """Records that did not fit into the buffer since the last flush."""
 
@@ -179,9 +180,21 @@ class Ledger:
             log.error("%s is dropping records, %d are buffered: %s", self._first_path, max_waiting, reason)
         self._overflow.add(record, reason)
 
-    def count_queries(self, team: str, queries: int) -> None:
-        """Attribute queries to the holder of a token. This goes only into the sums; no line names a client."""
+    def count_queries(self, team: str, queries: int, usd: float | None = None) -> None:
+        """Attribute queries to the holder of a token. This goes only into the sums; no line names a client.
+
+        Args:
+            team: The name of the token.
+            queries: The number of queries.
+            usd: The cost of their calls, or None if it is unknown.
+        """
         self._queries_by_team[team] = self._queries_by_team.get(team, 0) + queries
+        if usd is None:
+            return
+
+        work = self._work_by_team.get(team) or self._work_by_team.setdefault(team, Work())
+        work.queries += queries
+        work.usd += usd
 
     def flush(self) -> int:
         """Write as many buffered records as the disk accepts, and return the number of lines written."""
@@ -241,6 +254,8 @@ class Ledger:
 
         add_counts(self._sums.teams, self._queries_by_team)
         self._queries_by_team.clear()
+        add_work(self._sums.work, self._work_by_team)
+        self._work_by_team.clear()
 
         overflow = self._overflow
         self._overflow = LostRecords()

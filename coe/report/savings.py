@@ -7,6 +7,8 @@ the baseline's. It is negative if the baseline gains more.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import accumulate
 from typing import Literal
 
 from coe.cost.model import HOURS_PER_MONTH
@@ -38,6 +40,16 @@ class SavingLine(FrozenModel):
     label: str
 
 
+class WaterfallStep(FrozenModel):
+    """One bar in a plot of the saving. It is like a `SavingLine`, but may combine several sources."""
+
+    name: str
+    change: str
+    saved_usd: float
+    usd: float
+    label: str
+
+
 class SavingBreakdown(FrozenModel):
     """A plan's monthly saving at the planned load. The lines add up to `saved_usd`.
 
@@ -61,6 +73,32 @@ class SavingBreakdown(FrozenModel):
     def has_negative_line(self) -> bool:
         """Whether a source reduces the saving, so that readers need `SIGN_CONVENTION`."""
         return any(line.label.startswith("-") for line in self.lines)
+
+    def waterfall(self) -> tuple[WaterfallStep, ...]:
+        """Return the lines as the steps of a plot, in which no cost is negative and no saving exceeds the baseline.
+
+        The first four lines compare fixed fleets, so they can save more than an autoscaled baseline costs. The largest
+        saving is then shown net of the largest negative line.
+        """
+        groups = [[line] for line in self.lines]
+        while not _fits_within(self.baseline_usd, groups):
+            loss = min(groups, key=_saved_usd)
+            groups.remove(loss)
+            max(groups, key=_saved_usd).extend(loss)
+
+        steps = []
+        usd = self.baseline_usd
+        for first, *netted in groups:
+            saved_usd = _saved_usd([first, *netted])
+            usd -= saved_usd
+
+            name: str = first.source
+            label = first.label
+            if netted:
+                name += f", net of {' and '.join(line.source for line in netted)}"
+                label = _label(saved_usd, _digits(self.saved_usd))
+            steps.append(WaterfallStep(name=name, change=first.change, saved_usd=saved_usd, usd=usd, label=label))
+        return tuple(steps)
 
     def rows(self) -> list[tuple[str, str, str]]:
         """Return the source, the dollars and the change of each line, followed by the total."""
@@ -103,7 +141,7 @@ def saving_breakdown(plan: Plan) -> SavingBreakdown | None:
     autoscaling_usd = 0.0 if plan.month is None else total_usd - (fixed_single_usd - before_usd)
     changes["autoscaling"] = ("", autoscaling_usd)
 
-    digits = 2 if total_usd < CENTS_BELOW_USD else 0
+    digits = _digits(total_usd)
     lines = []
     so_far_usd = 0.0
     for source, (change, saved_usd) in changes.items():
@@ -132,6 +170,20 @@ def _describe_autoscaling(plan_saved_usd: float, difference_usd: float, digits: 
     if abs(plan_saved_usd) < NEGLIGIBLE_USD:
         return f"saves the baseline {baseline_label}, the plan nothing"
     return f"saves the baseline {baseline_label}, the plan {_label(plan_saved_usd, digits)}"
+
+
+def _saved_usd(lines: Sequence[SavingLine]) -> float:
+    return sum(line.saved_usd for line in lines)
+
+
+def _fits_within(baseline_usd: float, groups: Sequence[Sequence[SavingLine]]) -> bool:
+    """Return whether no saving and no running total of the savings exceeds the baseline's cost."""
+    savings = [_saved_usd(lines) for lines in groups]
+    return len(groups) == 1 or max(*savings, *accumulate(savings)) <= baseline_usd + NEGLIGIBLE_USD
+
+
+def _digits(total_usd: float) -> int:
+    return 2 if total_usd < CENTS_BELOW_USD else 0
 
 
 def _label(usd: float, digits: int) -> str:

@@ -64,6 +64,14 @@ class CallSums:
 
 
 @dataclass(slots=True)
+class Work:
+    """A number of queries, and the cost of their calls: busy time and fees."""
+
+    queries: int = 0
+    usd: float = 0.0
+
+
+@dataclass(slots=True)
 class HourSums:
     """The records of one hour (UTC), or of the part of it in which audits had the same terms."""
 
@@ -87,6 +95,8 @@ class HourSums:
     """Outcome -> the last tier's answer -> audits."""
     teams: dict[str, int] = field(default_factory=dict)
     """Name of a token -> its queries."""
+    work: dict[str, Work] = field(default_factory=dict)
+    """Name of a token -> those of its queries whose cost was recorded. Empty up to release 0.6.0."""
 
     def cover(self, first_s: float, last_s: float) -> None:
         """Extend the time of its records."""
@@ -107,6 +117,7 @@ class HourSums:
         add_counts(self.faultless, other.faultless)
         add_counts(self.latency, other.latency)
         add_counts(self.teams, other.teams)
+        add_work(self.work, other.work)
         for outcome, counts in other.audits.items():
             add_counts(self.audits.setdefault(outcome, {}), counts)
 
@@ -156,6 +167,14 @@ def add_counts(counts: dict[K, int], more: Mapping[K, int]) -> None:
     """Add `more` to `counts`, key by key."""
     for key, count in more.items():
         counts[key] = counts.get(key, 0) + count
+
+
+def add_work(work: dict[str, Work], more: Mapping[str, Work]) -> None:
+    """Add `more` to `work`, team by team."""
+    for team, added in more.items():
+        total = work.setdefault(team, Work())
+        total.queries += added.queries
+        total.usd += added.usd
 
 
 def audit_terms(settings: Auditing | None) -> tuple[int, float, float] | None:

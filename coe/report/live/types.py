@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Literal
 
 from coe.report.money import Monthly
-from coe.report.savings import SavingBreakdown
+from coe.report.savings import SavingBreakdown, WaterfallStep
 from coe.report.sums.audits import Audited
 from coe.report.types import BaselineCost, Basis, Timeline
 from coe.types import Count, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive, Tried
@@ -188,6 +188,8 @@ class LiveView(FrozenModel):
     """What the cascade was chosen from."""
     saving_breakdown: SavingBreakdown | None = None
     """The sources of the planned saving; None if there is none."""
+    saving_waterfall: tuple[WaterfallStep, ...] = ()
+    """The same as the steps of a plot."""
     measure: str = "accuracy"
     """`agreement` where the reference's answers stand in for labels."""
     least_accuracy: float | None = None

@@ -72,6 +72,7 @@ def live_view(
     if audits is None and needs_monitoring(plan) and router != SIMULATED_ROUTER:
         accuracy += f". {not_monitored(plan)}"
 
+    breakdown = saving_breakdown(plan)
     view = LiveView(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
@@ -92,7 +93,8 @@ def live_view(
         measure=plan.workload.measure,
         is_certified=plan.cascade.certificate is not None,
         tried=plan.tried,
-        saving_breakdown=saving_breakdown(plan),
+        saving_breakdown=breakdown,
+        saving_waterfall=() if breakdown is None else breakdown.waterfall(),
         least_accuracy=_least_accuracy(plan),
         timeline=build_timeline(plan, running.activity, is_live=True) if running.routers == 1 else None,
         course=_course(running, now_s),

@@ -125,21 +125,17 @@ def _saving_sources(report: Report) -> str:
 
     # Each row has a name, a color, the two ends of its bar in dollars, and a value.
     rows = [(breakdown.baseline, "single", 0.0, breakdown.baseline_usd, dollars(breakdown.baseline_usd))]
-    for line in breakdown.lines:
-        color = "good" if line.saved_usd >= 0 else "bad"
-        value = f"{line.label} saved" if line.saved_usd >= 0 else f"{line.label.lstrip('-')} less saved"
-        rows.append((line.source, color, line.usd, line.usd + line.saved_usd, value))
+    for step in breakdown.waterfall():
+        color = "good" if step.saved_usd >= 0 else "bad"
+        value = f"{step.label} saved" if step.saved_usd >= 0 else f"{step.label.lstrip('-')} less saved"
+        rows.append((step.name, color, step.usd, step.usd + step.saved_usd, value))
     rows.append(("plan", "tier1", 0.0, breakdown.usd, dollars(breakdown.usd)))
-
-    # The running total falls below zero if a later step, such as autoscaling, takes back much of the saving.
-    ends_usd = [usd for _, _, start, end, _ in rows for usd in (start, end)]
-    lowest_usd = min(ends_usd)
-    range_usd = max(ends_usd) - lowest_usd
+    range_usd = max(usd for _, _, start, end, _ in rows for usd in (start, end))
 
     shapes = []
     for number, (name, color, start_usd, end_usd, value) in enumerate(rows):
         top = number * WATERFALL_ROW_PX
-        left = 100 * (min(start_usd, end_usd) - lowest_usd) / range_usd
+        left = 100 * max(0.0, min(start_usd, end_usd)) / range_usd
         width = 100 * abs(end_usd - start_usd) / range_usd
         shapes.append(
             f'<text x="0" y="{top + 13}">{escape(name)}</text>'
