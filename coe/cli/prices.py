@@ -78,7 +78,7 @@ def prices(
     """Import a published price list, or print the prices in use if no file is given.
 
     `latest` fetches current prices for hosted models and for AWS and Google Cloud instances. They then apply to all of
-    your projects.
+    your projects. Other lists are written to a file, which the key `prices` of coe.yaml can name.
 
     \b
     Example:
@@ -120,6 +120,8 @@ def prices(
     out = out or Path("prices.yaml")
     files.write(out, found, f"Imported by coe import prices {kind} on {today()}. {_ages([*found.offers, *found.apis])}")
     wrote(out, f"{len(found.offers)} offers, {len(found.apis)} hosted models; {_ages([*found.offers, *found.apis])}")
+    if not found.apis:
+        say(f"to use these prices, add `prices: {out}` to coe.yaml")
 
 
 def _apply(imported: Prices) -> None:
@@ -130,7 +132,8 @@ def _apply(imported: Prices) -> None:
     repriced = repriced_offers(price_list(), imported)
     if not repriced:
         rule = "needs prices of known instance types, in the regions of the price list"
-        raise InvalidInput(Problem("--apply", rule, remedy="`coe import prices` lists them"))
+        remedy = "for another region, remove --apply, and add `prices: prices.yaml` to coe.yaml"
+        raise InvalidInput(Problem("--apply", rule, remedy=remedy))
 
     merged = newest_prices(price_list(), Prices(offers=tuple(repriced)))
     path = files.of_user(OWN_PRICES)

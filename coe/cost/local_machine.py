@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from coe.cost import accelerators, own_machines
+from coe.cost.catalog import bundled_catalog
 from coe.cost.machine_entries import (
     HERE,
     Entry,
@@ -13,10 +14,7 @@ from coe.cost.machine_entries import (
     split_entry,
 )
 from coe.cost.own_machines import GpuGroup
-from coe.cost.price_list import (
-    listed_offers,
-    name_of,
-)
+from coe.cost.price_list import name_of
 from coe.errors import InvalidInput, Problem
 from coe.types import Offer
 
@@ -110,7 +108,7 @@ def _priced_like_a_rental(offer: Offer) -> Offer:
     """Return the offer at the price of the cheapest instance type that has at least its hardware."""
     sufficient = [
         o
-        for o in listed_offers().values()
+        for o in bundled_catalog().offers()
         if o.market == "on_demand"
         and o.vcpus >= offer.vcpus
         and o.memory_gib >= _MEMORY_TOLERANCE * offer.memory_gib

@@ -7,15 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coe.cost import instance_types, own_machines
+from coe.cost.catalog import Catalog, bundled_catalog
 from coe.cost.instance_types import SPOT_SUFFIX
-from coe.cost.price_list import (
-    current_offers,
-    find_listed,
-    listed_clouds,
-    listed_offers,
-    name_of,
-    price_list,
-)
+from coe.cost.price_list import name_of, price_list
 from coe.cost.rentals import checked
 from coe.errors import InvalidInput, Problem, similar_names
 from coe.storage.parsing import flow_yaml
@@ -50,8 +44,16 @@ def split_entry(entry: Entry, where: str) -> tuple[str, Mapping[str, Any], str]:
     return str(name), {"usd_per_hour": given}, f"{where}.{name}"
 
 
-def entry_offers(name: str, given: Mapping[str, Any], where: str, day: str | None) -> list[Offer]:
-    """Return the offers of one entry of `machines`. given: the keys that the user gives for it."""
+def entry_offers(name: str, given: Mapping[str, Any], where: str, day: str | None, catalog: Catalog) -> list[Offer]:
+    """Return the offers of one entry of `machines`.
+
+    Args:
+        name: The entry's name.
+        given: The keys that the user gives for it.
+        where: Its place, for messages.
+        day: The date to record for a price in `given`.
+        catalog: The list prices.
+    """
     own_machines.refuse_unknown_keys(given, where)
     own_price = price_origin(given, day) if "usd_per_hour" in given else {}
 
@@ -59,22 +61,60 @@ def entry_offers(name: str, given: Mapping[str, Any], where: str, day: str | Non
     if is_described and "/" not in name:
         return own_machines.described_offers(name, {**given, **own_price}, where)
 
-    listed = find_listed(name) or _unlisted_spot_offer(name, given, where)
-    if listed is None:
+    known = catalog.in_any_region(name) or _unlisted_spot_offers(name, given, where, catalog)
+    if not known:
         if not is_described:
-            raise InvalidInput(_unknown(name, where))
-        return _described_cloud_offers(name, {**given, **own_price}, where)
+            raise InvalidInput(_unknown(name, where, catalog))
+        return _described_cloud_offers(name, {**given, **own_price}, where, catalog)
 
-    if not own_price and listed.region not in ("all", region := given.get("region", listed.region)):
-        remedy = f"give its price there: {{{name}: {{usd_per_hour: {listed.usd_per_hour:g}, region: {region}}}}}"
-        rule = f"has a list price only for {listed.region}"
-        raise InvalidInput(Problem(f"{where}.region", rule, str(region), remedy))
+    region = region_of(name, given, where, known[0], catalog)
+    listed = catalog.find(name, region)
+    if listed is None and not own_price:
+        rule = f"has a list price only for {listed_regions(known)}"
+        raise InvalidInput(Problem(f"{where}.region", rule, str(region), regional_price_remedy(known[0], region)))
 
+    keys = listed.model_dump() if listed else {**known[0].model_dump(), "region": region}
     problems: list[Problem] = []
-    offer = checked(lambda: Offer.model_validate({**listed.model_dump(), **given, **own_price}), where, problems)
+    offer = checked(lambda: Offer.model_validate({**keys, **given, **own_price}), where, problems)
     if offer is None:
         raise InvalidInput(problems)
     return [offer]
+
+
+def region_of(name: str, given: Mapping[str, Any], where: str, example: Offer, catalog: Catalog) -> Any:
+    """Return the region that an entry names, or else the default region of the cloud of `example`.
+
+    Raises:
+        InvalidInput: The imported list has several regions, and the entry names none.
+    """
+    if "region" in given:
+        return given["region"]
+
+    regions = catalog.imported_regions(example.provider) or [example.region]
+    if len(regions) > 1:
+        rule = f"needs a region, because `prices` has several: {_first_few(regions)}"
+        raise InvalidInput(Problem(where, rule, remedy=f"write `{flow_yaml({name: {**given, 'region': regions[0]}})}`"))
+    return regions[0]
+
+
+def listed_regions(offers: Sequence[Offer]) -> str:
+    """Name the regions of some offers."""
+    return _first_few(sorted({offer.region or "an unnamed region" for offer in offers}))
+
+
+def regional_price_remedy(offer: Offer, region: object) -> str:
+    """Return how to get an instance type's price in a region. It proposes no number, because regions differ widely."""
+    entry = flow_yaml({name_of(offer): {"usd_per_hour": "PRICE", "region": region}})
+    cloud = (offer.provider or "").lower()
+    command = f"coe import prices skypilot vms.csv --provider {cloud} --region {region} --date YYYY-MM-DD"
+    return (
+        f"write `{entry}` with its hourly price there, or import that region's price list with `{command}` and add "
+        "`prices: prices.yaml`"
+    )
+
+
+def _first_few(names: Sequence[str]) -> str:
+    return ", ".join(names[:_SHOWN]) + (", …" if len(names) > _SHOWN else "")
 
 
 def price_origin(given: Mapping[str, Any], day: str | None) -> dict[str, Any]:
@@ -91,30 +131,40 @@ def _newest_day() -> str:
     return max(offer.date for offer in price_list().offers)
 
 
-def _unlisted_spot_offer(name: str, given: Mapping[str, Any], where: str) -> Offer | None:
-    """Return the hardware of ``TYPE-spot`` if the price list has that type on demand only."""
-    on_demand = find_listed(name.lower().removesuffix(SPOT_SUFFIX))
-    if on_demand is None or on_demand.market != "on_demand":
-        return None
+def _unlisted_spot_offers(name: str, given: Mapping[str, Any], where: str, catalog: Catalog) -> list[Offer]:
+    """Return the hardware of ``TYPE-spot`` if the catalog has that type on demand only."""
+    on_demand_name = name.lower().removesuffix(SPOT_SUFFIX)
+    on_demand = [offer for offer in catalog.in_any_region(on_demand_name) if offer.market == "on_demand"]
+    if not on_demand or "usd_per_hour" in given:
+        return [instance_types.as_spot(offer) for offer in on_demand]
 
-    if "usd_per_hour" not in given:
-        raise InvalidInput(Problem(where, "has no spot price in the price list", f"'{name}'", spot_remedy(on_demand)))
-    return instance_types.as_spot(on_demand)
+    region = region_of(name, given, where, on_demand[0], catalog)
+    regional = catalog.find(on_demand_name, region)
+    if regional is None:
+        remedy = regional_price_remedy(instance_types.as_spot(on_demand[0]), region)
+    else:
+        remedy = spot_remedy(regional, catalog)
+    raise InvalidInput(Problem(where, "has no spot price in the price list", f"'{name}'", remedy))
 
 
-def spot_remedy(offer: Offer) -> str:
+def spot_remedy(offer: Offer, catalog: Catalog | None = None) -> str:
     """Return how to add a spot instance with the hardware of a rented offer to `machines`."""
-    on_demand = find_listed(instance_types.full_type(offer))
-    if on_demand is None:
+    catalog = catalog or bundled_catalog()
+    known = catalog.in_any_region(instance_types.full_type(offer))
+    if not known:
         return "describe a spot instance in `machines`, with its price and `market: spot`"
 
-    name = name_of(on_demand) + SPOT_SUFFIX
+    name = name_of(known[0]) + SPOT_SUFFIX
     example_usd = round(0.4 * offer.usd_per_hour, 3)
-    if offer.region != on_demand.region:
+    imported_regions = catalog.imported_regions(offer.provider)
+    is_default_region = [offer.region] == (imported_regions or [known[0].region])
+
+    if catalog.find(name, offer.region) is not None:
+        entry = name if is_default_region else flow_yaml({name: {"region": offer.region}})
+        return f"add `{entry}` to `machines`"
+    if imported_regions or not is_default_region:
         entry = flow_yaml({name: {"usd_per_hour": example_usd, "region": offer.region}})
         return f"add your price to `machines`, as in `{entry}`"
-    if find_listed(name) is not None:
-        return f"add `{name}` to `machines`"
 
     cloud = name.partition("/")[0]
     return (
@@ -123,7 +173,7 @@ def spot_remedy(offer: Offer) -> str:
     )
 
 
-def _described_cloud_offers(name: str, keys: Mapping[str, Any], where: str) -> list[Offer]:
+def _described_cloud_offers(name: str, keys: Mapping[str, Any], where: str, catalog: Catalog) -> list[Offer]:
     """Return the offers of ``CLOUD/TYPE``, which the price list lacks. The region defaults to that of the list."""
     if "node_type" in keys:
         return own_machines.described_offers(name, keys, where)
@@ -133,13 +183,13 @@ def _described_cloud_offers(name: str, keys: Mapping[str, Any], where: str) -> l
     if node_type.endswith(SPOT_SUFFIX):
         defaults |= {"market": "spot", "instance_type": node_type.removesuffix(SPOT_SUFFIX)}
 
-    sibling = next((offer for offer in listed_offers().values() if instance_types.matches(offer, cloud)), None)
+    sibling = next((offer for offer in catalog.offers() if instance_types.matches(offer, cloud)), None)
     if sibling is not None:
-        defaults |= {"provider": sibling.provider, "region": sibling.region}
+        defaults |= {"provider": sibling.provider, "region": region_of(name, keys, where, sibling, catalog)}
     return own_machines.described_offers(node_type, {**defaults, **keys}, where)
 
 
-def _unknown(name: str, where: str) -> Problem:
+def _unknown(name: str, where: str, catalog: Catalog) -> Problem:
     if name == CLUSTER:
         return Problem(where, "'cluster' needs a running Ray cluster", remedy="start one, or list instance types")
     if name == HERE:
@@ -149,7 +199,7 @@ def _unknown(name: str, where: str) -> Problem:
             remedy="pass the local hardware as the argument `here`",
         )
 
-    names = [*map(name_of, current_offers()), *listed_clouds(), HERE, LAPTOP, CLUSTER]
+    names = [*dict.fromkeys(map(name_of, catalog.current())), *catalog.clouds, HERE, LAPTOP, CLUSTER]
     similar = similar_names(name, names, count=_SHOWN, cutoff=0.5)
     similar = similar or [known for known in names if name.lower() in known][:_SHOWN]
 

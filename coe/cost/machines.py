@@ -1,7 +1,7 @@
 """Machines by name: ``aws/g6.xlarge`` stands for its vCPUs, memory, accelerator and dated list price.
 
-The list ships with the package (`prices.json`, an ordinary price list), and each price has its date. `coe import prices latest`
-fetches newer ones. Each entry of ``machines`` is one of:
+The prices come from a `Catalog`: by default the bundled list, which `coe import prices latest` updates. Each entry of
+``machines`` is one of:
 
     aws                                                   every current instance type of a cloud that is in the list
     aws/g6.*                                              those that match a pattern
@@ -10,9 +10,9 @@ fetches newer ones. Each entry of ``machines`` is one of:
     aws/g6.xlarge                                         hardware and price from the list
     {aws/g6.xlarge: 0.55}                                 the hardware from the list, your own price in dollars per hour
     {aws/g6.xlarge: {usd_per_hour: 0.55, quota: 4}}       any key of an offer, here at most four such machines
-    {aws/g6.xlarge: {usd_per_hour: 1.01, region: eu-central-1}}        in another region, also beside the same one here
-    {my-box: {vcpus: 16, memory_gib: 64, accelerator: RTX-4090, usd_per_hour: 0.35}}        a machine that is in no list
-    {my-box: {vcpus: 16, memory_gib: 64, accelerators: {T4: 1, L4: 2}, usd_per_hour: 0.90}}     one with several GPU types
+    {aws/g6.xlarge: {usd_per_hour: 1.01, region: eu-central-1}}        in another region
+    {my-box: {vcpus: 16, memory_gib: 64, accelerator: RTX-4090, usd_per_hour: 0.35}}        an unlisted machine
+    {my-box: {vcpus: 16, memory_gib: 64, accelerators: {T4: 1, L4: 2}, usd_per_hour: 0.90}}    several GPU types
     here                                                  this machine alone, priced like one that can be rented
     {cluster: [aws/g6.xlarge, aws/m6i.large]}             the nodes of a running Ray cluster, which are of these types
     laptop                                                the simulated fleet of `laptop.yaml`
@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from coe.cost.catalog import Catalog, bundled_catalog, current_offers, find_listed
 from coe.cost.local_machine import MODELS_HERE, Hardware, gpus_here, is_here, is_part_of_here, offers_here
 from coe.cost.machine_entries import (
     CLUSTER,
@@ -33,17 +34,7 @@ from coe.cost.machine_entries import (
     spot_remedy,
 )
 from coe.cost.machine_patterns import is_pattern, pattern_offers, with_selections
-from coe.cost.price_list import (
-    OWN_PRICES,
-    PRICE_LIST,
-    bandwidth_gbit_per_s,
-    current_offers,
-    find_listed,
-    laptop,
-    name_of,
-    newest_prices,
-    price_list,
-)
+from coe.cost.price_list import OWN_PRICES, PRICE_LIST, bandwidth_gbit_per_s, laptop, name_of, newest_prices, price_list
 from coe.cost.router_types import ROUTER_VCPUS, add_router_types, with_cpu_nodes, with_reference_cpu
 from coe.errors import InvalidInput, Problem
 from coe.types import Offer, Prices
@@ -84,6 +75,7 @@ def offers(
     day: str | None = None,
     routers: int = 1,
     spot: bool = False,
+    catalog: Catalog | None = None,
 ) -> Prices:
     """Look up the hardware and prices of instance types.
 
@@ -98,6 +90,7 @@ def offers(
             models. A small CPU instance type is added for them only if all listed types are spot instances or have a
             smaller quota.
         spot: Whether clouds and patterns include spot instances. A pattern that ends in ``spot`` always does.
+        catalog: The list prices to use instead of the bundled ones, as the key `prices` of coe.yaml sets them.
 
     Returns:
         A `Prices` with the offers in the given order, except that those of clouds and patterns come last. A machine
@@ -111,6 +104,7 @@ def offers(
         >>> [offer.usd_per_hour for offer in prices.offers][:2]
         [0.1785, 0.55]
     """
+    catalog = catalog or bundled_catalog()
     entries = [split_entry(entry, f"machines[{number}]") for number, entry in enumerate(machines)]
     alone = next((name for name, _, _ in entries if name in (HERE, LAPTOP, CLUSTER)), None)
     if alone and len(entries) > 1:
@@ -127,10 +121,10 @@ def offers(
     selections: list[list[Offer]] = []
     for name, given, where in entries:
         try:
-            if is_pattern({name: given}):
-                selections.append(pattern_offers(name, given, where, spot=spot))
+            if is_pattern({name: given}, catalog):
+                selections.append(pattern_offers(name, given, where, catalog, spot=spot))
             else:
-                found += entry_offers(name, given, where, day)
+                found += entry_offers(name, given, where, day, catalog)
         except InvalidInput as error:
             problems += error.problems
     found = with_selections(found, selections)
@@ -145,4 +139,4 @@ def offers(
         )
     if problems:
         raise InvalidInput(problems)
-    return Prices(offers=add_router_types(found, routers, can_share=True))
+    return Prices(offers=add_router_types(found, routers, catalog, can_share=True))

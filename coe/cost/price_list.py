@@ -8,8 +8,7 @@ from pathlib import Path
 
 import yaml
 
-from coe.cost import accelerators, instance_types
-from coe.cost.instance_types import canonical_name
+from coe.cost import instance_types
 from coe.storage import files
 from coe.types import Fleet, Offer, Prices
 
@@ -71,36 +70,3 @@ def _aws_bandwidths() -> Mapping[str, Mapping[str, float]]:
 def name_of(offer: Offer) -> str:
     """The name of an offer in ``machines``, such as aws/g6.xlarge."""
     return f"{(offer.provider or '').lower()}/{offer.node_type}"
-
-
-@cache
-def listed_offers() -> Mapping[str, Offer]:
-    """Canonical name -> offer. Serverless machines cannot join a cluster and are left out."""
-    rentable = (offer for offer in price_list().offers if offer.market != "serverless")
-    return {canonical_name(name_of(offer)): _with_usable_memory(offer) for offer in rentable}
-
-
-def find_listed(name: str) -> Offer | None:
-    """Return the offer in the price list with this name, in any spelling. The cloud may be omitted."""
-    if "/" in name:
-        return listed_offers().get(canonical_name(name))
-
-    candidates = (listed_offers().get(canonical_name(f"{cloud}/{name}")) for cloud in listed_clouds())
-    return next(filter(None, candidates), None)
-
-
-def current_offers() -> list[Offer]:
-    """Return the offers in the price list that can still be rented as nodes."""
-    return [offer for offer in listed_offers().values() if not instance_types.is_retired(offer)]
-
-
-def listed_clouds() -> list[str]:
-    return sorted({offer.provider.lower() for offer in listed_offers().values() if offer.provider})
-
-
-def _with_usable_memory(offer: Offer) -> Offer:
-    """Limit an offer's GPU memory to the device's. Lists that earlier releases imported have 16 GiB for a T4."""
-    kind = accelerators.find(offer.accelerator)
-    if kind is None or offer.accelerator_memory_gib <= kind.memory_gib:
-        return offer
-    return offer.model_copy(update={"accelerator_memory_gib": kind.memory_gib})

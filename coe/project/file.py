@@ -36,6 +36,7 @@ from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.project.by_class import ClassLimits, MistakePrices, Prevalence
 from coe.project.entries import Places, TierEntry, as_tuple
 from coe.project.load.settings import LoadSettings, parse_load
+from coe.project.price_settings import PriceSettings
 from coe.project.quantities import seconds, share
 from coe.project.traffic import Traffic
 from coe.storage import files
@@ -319,7 +320,7 @@ class ServiceSettings(FrozenModel):
     ledger: LedgerLimits = LedgerLimits()
     """The record of every answer and call."""
     billing: BillingSettings = BillingSettings()
-    """Cost allocation tags and prices of other cloud charges."""
+    """Cost allocation: tags, the split among teams, and prices of other cloud charges."""
     tracing: Tracing | None = None
     """OpenTelemetry tracing; off by default."""
     logs: Literal["text", "json"] = "text"
@@ -346,7 +347,7 @@ def _model(value: object) -> object:
     raise ValueError("must be a file name, or a mapping such as {openai: gpt-5.5, key: OPENAI_API_KEY}")
 
 
-def _data(value: object) -> object:
+def _file_name(value: object) -> object:
     return {"file": value} if isinstance(value, str) else value
 
 
@@ -371,7 +372,7 @@ class ProjectFile(FrozenModel):
         AfterValidator(with_variants),
     ]
     """Models by name."""
-    data: Annotated[Data, BeforeValidator(_data)] | None = None
+    data: Annotated[Data, BeforeValidator(_file_name)] | None = None
     """Held-out data; not needed for a gateway or `coe score --differs`."""
     preprocessing: Preprocessing = "standard"
     """`fast` speeds up the decoding and resizing of image files for all models. A few answers may change."""
@@ -380,6 +381,10 @@ class ProjectFile(FrozenModel):
     `laptop` or `here`; or `cluster` for the
     nodes of a running Ray cluster (`{cluster: [aws/g6.xlarge, aws/m6i.large]}` names their types). Your own
     server is described by its keys: `{box: {vcpus: 16, memory_gib: 64, accelerators: {T4: 1, L4: 2}, usd_per_hour: 0.9}}`.
+    """
+    prices: Annotated[PriceSettings, BeforeValidator(_file_name)] | None = None
+    """An imported price list for any region, and a negotiated discount: `prices.yaml`, or
+    `{file: prices.yaml, discount: 12%}`.
     """
     timings: Annotated[str | Timings, PlainValidator(_timings, json_schema_input_type=str | Timings)] = Field(
         default_factory=dict
@@ -483,6 +488,8 @@ class ProjectFile(FrozenModel):
             )
         ):
             raise ValueError(f"{keys[0]}: applies to classifiers, not to an LLM gateway; remove it")
+        if self.routes and self.prices is not None and not self.machines:
+            raise ValueError("prices: applies to the instance types in machines, not to hosted models; remove it")
         if self.is_label_free and (self.prevalence or self.mistakes):
             raise ValueError(
                 "prevalence and mistakes need labels: remove them, or use promise.accuracy instead of promise.differs"
@@ -526,4 +533,8 @@ def read_project(folder: Path) -> ProjectFile:
         if str(folder) != ".":
             remedy = f"create one in that folder: coe init {shlex.quote(str(folder))}"
         raise InvalidInput(Problem(str(path), "does not exist", remedy=remedy))
-    return files.read_plain(path, ProjectFile)
+
+    project = files.read_plain(path, ProjectFile)
+    if project.prices is not None:
+        project.prices.resolve_in(folder)
+    return project

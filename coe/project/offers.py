@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from coe.cost import accelerators, instance_types, machines
+from coe.cost.catalog import Catalog, bundled_catalog
 from coe.cost.own_machines import GpuGroup
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
@@ -26,21 +27,28 @@ def offers_of(
         uses_gpu: Selects the GPU types of ``machines: here``. The default is all.
     """
     try:
+        catalog = catalog_of(file)
         if (types := _cluster_types(file.machines)) is not None:
             from coe.deploy.service import offers_of_cluster  # imports Ray
 
-            named = machines.offers(types).offers if types else ()
+            named = machines.offers(types, catalog=catalog).offers if types else ()
             named = tuple(offer for offer in named if not offer.for_routers)
             cluster = address or default_address() or "auto"
-            return offers_of_cluster(cluster, named, autoscales=file.service.scaling is not None)
+            nodes = offers_of_cluster(cluster, named, autoscales=file.service.scaling is not None)
+            return nodes if file.prices is None else _at_own_prices(nodes, named, catalog)
         if machines.is_here(file.machines):
             return Prices(offers=machines.offers_here(file.machines[0], local_hardware.hardware(), uses_gpu=uses_gpu))
-        if entries := [*file.machines, *_only_placed(file)]:
-            return machines.offers(entries, routers=router_count(file), spot=allows_spot(file))
+        if entries := [*file.machines, *_only_placed(file, catalog)]:
+            return machines.offers(entries, routers=router_count(file), spot=allows_spot(file), catalog=catalog)
     except InvalidInput as error:
         raise InvalidInput(replace(p, where=f"{where}: {p.where}") for p in error.problems) from None
     remedy = "write `machines: aws`, a list such as `machines: [aws/c7i.xlarge, aws/g6.xlarge]`, or `machines: here`"
     raise InvalidInput(Problem(f"{where}: machines", "is missing", remedy=remedy))
+
+
+def catalog_of(file: ProjectFile) -> Catalog:
+    """Return the instance types that a project can name, at its own prices."""
+    return bundled_catalog() if file.prices is None else file.prices.catalog()
 
 
 def router_count(file: ProjectFile) -> int:
@@ -59,11 +67,12 @@ def named_offers(file: ProjectFile, prices: Prices) -> list[Offer]:
     A cloud or a pattern says what may be rented, not what is running. Ray cannot tell most of its types apart.
     """
     offers = [offer for offer in prices.offers if not offer.for_routers]
-    if is_cluster(file) or not any(map(machines.is_pattern, file.machines)):
+    catalog = catalog_of(file)
+    if is_cluster(file) or not any(machines.is_pattern(entry, catalog) for entry in file.machines):
         return offers
 
-    entries = [entry for entry in file.machines if not machines.is_pattern(entry)]
-    named = machines.offers(entries).offers if entries else ()
+    entries = [entry for entry in file.machines if not machines.is_pattern(entry, catalog)]
+    named = machines.offers(entries, catalog=catalog).offers if entries else ()
     return [offer for offer in offers if offer in named]
 
 
@@ -79,7 +88,7 @@ def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Seque
     if allows_spot(file) and planned and all(offer.market != "spot" for offer in available):
         remedy = "remove it"
         if rented := [offer for offer in planned if offer.market == "on_demand"]:
-            remedy = machines.spot_remedy(max(rented, key=lambda offer: offer.usd_per_hour))
+            remedy = machines.spot_remedy(max(rented, key=lambda offer: offer.usd_per_hour), catalog_of(file))
         yield f"`spot` has no effect, because nothing in `machines` has a spot price: {remedy}."
 
 
@@ -92,7 +101,7 @@ def gateway_offers(file: ProjectFile, where: str) -> Prices:
     """Return the instance types for LLM servers, with a CPU-only one for the gateway, which needs its own node."""
     prices = offers_of(file, where)
     try:
-        return prices if is_cluster(file) else machines.with_cpu_nodes(prices, router_count(file))
+        return prices if is_cluster(file) else machines.with_cpu_nodes(prices, router_count(file), catalog_of(file))
     except InvalidInput as error:
         raise InvalidInput(replace(p, where=f"{where}: {p.where}") for p in error.problems) from None
 
@@ -119,18 +128,32 @@ def _cluster_types(entries: Sequence[machines.Entry]) -> Sequence[machines.Entry
     return types
 
 
-def _only_placed(file: ProjectFile) -> list[str]:
+def _at_own_prices(nodes: Prices, named: Sequence[Offer], catalog: Catalog) -> Prices:
+    """Reprice the types that a cluster's labels name. Those that `machines` names have their prices already."""
+    named_types = {offer.node_type for offer in named}
+
+    offers = []
+    for offer in nodes.offers:
+        if offer.node_type not in named_types:
+            listed = machines.offers([machines.name_of(offer)], catalog=catalog).offers[0]
+            offer = listed.model_copy(update={"quota": offer.quota})
+        offers.append(offer)
+    return Prices(offers=tuple(offers))
+
+
+def _only_placed(file: ProjectFile, catalog: Catalog) -> list[str]:
     """The instance types of the price list that `placement` names and `machines` does not."""
     named = {str(name).lower() for entry in file.machines for name in ([entry] if isinstance(entry, str) else entry)}
     if not file.placement or named & {machines.HERE, machines.LAPTOP}:
         return []
 
-    patterns = [entry for entry in file.machines if machines.is_pattern(entry)]
-    selected = machines.offers(patterns, spot=allows_spot(file)).offers if patterns else ()
-    present = [*map(machines.find_listed, named), *(offer for offer in selected if not offer.for_routers)]
-    present_names = {machines.name_of(offer) for offer in present if offer is not None}
+    patterns = [entry for entry in file.machines if machines.is_pattern(entry, catalog)]
+    selected = machines.offers(patterns, spot=allows_spot(file), catalog=catalog).offers if patterns else ()
+    present = [offer for name in named for offer in catalog.in_any_region(name)]
+    present += [offer for offer in selected if not offer.for_routers]
+    present_names = set(map(machines.name_of, present))
 
     placed = [name for places in file.placement.values() for place in places for name in place.machine]
-    listed = [machines.find_listed(name) for name in placed if "/" in name]
-    listed_names = dict.fromkeys(machines.name_of(offer) for offer in listed if offer is not None)
+    listed = [offer for name in placed if "/" in name for offer in catalog.in_any_region(name)]
+    listed_names = dict.fromkeys(map(machines.name_of, listed))
     return [name for name in listed_names if name not in present_names]

@@ -204,5 +204,5 @@ def test_each_provider_gets_a_cpu_type_of_its_own_for_a_gateway() -> None:
 def test_no_router_is_added_in_another_region() -> None:
     """A cluster has one region, and the list knows the prices of one."""
     gpu = {"aws/g6.xlarge": {"usd_per_hour": 1.0, "region": "eu-central-1", "quota": 1}}
-    with pytest.raises(InvalidInput, match=r"CPU-only instance type in eu-central-1.*add one with its price"):
+    with pytest.raises(InvalidInput, match=r"CPU-only instance type in eu-central-1.*usd_per_hour: PRICE"):
         offers([gpu], routers=2)

@@ -13,7 +13,7 @@ from onnxruntime.quantization import quantize_dynamic
 import coe
 from coe.cli.main import run
 from coe.cost import machines
-from coe.cost.price_list import listed_offers
+from coe.cost.catalog import bundled_catalog
 from coe.members.devices import local_hardware
 from coe.project.classifiers.regions import split_by_region
 from tests.gpu_project import write_gpu_project
@@ -41,7 +41,7 @@ def reload_prices(tmp_path, monkeypatch):
 
     def reload():
         machines.price_list.cache_clear()
-        listed_offers.cache_clear()
+        bundled_catalog.cache_clear()
 
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
     yield reload

@@ -154,7 +154,7 @@ def test_the_report_shows_the_sources_with_a_plot(points):
     assert "<svg class=waterfall" in render_html(report)
 
 
-def test_the_plot_has_room_for_a_source_that_exceeds_the_baseline(tmp_path, monkeypatch):
+def test_no_step_of_the_plot_saves_more_than_the_baseline_costs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     copy_recording("service")
     page = tmp_path / "report.html"
@@ -164,7 +164,12 @@ def test_the_plot_has_room_for_a_source_that_exceeds_the_baseline(tmp_path, monk
     plot = re.search(r"<svg class=waterfall.*?</svg>", page.read_text(encoding="utf-8"))[0]
     bars = re.findall(r'<rect x="([-\d.]+)%" y="\d+" width="([\d.]+)%"', plot)
     left, width = np.array(bars, dtype=float).T
-    assert width.max() > width[0]
+    baseline_usd, *saved_usd, plan_usd = [int(usd.replace(",", "")) for usd in re.findall(r">\$([\d,]+)", plot)]
+
+    assert "cascade, net of autoscaling" in plot
+    assert width[0] == 100
+    assert max(saved_usd) <= baseline_usd
+    assert sum(saved_usd) == pytest.approx(baseline_usd - plan_usd, abs=1)
     assert (left.min(), (left + width).max()) == pytest.approx((0, 100), abs=0.02)
 
 

@@ -232,7 +232,9 @@ MACHINES = {
         "must be a name, or one name", "machines: {aws/c7i.large: 0.08, aws/c7i.xlarge: 0.15}", keeps="c7i.large"
     ),
     "price as text": Case("must be a price", "machines: [{aws/c7i.large: $0.08}]", keeps="0.08"),
-    "other region": Case("has a list price only", "machines: [{aws/c7i.large: {region: eu-west-1}}]"),
+    "other region": Case(
+        "has a list price only", "machines: [{aws/c7i.large: {region: eu-west-1}}]", then="got 'PRICE'"
+    ),
     "misspelled machine key": Case("is not a known key", "machines: [{aws/c7i.large: {usd_per_huor: 0.08}}]"),
     "number of GPUs": Case("must name GPU types", box("accelerator: T4, accelerators: 2"), keeps="T4"),
     "two forms of GPUs": Case("cannot be combined", box("accelerator: L4, accelerators: {L4: 2}"), keeps="L4"),
@@ -302,7 +304,7 @@ COMMANDS = {
         keeps="5% of large",
         rerun="check",
     ),
-    "unknown region": Case("must be regions", command="plan --regions eu-west-1"),
+    "unknown region": Case("must be regions", command="plan --regions eu-west-1", then="got 'PRICE'"),
 }
 
 GATEWAYS = {

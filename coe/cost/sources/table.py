@@ -3,11 +3,24 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice
 from pathlib import Path
 
-from coe.data.csv_files import csv_records
+from coe.cost.sources.spreadsheets import (
+    MAX_LINES_ABOVE,
+    SAMPLE_ROWS,
+    decimal_separator,
+    is_total,
+    parse_number,
+    plain,
+)
+from coe.data.csv_files import check_unique_names
+from coe.data.csv_parser import SEPARATORS, Dialect, detect_dialect, parse_csv
+from coe.data.data_file import DataFile
+from coe.data.parts import reject_malformed
 from coe.errors import InvalidInput, Problem, similar_names
 
 
@@ -19,6 +32,10 @@ class PriceRow:
     at: int
     cells: dict[str, str]
     problems: list[Problem]
+    decimal: str | None = None
+    """The file's decimal separator, if its numbers show it."""
+    spellings: Mapping[str, str] = field(default_factory=dict)
+    """The file's name of each column, by its `plain` name."""
 
     @property
     def where(self) -> str:
@@ -27,7 +44,8 @@ class PriceRow:
 
     def text(self, column: str) -> str:
         """The cell without surrounding blanks; empty where the file lacks the column."""
-        return self.cells.get(column, "").strip()
+        name = column if column in self.cells else self.spellings.get(plain(column), column)
+        return self.cells.get(name, "").strip()
 
     def optional(self, column: str, least: float = 0.0, above: bool = False) -> float | None:
         """The number in a cell, None where it is empty. A wrong one is reported and None."""
@@ -57,10 +75,10 @@ class PriceRow:
 
     def _number(self, column: str, text: str, least: float, above: bool) -> float | None:
         try:
-            value = float(text.removeprefix("$"))
-        except ValueError:
+            value = parse_number(text, self.decimal)
+        except ValueError as error:
             remedy = "prices must be in US dollars" if any(c in text for c in "€£¥₹") or "EUR" in text.upper() else ""
-            self.complain(column, "must be a number", f"'{text}'", remedy)
+            self.complain(column, str(error), f"'{text}'", remedy)
             return None
         if not math.isfinite(value):
             self.complain(column, "must be a finite number", text)
@@ -72,30 +90,79 @@ class PriceRow:
 
 
 def rows(path: Path, required: Iterable[str], problems: list[Problem], what: str) -> Iterator[PriceRow]:
-    """The rows of a CSV file that has at least the `required` columns; complaints are added to `problems`.
+    """Yield the rows of a CSV file, without titles above the header, repeated headers and totals.
 
-    Raises `InvalidInput` where the file cannot be read as such a table, or says that it is in another currency.
+    Args:
+        path: The file.
+        required: The columns that it must have. Their case and punctuation may differ.
+        problems: Receives the malformed rows and cells, and prices in another currency.
+        what: The kind of file, for messages.
+
+    Raises:
+        InvalidInput: The file cannot be read as such a table.
     """
-    records = csv_records(path)
-    _, header = next(records)
-    _check_header(path, header, list(required), what)
-    for line, cells in records:
+    required = list(required)
+    records = _records(path, required)
+
+    header_line, written = next(records, (1, []))
+    header = _with_required_spelling(written, required)
+    _check_header(f"{path}:{header_line}", header, required, what)
+    spellings = {plain(name): name for name in header}
+
+    sample = list(islice(records, SAMPLE_ROWS))
+    decimal = decimal_separator(cells for _, cells in sample)
+
+    for line, cells in chain(sample, records):
+        if cells == written or is_total(cells):
+            continue
         if len(cells) != len(header):
             rule = f"must have {len(header)} cells, like the header"
             problems.append(Problem(f"{path}:{line}", rule, str(len(cells))))
-        else:
-            row = PriceRow(path, line, dict(zip(header, cells, strict=True)), problems)
-            _check_currency(row)
-            yield row
+            continue
+
+        row = PriceRow(path, line, dict(zip(header, cells, strict=True)), problems, decimal, spellings)
+        _check_currency(row)
+        yield row
 
 
-def _check_header(path: Path, header: list[str], required: list[str], what: str) -> None:
+def _records(path: Path, required: Sequence[str]) -> Iterator[tuple[int, list[str]]]:
+    """Yield the header and then each row, with the line at which it ends."""
+    file = DataFile.local(path)
+    for chunk in parse_csv(file, _dialect(file, required), reject_malformed, is_ragged=True):
+        yield from zip(chunk.lines, chunk.rows, strict=True)
+
+
+def _dialect(file: DataFile, required: Sequence[str]) -> Dialect:
+    """Return the file's dialect. The header is the first line that has the most of the required columns."""
+    dialect = detect_dialect(file)
+    with file.open_text() as text:
+        lines = list(islice(text, dialect.n_lines_above, MAX_LINES_ABOVE))
+
+    wanted = set(map(plain, required))
+    counts = [len(wanted.intersection(map(plain, re.split(f"[{SEPARATORS}]", line)))) for line in lines]
+    titles = counts.index(max(counts)) if counts else 0
+    if not titles:
+        return dialect
+
+    separator = max(SEPARATORS, key=lines[titles].count)
+    return replace(dialect, separator=separator, n_lines_above=dialect.n_lines_above + titles)
+
+
+def _with_required_spelling(written: Sequence[str], required: Sequence[str]) -> list[str]:
+    names = [name.strip() for name in written]
+    missing = {plain(name): name for name in required if name not in names}
+    return [name if name in required else missing.get(plain(name), name) for name in names]
+
+
+def _check_header(where: str, header: list[str], required: list[str], what: str) -> None:
+    check_unique_names(where, header)
+
     lacking = [name for name in required if name not in header]
     if lacking:
         near = {n: similar_names(n, header, cutoff=0.8) for n in lacking}
         hint = "; ".join(f"is '{found[0]}' meant to be '{name}'?" for name, found in near.items() if found)
         rule = f"is not {what}: it is missing the columns {', '.join(lacking)}"
-        raise InvalidInput(Problem(f"{path}:1", rule, remedy=hint or f"its columns are: {', '.join(header)[:200]}"))
+        raise InvalidInput(Problem(where, rule, remedy=hint or f"its columns are: {', '.join(header)[:200]}"))
 
 
 def _check_currency(line: PriceRow) -> None:

@@ -32,8 +32,8 @@ class RegionalProject(ClassifierProject):
             listed = ", ".join(sorted(regions - {""})) or "none"
             rule = f"must be regions of the instance types in `machines` ({listed})"
             remedy = (
-                "add an instance type to `machines` with its price in that region: "
-                f"{{aws/c7i.xlarge: {{usd_per_hour: 0.20, region: {region}}}}}"
+                "add an instance type to `machines` with its hourly price in that region: "
+                f"{{aws/c7i.xlarge: {{usd_per_hour: PRICE, region: {region}}}}}"
             )
             raise InvalidInput(Problem("--regions", rule, region, remedy))
 

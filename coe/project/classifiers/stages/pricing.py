@@ -20,7 +20,7 @@ from coe.project.classifiers.keys.timings_key import timing_keys
 from coe.project.classifiers.stages.inputs import Inputs
 from coe.project.classifiers.stages.unused_gpus import can_estimate
 from coe.project.folder import ProjectFolder, location
-from coe.project.offers import is_cluster, offers_of, router_count
+from coe.project.offers import catalog_of, is_cluster, offers_of, router_count
 from coe.storage import files
 from coe.types import ApiPrice, Member, Pool, Prices, Profiles
 from coe.types.hardware import OWN_API_PRICE
@@ -86,7 +86,7 @@ class Pricing:
         file = self._project.file
         if is_cluster(file):
             return Hardware(self.prices, profiled=self.prices)
-        return Hardware(self.prices, profiled=with_reference_cpu(self.prices, router_count(file)))
+        return Hardware(self.prices, profiled=with_reference_cpu(self.prices, router_count(file), catalog_of(file)))
 
     @contextmanager
     def including_all_gpus(self) -> Iterator[None]:
