@@ -76,10 +76,10 @@ class Recorder:
         """The state of the ledger, or None without a ledger."""
         return None if self._ledger is None else self._ledger.state
 
-    def count_queries(self, team: str, queries: int) -> None:
-        """Add queries to a team's share of the bill."""
+    def count_queries(self, team: str, queries: int, usd: float | None) -> None:
+        """Add queries and their cost to a team's share of the bill."""
         if self._ledger is not None:
-            self._ledger.count_queries(team, queries)
+            self._ledger.count_queries(team, queries, usd)
 
     def use_meter(self, meter: NodeMeter, lost_since_s: float | None = None) -> None:
         """Bill the lifetimes of the nodes from now on.

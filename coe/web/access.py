@@ -21,6 +21,8 @@ from coe.web.tokens import TokenList
 
 OPEN_PATHS = frozenset({"/", "/healthz", "/readyz", "/v2/health/live", "/v2/health/ready"})
 """The paths without authentication or limits: health checks, and the dashboard's page, which contains no data."""
+MONITORING_PATHS = frozenset({"/metrics", "/live.json", "/report", "/plan"})
+"""The paths that describe the service. They cost nothing, so a client may read them after spending its budget."""
 
 
 class AccessPolicy:
@@ -29,14 +31,15 @@ class AccessPolicy:
     Args:
         access: The settings.
         clock: Returns the time in seconds.
-        count: Receives the token's name and the number of queries of each request, if the service has tokens.
+        count: Receives the token's name, the number of queries and their cost for each request, if the service has
+            tokens. The cost is None if the router does not track it.
 
     Raises:
         InvalidInput: The token file cannot be read. A service does not start without its tokens.
     """
 
     def __init__(
-        self, access: Access, clock: Callable[[], float], count: Callable[[str, int], None] | None = None
+        self, access: Access, clock: Callable[[], float], count: Callable[[str, int, float | None], None] | None = None
     ) -> None:
         self.is_local = access.is_local
         self._tokens = None if access.tokens is None else TokenList(access.tokens)
@@ -70,7 +73,7 @@ class AccessPolicy:
 
         if self._limits.are_set:
             try:
-                self._limits.enter(context.client)
+                self._limits.enter(context.client, is_free=path in MONITORING_PATHS)
             except OverLimit as error:
                 return Rejection(429, str(error), {"Retry-After": str(error.retry_after_s)})
 
@@ -79,11 +82,13 @@ class AccessPolicy:
 
     def release(self, context: RequestContext) -> None:
         """Charge a finished request to its client, and free its slot."""
+        costs = getattr(context.answers, "spent", ())
+        cost_usd = sum([cost.usd for cost in costs])
+
         if self._count_queries is not None and context.answers:
-            self._count_queries(context.client, len(context.answers))
+            self._count_queries(context.client, len(context.answers), cost_usd if costs else None)
 
         if context.needs_release and self._limits.are_set:
-            cost_usd = sum([spent.usd for spent in getattr(context.answers, "spent", ())])
             self._limits.leave(context.client, cost_usd)
 
 

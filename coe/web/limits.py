@@ -60,9 +60,9 @@ class ClientLimits:
         self._paid_on, self._paid = 0, dict[str, tuple[float, int]]()
         """Client -> dollars and number of its requests that have cost something, this day and since the start."""
 
-    def enter(self, client: str) -> None:
-        """A request begins. Raises `OverLimit`, and then it does not count."""
-        if self._usd_per_day is not None:
+    def enter(self, client: str, *, is_free: bool = False) -> None:
+        """A request begins; a free one needs no budget. Raises `OverLimit`, and then it does not count."""
+        if self._usd_per_day is not None and not is_free:
             self._check_dollars(client, self._usd_per_day)
         if self._at_once is not None and self._under_way[client] >= self._at_once:
             raise OverLimit(

@@ -224,7 +224,7 @@ def test_token_is_required_and_names_the_team(tmp_path, caplog):
 
     lines = [json.loads(record.message) for record in caplog.records]
     assert [(line["client"], line["status"]) for line in lines] == [("cluster", 401), ("cluster", 401), ("anna", 200)]
-    assert endpoints.team_queries == [("anna", 2)]
+    assert [(team, queries) for team, queries, _ in endpoints.team_queries] == [("anna", 2)]
 
 
 def test_rate_limit_applies_without_tokens():
