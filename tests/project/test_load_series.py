@@ -143,12 +143,60 @@ def test_a_column_named_total_is_not_added_to_its_parts(read):
         pytest.param(json.dumps([counter(TOTALS, instance="a", job=job) for job in "xy"]), "counter", id="two-jobs"),
     ],
 )
-def test_a_suspected_overlap_is_rejected_and_its_remedy_gives_the_load(read, text, unit):
-    with pytest.raises(InvalidInput, match="would count twice") as error:
-        read(text, series="all", unit=unit)
+def test_a_suspected_overlap_is_added_with_a_warning_whose_remedy_gives_the_load(read, text, unit):
+    load = read(text, series="all", unit=unit)
 
-    keys = yaml.safe_load(re.search("`load: (.*?)`", str(error.value))[1])
-    assert read(text, **keys).rate_per_s == pytest.approx(RATES, rel=0.001)
+    [warning] = load.warnings
+    assert load.mean_per_s > 1.2 * RATES.mean()
+    assert read(text, **proposed_keys(warning)).rate_per_s == pytest.approx(RATES, rel=0.001)
+
+
+def proposed_keys(message):
+    return yaml.safe_load(re.search("`load: (.*?)`", message)[1])
+
+
+def test_an_overlap_is_rejected_unless_the_settings_ask_for_the_sum(read):
+    text = json.dumps([counter(TOTALS, instance="a", job=job) for job in "xy"])
+    with pytest.raises(InvalidInput, match="would count twice") as error:
+        read(text)
+
+    assert read(text, **proposed_keys(str(error.value))).rate_per_s == pytest.approx(RATES, rel=0.001)
+
+
+@pytest.mark.parametrize("shares", [(0.5, 0.5), (1 / 3, 1 / 3, 1 / 3), (0.5, 0.25, 0.25)])
+def test_equally_loaded_zones_are_added(read, shares):
+    zones = {f"zone{number}": share * RATES for number, share in enumerate(shares)}
+
+    assert read(table(**zones), series="all", unit="rps").rate_per_s == pytest.approx(RATES, rel=0.001)
+
+
+@pytest.mark.parametrize("keys", [{}, {"series": "all"}], ids=["default", "all"])
+@pytest.mark.parametrize(
+    "series",
+    [
+        pytest.param([counter(TOTALS + 5000, reporter="source"), counter(TOTALS, reporter="destination")], id="istio"),
+        pytest.param([counter(TOTALS, side="client"), counter(1.0005 * TOTALS + 70, side="server")], id="any-label"),
+        pytest.param([counter(TOTALS + 9, job="a", node="1"), counter(TOTALS, job="b")], id="other-labels"),
+        pytest.param(
+            [
+                counter(0.3 * TOTALS + 1, direction="outbound", pod="a"),
+                counter(0.7 * TOTALS + 2, direction="outbound", pod="b"),
+                counter(TOTALS + 3, direction="inbound", pod="c"),
+            ],
+            id="several-senders",
+        ),
+    ],
+)
+def test_counters_at_both_ends_get_a_warning_wherever_they_start(read, series, keys):
+    load = read(json.dumps(series), **keys)
+
+    [warning] = load.warnings
+    assert load.rate_per_s == pytest.approx(2 * RATES, rel=0.001)
+    assert read(json.dumps(series), **proposed_keys(warning)).rate_per_s == pytest.approx(RATES, rel=0.001)
+
+
+def test_evenly_loaded_pods_get_no_warning(read):
+    assert not read(json.dumps([counter(TOTALS / 2 + start, pod=f"web-{start}") for start in (0, 900)])).warnings
 
 
 def test_listed_series_are_added_even_if_they_are_equal(read):

@@ -69,7 +69,7 @@ def read_load(path: Path, settings: LoadSettings) -> LoadCurve:
     edges_s = _grid(path, parts)
     start_s = float(edges_s[0])
     bin_s = round(edges_s[1] - edges_s[0])
-    requests, how_added = add_up(path, parts, edges_s, settings)
+    requests, how_added, overlap_warnings = add_up(path, parts, edges_s, settings)
 
     gaps = settings.gaps or ("zero" if recorded[0].omits_zeros else "interpolate")
     rate_per_s = _rates(requests, parts, edges_s, are_gaps_idle=gaps == "zero")
@@ -106,7 +106,7 @@ def read_load(path: Path, settings: LoadSettings) -> LoadCurve:
 
     filled = np.nan_to_num(rate_per_s) if gaps == "zero" else _interpolate(rate_per_s, is_gap, bin_s)
     name = settings.file or path.name
-    doubts = [*_spike_warnings(filled, edges_s), *_period_warnings(parts, filled, bin_s, settings)]
+    doubts = [*overlap_warnings, *_spike_warnings(filled, edges_s), *_period_warnings(parts, filled, bin_s, settings)]
     warnings = tuple(f"{name}: {doubt}" for doubt in doubts)
 
     curve = LoadCurve(filled, bin_s, origin=f"{name}: {', '.join(facts)}", warnings=warnings)

@@ -1,13 +1,15 @@
 """Adds up the series of a file, and counts each request once.
 
 Series overlap if several targets report the same counter, or if one is the total of others. An overlap that names or
-labels show is resolved. One that only the values suggest is rejected, because evenly loaded servers look the same.
+labels show is resolved. One that only the values suggest is not, because evenly loaded servers look the same: the file
+is rejected, or added up with a warning if `series: all` asks for that.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
+from itertools import combinations
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,10 +29,16 @@ MIN_DISTINCT_VALUES = 10
 """Series with fewer different values may be equal by chance."""
 MAX_COMPARED_SERIES = 100
 MAX_COMPARED_BINS = 500
-"""The limits of the search for subtotals. It uses the largest series, and evenly spaced bins."""
+"""The limits of the search for overlaps. It uses the largest series, and evenly spaced bins."""
 
 _TARGET_LABELS = {"instance", "pod"}
 _REPLICA_LABELS = {"prometheus_replica", "__replica__"}
+_END_LABELS = {
+    "reporter": ("destination", "source"),
+    "direction": ("inbound", "outbound"),
+    "span_kind": ("span_kind_server", "span_kind_client"),
+}
+"""The labels with which Istio, Linkerd and OpenTelemetry tell a request's receiver from its sender."""
 _TOTAL_WORDS = {"total", "all", "sum", "overall"}
 _NEUTRAL_WORDS = {"grand", "requests", "queries", "req", "rps", "qps", "rpm", "per", "s", "second", "minute", "count"}
 
@@ -42,11 +50,33 @@ class Part(NamedTuple):
     intervals: Intervals
 
 
-def add_up(path: Path, parts: Sequence[Part], edges_s: FloatArray, settings: LoadSettings) -> tuple[FloatArray, str]:
-    """Return the requests between consecutive edges, and how they were added up if there are several series.
+class Total(NamedTuple):
+    """The requests between consecutive edges, how several series were added up, and warnings about overlaps."""
+
+    requests: FloatArray
+    method: str = ""
+    warnings: tuple[str, ...] = ()
+
+
+class _Overlap(NamedTuple):
+    """Evidence that some series count the same requests.
+
+    Attributes:
+        evidence: What the values or labels show.
+        kept: The series to add up if they do.
+        is_weak: Whether different requests often look like this too.
+    """
+
+    evidence: str
+    kept: Sequence[Part]
+    is_weak: bool = False
+
+
+def add_up(path: Path, parts: Sequence[Part], edges_s: FloatArray, settings: LoadSettings) -> Total:
+    """Add up the series of a file.
 
     Raises:
-        InvalidInput: Series seem to overlap, and `settings` does not list the ones to add up.
+        InvalidInput: Series seem to overlap, and `settings` does not say which ones to add up.
     """
     copies: dict[Hashable, list[Part]] = defaultdict(list)
     for number, part in enumerate(parts):
@@ -54,28 +84,40 @@ def add_up(path: Path, parts: Sequence[Part], edges_s: FloatArray, settings: Loa
 
     requests = _requests(copies.values(), edges_s)
     if len(parts) == 1:
-        return requests, ""
+        return Total(requests)
 
     largest = max(copies.values(), key=lambda group: group[0].intervals.requests.sum())
     largest_series = largest[0].series
     largest_requests = _requests([largest], edges_s)
     if sum(_is_named_total(part.series) for part in parts) == 1 and _is_named_total(largest_series):
-        return largest_requests, f"only '{largest_series.title}', which includes the other series"
+        return Total(largest_requests, f"only '{largest_series.title}', which includes the other series")
 
     distinct = [group[0] for group in copies.values()]
-    if settings.series in ((), (ALL_SERIES,)):
-        _reject_duplicates(path, parts, distinct, settings)
-
-        difference = np.abs(requests - 2 * largest_requests).sum()
-        equals_the_rest = len(distinct) > 2 and difference <= TOLERANCE * largest_requests.sum()
-        if equals_the_rest and not _are_peers(distinct):
-            rule = f"'{largest_series.title}' equals the sum of the other series"
-            raise _overlap_error(path, rule, largest[:1], parts, settings)
-
-        _reject_subtotals(path, parts, distinct, edges_s, settings)
-
     repeats = len(parts) - len(distinct)
-    return requests, f"the sum of {len(distinct)} series" + (f" without {repeats} that repeat them" if repeats else "")
+    method = f"the sum of {len(distinct)} series" + (f" without {repeats} that repeat them" if repeats else "")
+    if settings.series not in ((), (ALL_SERIES,)):
+        return Total(requests, method)
+
+    overlap = (
+        _find_duplicates(distinct)
+        or _find_total(distinct, largest[0], largest_requests, requests)
+        or _find_subtotals(distinct, edges_s)
+        or _find_both_ends(distinct)
+        or _find_equal_increases(distinct, edges_s)
+    )
+    if overlap is None:
+        return Total(requests, method)
+
+    remedy = _remedy(overlap.kept, parts, settings)
+    if not settings.series and not overlap.is_weak:
+        remedy += "; if they are different requests, list every series under `series`"
+        raise InvalidInput(Problem(str(path), f"{overlap.evidence}, so requests would count twice", remedy=remedy))
+
+    warning = (
+        f"{overlap.evidence}, and all series are added up. If they count the same requests, the planned load is too "
+        f"high: {remedy}. Otherwise, list every series under `series` to remove this warning."
+    )
+    return Total(requests, method, (warning,))
 
 
 def covered_seconds(parts: Sequence[Part], edges_s: FloatArray) -> FloatArray:
@@ -132,8 +174,8 @@ def _are_peers(parts: Sequence[Part]) -> bool:
     return len(shapes) == 1 and bool(values) and values.isdisjoint({*_TOTAL_WORDS, "subtotal"})
 
 
-def _reject_duplicates(path: Path, parts: Sequence[Part], distinct: Sequence[Part], settings: LoadSettings) -> None:
-    """Reject series with the same values, and a target that two jobs scrape."""
+def _find_duplicates(distinct: Sequence[Part]) -> _Overlap | None:
+    """Find series with the same values, and a target that two jobs scrape."""
     by_values: dict[bytes, Part] = {}
     by_target: dict[Hashable, Part] = {}
     kept = []
@@ -153,20 +195,25 @@ def _reject_duplicates(path: Path, parts: Sequence[Part], distinct: Sequence[Par
         else:
             kept.append(part)
 
-    if rule:
-        raise _overlap_error(path, rule, kept, parts, settings)
+    return _Overlap(rule, kept) if rule else None
 
 
-def _reject_subtotals(
-    path: Path, parts: Sequence[Part], distinct: Sequence[Part], edges_s: FloatArray, settings: LoadSettings
-) -> None:
-    """Reject series that are the sum of some others, such as a region beside its servers."""
+def _find_total(
+    distinct: Sequence[Part], largest: Part, largest_requests: FloatArray, requests: FloatArray
+) -> _Overlap | None:
+    """Find a series that is the sum of all others."""
+    difference = np.abs(requests - 2 * largest_requests).sum()
+    if len(distinct) <= 2 or difference > TOLERANCE * largest_requests.sum() or _are_peers(distinct):
+        return None
+    return _Overlap(f"'{largest.series.title}' equals the sum of the other series", [largest])
+
+
+def _find_subtotals(distinct: Sequence[Part], edges_s: FloatArray) -> _Overlap | None:
+    """Find series that are the sum of some others, such as a region beside its servers."""
     if _are_peers(distinct):
-        return
+        return None
 
-    compared = sorted(distinct, key=lambda part: -part.intervals.requests.sum())[:MAX_COMPARED_SERIES]
-    bins = np.arange(0, len(edges_s) - 1, 1 + len(edges_s) // MAX_COMPARED_BINS)
-    requests = np.array([part.intervals.requests_between(edges_s)[bins] for part in compared])
+    compared, requests = _largest_series(distinct, edges_s)
 
     rules = {}
     for index, summand_indices in find_subtotals(requests).items():
@@ -176,20 +223,52 @@ def _reject_subtotals(
             titles = ", ".join(f"'{part.series.title}'" for part in summands)
             rules[id(subtotal)] = f"'{subtotal.series.title}' equals the sum of {titles}"
 
-    if rules:
-        kept = [part for part in distinct if id(part) not in rules]
-        raise _overlap_error(path, next(iter(rules.values())), kept, parts, settings)
+    if not rules:
+        return None
+    return _Overlap(next(iter(rules.values())), [part for part in distinct if id(part) not in rules])
 
 
-def _overlap_error(
-    path: Path, rule: str, kept: Sequence[Part], parts: Sequence[Part], settings: LoadSettings
-) -> InvalidInput:
+def _find_both_ends(distinct: Sequence[Part]) -> _Overlap | None:
+    """Find the senders' and the receivers' series of a service mesh."""
+    for label, (receiver, sender) in _END_LABELS.items():
+        ends = [part.series.labels.get(label, "").lower() for part in distinct]
+        if receiver in ends and sender in ends:
+            kept = [part for part, end in zip(distinct, ends, strict=True) if end != sender]
+            evidence = f"the label {label} has the values {sender} and {receiver}, as for the two ends of a request"
+            return _Overlap(evidence, kept, is_weak=True)
+    return None
+
+
+def _find_equal_increases(distinct: Sequence[Part], edges_s: FloatArray) -> _Overlap | None:
+    """Find series with nearly the same requests in every bin, such as counters that started at different times."""
+    compared, requests = _largest_series(distinct, edges_s)
+
+    rules: dict[int, str] = {}
+    for first, second in combinations(range(len(compared)), 2):
+        twin = compared[first]
+        part = compared[second]
+        are_targets = _without_labels(twin.series, _TARGET_LABELS) == _without_labels(part.series, _TARGET_LABELS)
+        if (are_targets and part.series.labels) or id(twin) in rules:  # a load balancer loads its targets evenly
+            continue
+
+        is_close = np.abs(requests[first] - requests[second]).sum() <= TOLERANCE * requests[first].sum()
+        if is_close and len(np.unique(requests[second].round(3))) >= MIN_DISTINCT_VALUES:
+            rules.setdefault(id(part), f"'{part.series.title}' counts as many requests as '{twin.series.title}'")
+
+    if not rules:
+        return None
+    return _Overlap(next(iter(rules.values())), [part for part in distinct if id(part) not in rules], is_weak=True)
+
+
+def _largest_series(distinct: Sequence[Part], edges_s: FloatArray) -> tuple[list[Part], FloatArray]:
+    """Return the series to compare, and their requests in evenly spaced bins, with shape (series, bins)."""
+    compared = sorted(distinct, key=lambda part: -part.intervals.requests.sum())[:MAX_COMPARED_SERIES]
+    bins = np.arange(0, len(edges_s) - 1, 1 + len(edges_s) // MAX_COMPARED_BINS)
+    return compared, np.array([part.intervals.requests_between(edges_s)[bins] for part in compared])
+
+
+def _remedy(kept: Sequence[Part], parts: Sequence[Part], settings: LoadSettings) -> str:
     kept_titles = [part.series.title for part in kept]
-    titles = [part.series.title for part in parts]
-
-    remedy = f"write {settings.line_with(series=kept_titles)}"
-    if set(kept_titles) == set(titles):  # `series` cannot choose between equal names
-        remedy = "remove one of them from the file"
-
-    remedy += "; if they are different requests, list every series under `series`"
-    return InvalidInput(Problem(str(path), f"{rule}, so requests would count twice", remedy=remedy))
+    if set(kept_titles) == {part.series.title for part in parts}:  # `series` cannot choose between equal names
+        return "remove one of them from the file"
+    return f"write {settings.line_with(series=kept_titles)}"
