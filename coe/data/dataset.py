@@ -91,6 +91,8 @@ class DataSummary:
     has_images: bool = False
     path: Path | None = field(default=None, compare=False)
     """The file or folder that was read."""
+    image_paths: tuple[Path, ...] = field(default=(), compare=False, repr=False)
+    """The image files that a table names."""
     notes: tuple[str, ...] = ()
     """Warnings about files that were left out, and about features that are suddenly empty."""
 
@@ -372,6 +374,7 @@ def read_data(
         other_columns=rows.other_columns,
         has_images=rows.has_images,
         path=path,
+        image_paths=rows.image_paths,
         notes=rows.notes,
     )
     return replace(data, found=found)

@@ -22,7 +22,7 @@ from coe.data.class_label import with_names, with_unlabelled
 from coe.data.empty_columns import empty_column_warnings
 from coe.data.groups import names_entity
 from coe.data.image_folders import format_warnings
-from coe.data.image_rows import column_images, file_in, folder_rows
+from coe.data.image_rows import column_images, column_paths, folder_rows
 from coe.data.item_column import ModelInputs, item_column
 from coe.data.label_column import CERTAIN, few, label_column, likeliest, no_such_column
 from coe.data.labels import spelled
@@ -81,8 +81,8 @@ def read_rows(
             rows = _with_class_names(path, table, rows, needs_labels)
             notes = [*table.notes, *empty_column_warnings(table, rows.features)]
             if rows.has_images:
-                image_files = map(file_in, table.columns[rows.features[0]])
-                notes += format_warnings(file for file in image_files if isinstance(file, str))
+                rows = replace(rows, image_paths=column_paths(path, table, rows.features[0], inputs.folder))
+                notes += format_warnings(file.name for file in rows.image_paths)
             rows = replace(rows, notes=tuple(notes))
         else:
             rows = _from_columns_like(path, table, like, inputs)

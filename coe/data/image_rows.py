@@ -40,8 +40,7 @@ def folder_rows(folder: Path, as_files: bool, needs_labels: bool) -> Rows:
 def column_images(path: Path, table: Table, name: str, project: Path | None, *, as_files: bool) -> NDArray[Any]:
     """The images of a column, as in `folder_rows`. Paths start at the table's folder, at the project's, or in one subfolder."""
     cells = [file_in(cell) for cell in table.columns[name]]
-    first = next((cell for cell in cells if isinstance(cell, str)), None)
-    start = path.parent if first is None else start_of(first, path, project)
+    start = _start_of_column(cells, path, project)
     sources: list[Path | Embedded] = []
     for row, cell in enumerate(cells):
         place = cell_place(table.place, name, row)
@@ -53,6 +52,18 @@ def column_images(path: Path, table: Table, name: str, project: Path | None, *, 
             remedy = f"paths are relative to {start.resolve()}; correct the path, or remove the row"
             raise InvalidInput(Problem(place, "must be an existing image file", f"{cell!r:.80}", remedy))
     return _images(path, sources, as_files)
+
+
+def column_paths(path: Path, table: Table, name: str, project: Path | None) -> tuple[Path, ...]:
+    """Return the image files that a column names."""
+    cells = [file_in(cell) for cell in table.columns[name]]
+    start = _start_of_column(cells, path, project)
+    return tuple(start / cell for cell in cells if isinstance(cell, str))
+
+
+def _start_of_column(cells: Sequence[bytes | str | None], path: Path, project: Path | None) -> Path:
+    first = next((cell for cell in cells if isinstance(cell, str)), None)
+    return path.parent if first is None else start_of(first, path, project)
 
 
 def file_in(cell: Any) -> bytes | str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import re
 import struct
@@ -15,7 +16,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.image_formats import FORMATS, estimate_memory_bytes, has_one_scan
+from coe.data import jpeg
+from coe.data.image_formats import FORMATS, NEEDED_ENDINGS, estimate_decoding_s, estimate_memory_bytes
 from coe.errors import InvalidInput, Problem, Unavailable
 
 KEPT_FORMATS = ("JPEG", "MPO", "PNG", "WEBP")
@@ -37,8 +39,19 @@ LARGEST_BYTES = 8 * 2**30
 """The most memory for all pictures of a folder."""
 METADATA_ERRORS = (SyntaxError, TypeError, ValueError, AttributeError, struct.error)
 """What Pillow raises for malformed EXIF data."""
+ORIENTATION_TAG = 0x0112
 _SIGNATURE = re.compile(rb"\xff\xd8\xff|\x89PNG|RIFF....WEBP", re.DOTALL)
-_END_OF_JPEG = b"\xff\xd9"
+MIN_DECODED_SIDE = 512
+"""Fast decoding keeps at least this many pixels on each side. Common models all use it, so they can share the step."""
+_MAX_HEADER_READS = 50_000
+"""Pillow parses a file's chunks in Python, so millions of empty ones would hold up other requests for seconds."""
+_MAX_CHECKED_PIXELS = 1_000_000
+_MAX_CHECKED_PIXELS_PER_BYTE = 16
+"""`as_item` decodes a JPEG file without an end marker only within these limits. `decode` checks the others."""
+_PADDINGS = tuple(bytes((start + 37 * step) % 255 for step in range(64)) for start in (0x55, 0xAA, 0xE3))
+"""Arbitrary compressed data, without markers."""
+_LOOKAHEAD = b"\xff\0" * 8
+"""libjpeg reads up to 8 bytes beyond the last pixel's."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +72,13 @@ class BadPicture(ValueError):
     """A file is no picture, is damaged, or is too large."""
 
 
+class ImageFile(bytes):
+    """A request's file, with the estimated time of decoding it. That is 0 for a file that `decode` rejects at once."""
+
+    decoding_s = 0.0
+    fast_decoding_s = 0.0
+
+
 class DecodedImage(NamedTuple):
     """An upright image.
 
@@ -77,30 +97,100 @@ def is_picture(content: bytes) -> bool:
 
 
 def as_item(content: bytes) -> bytes:
-    """A file as an item, after the checks that need no decoding. Raises `BadPicture`."""
+    """Return a file as an item, after the checks that take little time. Raise `BadPicture` if it fails one."""
+    return bytes(as_request_item(content))
+
+
+def as_request_item(content: bytes) -> ImageFile:
+    """Return the result of `as_item` with its decoding times."""
     if len(content) > MAX_FILE_BYTES:
         raise BadPicture(f"{len(content):,} bytes, more than {MAX_FILE_BYTES:,}")
-    with _opened(content) as picture:
+
+    item = ImageFile(content + b"\1" if content.endswith(b"\0") else content)  # arrays of bytes drop NULs at the end
+    with _opened(content, file=_LimitedFile(content)) as picture:
         if picture.format not in KEPT_FORMATS:
             _prepare_decoder(picture, content, None)
 
-        if picture.format in ("JPEG", "MPO") and content.rfind(_END_OF_JPEG) < picture.fp.tell():
-            _check_complete(picture, content)
-        else:
-            picture.verify()
-    return content + b"\1" if content.endswith(b"\0") else content  # arrays of bytes drop NULs at the end
+        pixels = picture.width * picture.height
+        lacks_end = picture.format in ("JPEG", "MPO") and jpeg.lacks_end(picture, content)
+        passes = 2 + len(_PADDINGS) if lacks_end and _needs_padding_test(picture, content) else 1
+        decoding_s = passes * estimate_decoding_s(picture, content, is_scaled=False)
+        fast_decoding_s = passes * estimate_decoding_s(picture, content, is_scaled=True)
+
+        with suppress(BadPicture):
+            _prepare_decoder(picture, content, None)
+            item.decoding_s = decoding_s
+            _prepare_decoder(picture, content, MIN_DECODED_SIDE)
+            item.fast_decoding_s = fast_decoding_s
+        picture.verify()
+
+    if lacks_end and pixels <= min(_MAX_CHECKED_PIXELS, _MAX_CHECKED_PIXELS_PER_BYTE * len(content)):
+        with_end_marker(content)
+    elif lacks_end:
+        _check_scans(content)
+    return item
 
 
-def _check_complete(jpeg: Any, content: bytes) -> None:
-    """Raise `BadPicture` if a JPEG file without an end marker lacks pixels. Some phones write a trailer instead."""
-    if not has_one_scan(jpeg, content):  # only the marker shows that no scan is missing
+class _LimitedFile(io.BytesIO):
+    """A file that may be read only `_MAX_HEADER_READS` times."""
+
+    _reads = 0
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        self._reads += 1
+        if self._reads > _MAX_HEADER_READS:
+            raise BadPicture("a file with too many chunks")
+        return super().read(size)
+
+
+def with_end_marker(content: bytes, min_side: int | None = None) -> bytes:
+    """Return a file with the end marker that a complete JPEG file may lack. Some phones write a trailer instead.
+
+    Raises:
+        BadPicture: The file lacks more than the marker.
+    """
+    if not content.startswith(jpeg.START) or content.endswith(jpeg.END):
+        return content
+    with _opened(content) as picture:
+        if not jpeg.lacks_end(picture, content):
+            return content
+        needs_padding_test = _needs_padding_test(picture, content)
+
+    _check_scans(content)
+    if not needs_padding_test:
+        return content + jpeg.END
+
+    # libjpeg silently makes up missing data. The pixels depend on what follows the file only if it is truncated.
+    digest = _pixel_digest(content + jpeg.END, min_side)
+    if any(_pixel_digest(content + padding + jpeg.END, min_side) != digest for padding in _PADDINGS):
         raise BadPicture("a truncated file")
+    return content + jpeg.END
 
-    jpeg.draft("L", (1, 1))
-    try:
-        jpeg.load()
-    except OSError:
-        raise BadPicture("a truncated file") from None
+
+def _needs_padding_test(picture: Any, content: bytes) -> bool:
+    """Return whether `_check_scans` could miss a noticeable part. In a single scan, it misses at most a few blocks."""
+    return picture.width * picture.height <= _MAX_CHECKED_PIXELS or not jpeg.has_one_scan(picture, content)
+
+
+def _check_scans(content: bytes) -> None:
+    """Raise `BadPicture` if a JPEG file without an end marker lacks a scan, or much of its only one."""
+    with _opened(content + _LOOKAHEAD) as picture:
+        if not jpeg.has_one_scan(picture, content):
+            if not jpeg.has_all_scans(content, picture.layers):
+                raise BadPicture("a truncated file")
+            return
+
+        picture.draft("L", (1, 1))
+        try:
+            picture.load()
+        except OSError:
+            raise BadPicture("a truncated file") from None
+
+
+def _pixel_digest(content: bytes, min_side: int | None) -> bytes:
+    with _opened(content) as picture:
+        _prepare_decoder(picture, content, min_side)
+        return hashlib.sha256(picture.tobytes()).digest()
 
 
 def decode(content: bytes, min_side: int | None = None) -> DecodedImage:
@@ -114,6 +204,7 @@ def decode(content: bytes, min_side: int | None = None) -> DecodedImage:
     Raises:
         BadPicture: The file is damaged or too large.
     """
+    content = with_end_marker(content, min_side)
     with _opened(content) as picture:
         width, height = picture.size
         _prepare_decoder(picture, content, min_side)
@@ -202,6 +293,14 @@ def image_size(content: bytes) -> tuple[int, int]:
         return picture.height, picture.width
 
 
+def orientation(content: bytes) -> int:
+    """Return an item's EXIF orientation, from 1 (upright) to 8."""
+    with _opened(content) as picture, suppress(*METADATA_ERRORS):
+        value = picture.getexif().get(ORIENTATION_TAG)
+        return int(value) if value in range(1, 9) else 1
+    return 1
+
+
 def has_16_bits(content: bytes) -> bool:
     """True for an item in 16-bit grayscale."""
     with _opened(content) as picture:
@@ -219,10 +318,16 @@ def is_intact(content: bytes) -> bool:
 
 def as_pixels(content: bytes, shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return an array of shape (3, height, width) in 0..1, or raise `BadPicture` if the image has another size."""
-    with _opened(content) as picture:
-        if sorted(picture.size) != sorted(shape[1:]) or (pixels := _pixels(picture)).shape != shape:
-            raise BadPicture(f"{picture.width} x {picture.height} pixels, but the models take {shape[2]} x {shape[1]}")
-        return pixels
+    with _opened(content, file=_LimitedFile(content)) as picture:
+        width, height = picture.size
+
+    if sorted((width, height)) == sorted(shape[1:]):
+        with _opened(with_end_marker(content)) as picture:
+            pixels = _pixels(picture)
+        if pixels.shape == shape:
+            return pixels
+        height, width = pixels.shape[1:]
+    raise BadPicture(f"{width} x {height} pixels, but the models take {shape[2]} x {shape[1]}")
 
 
 def as_png(picture: Any) -> bytes:
@@ -267,7 +372,7 @@ def read_pixels(paths: Sequence[Path | Embedded]) -> NDArray[np.float32] | None:
     """(n, 3, height, width) in 0..1, as torchvision's ToTensor has them; None for several sizes, or too many pixels."""
     x: NDArray[np.float32] = np.empty(0, dtype=np.float32)
     for row, path in enumerate(paths):
-        with _reading(path), _opened(path.read_bytes(), formats=None) as picture:
+        with _reading(path), _opened(with_end_marker(path.read_bytes()), _data_formats(path)) as picture:
             pixels = _pixels(picture)
         if row == 0 and len(paths) * pixels.nbytes <= LARGEST_BYTES:
             x = np.empty((len(paths), *pixels.shape), dtype=np.float32)
@@ -290,10 +395,20 @@ def read_files(folder: Path, paths: Sequence[Path | Embedded]) -> NDArray[Any]:
         with _reading(path):
             content = path.read_bytes()
             if not is_picture(content):
-                with _opened(content, formats=None) as picture:
+                with _opened(content, _data_formats(path)) as picture:
                     content = as_png(_with_its_depth(picture).copy())  # without the attributes of its format
             x[row, 0] = as_item(content)
+            with_end_marker(content)
     return x
+
+
+def _data_formats(path: Path | Embedded) -> list[str]:
+    """Return the formats that a file of a data set may have. Data often holds uploads, whose content nobody checked."""
+    pillow = _pillow()
+    pillow.init()
+
+    ending = path.suffix.lower() if isinstance(path, Path) else ""
+    return [name for name in pillow.ID if ending in NEEDED_ENDINGS.get(name, (ending,))]
 
 
 @contextmanager
@@ -305,19 +420,22 @@ def _reading(path: Path | Embedded) -> Iterator[None]:
 
 
 @contextmanager
-def _opened(content: bytes, formats: Sequence[str] | None = FORMATS) -> Iterator[Any]:
+def _opened(content: bytes, formats: Sequence[str] = FORMATS, file: io.BytesIO | None = None) -> Iterator[Any]:
     """A picture of which only the header has been read. Errors while it is open become `BadPicture`."""
     pillow = _pillow()
-    formats = None if formats is None else _installed(formats)
+    formats = _installed(formats)
+    file = file or io.BytesIO(content)
 
     try:
-        with warnings.catch_warnings(action="ignore"), pillow.open(io.BytesIO(content), formats=formats) as picture:
+        with warnings.catch_warnings(action="ignore"), pillow.open(file, formats=formats) as picture:
             if picture.width * picture.height > MAX_PIXELS:
                 raise BadPicture(f"{picture.width} x {picture.height} pixels, more than {MAX_PIXELS:,}")
             yield picture
     except pillow.UnidentifiedImageError:
         if content[4:12] in (b"ftypheic", b"ftypheix"):
             raise BadPicture("a HEIC file; convert it to JPEG") from None
+        if content.startswith((b"%!PS", b"\xc5\xd0\xd3\xc6")):
+            raise BadPicture("PostScript, which is read only from a data file that ends in .eps or .ps") from None
         raise BadPicture(f"a file that begins with {content[:12]!r}") from None
     except Exception as error:  # Pillow raises many kinds, one for each way to damage a picture
         raise BadPicture(str(error)) from None

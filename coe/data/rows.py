@@ -33,6 +33,7 @@ class Rows:
     possible_ids: the cells of columns that may hold groups that nobody has named.
     other_columns: all columns that are no features.    has_images: x holds images, as files or as pixels.
     notes: warnings about files that were left out, and about features that are suddenly empty.
+    image_paths: the image files that a table names.
     """
 
     x: NDArray[Any]
@@ -51,6 +52,7 @@ class Rows:
     other_columns: tuple[str, ...] = ()
     has_images: bool = False
     notes: tuple[str, ...] = ()
+    image_paths: tuple[Path, ...] = ()
 
 
 def groups_of(

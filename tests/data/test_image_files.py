@@ -1,12 +1,13 @@
 """Data sets and requests take the same image files, and nothing is left out silently."""
 
 import io
+import re
 import struct
 import threading
 
 import numpy as np
 import pytest
-from PIL import Image
+from PIL import EpsImagePlugin, Image
 
 from coe.data import images
 from coe.data.dataset import read_data
@@ -73,12 +74,53 @@ def test_heic_is_named_if_there_is_nothing_else(tmp_path):
         PictureReader().item("body", header)
 
 
-def test_a_jpeg_needs_its_pixels_but_not_its_end_marker():
-    whole = encoded(dark_noise(size=(100, 400)), "JPEG")
+JPEG_OPTIONS = [{}, {"progressive": True}, {"subsampling": 0, "optimize": True}, {"restart_marker_rows": 1}]
 
-    assert np.array_equal(images.decoded(images.as_item(whole[:-2] + b"trailer " * 200)), images.decoded(whole))
-    with pytest.raises(images.BadPicture, match="truncated"):
-        images.as_item(whole[:-500])
+
+@pytest.mark.parametrize("options", JPEG_OPTIONS, ids=str)
+@pytest.mark.parametrize("trailer", [b"", b"\0\0", b"trailer " * 200], ids=["nothing", "zeros", "trailer"])
+def test_a_jpeg_does_not_need_its_end_marker(options, trailer, tmp_path):
+    for image in (dark_noise(size=(100, 400)), dark_noise(size=(33, 17)), Image.new("RGB", (1100, 1000), "red")):
+        whole = encoded(image, "JPEG", **options)
+        content = whole[:-2] + trailer
+        (tmp_path / "photo.jpg").write_bytes(content)
+        shape = (3, image.height, image.width)
+
+        assert np.array_equal(images.decoded(images.as_item(content)), images.decoded(whole))
+        assert np.array_equal(images.decode(content, 8).image, images.decode(whole, 8).image)
+        assert np.array_equal(images.as_pixels(content, shape), images.as_pixels(whole, shape))
+        assert np.array_equal(images.read_pixels([tmp_path / "photo.jpg"])[0], images.as_pixels(whole, shape))
+
+
+@pytest.mark.parametrize("options", JPEG_OPTIONS, ids=str)
+def test_a_jpeg_needs_all_of_its_pixels(options):
+    whole = encoded(dark_noise(size=(100, 400)), "JPEG", **options)
+    markers = [match.start() for match in re.finditer(rb"\xff[\xd0-\xd7\xda]", whole)]
+
+    for length in (len(whole) - 9, len(whole) - 500, len(whole) // 2, *markers[1:]):
+        for read in (images.as_item, images.decode):
+            with pytest.raises(images.BadPicture, match="truncated"):
+                read(whole[:length])
+
+
+def test_a_files_decoding_time_follows_its_pixels_and_scans():
+    def times_s(kind, side, **options):
+        file = images.as_request_item(encoded(Image.new("L", (side, side)), kind, **options))
+        return np.array([file.decoding_s, file.fast_decoding_s])
+
+    assert times_s("PNG", 2000) == pytest.approx(100 * times_s("PNG", 200))
+    assert (times_s("JPEG", 200, progressive=True) > times_s("JPEG", 200)).all()
+    assert times_s("JPEG", 2000)[1] < times_s("JPEG", 2000)[0]
+
+    too_wide = images.as_request_item(encoded(Image.new("1", (70_000, 100)), "PNG"))
+    assert too_wide.decoding_s == 0, "replicas abstain without decoding it"
+
+
+def test_a_file_of_empty_segments_is_rejected():
+    whole = encoded(dark_noise(), "JPEG")
+
+    with pytest.raises(images.BadPicture, match="too many chunks"):
+        images.as_item(whole[:2] + 100_000 * b"\xff\xe5\0\2" + whole[2:])
 
 
 @pytest.mark.parametrize(("kind", "options"), [("PNG", {}), ("JPEG", {"progressive": True})])
@@ -102,13 +144,31 @@ def test_large_images_are_all_preprocessed_in_one_thread(monkeypatch):
     assert for_large not in threads[1::2]
 
 
-def test_postscript_is_an_image_in_the_data_but_not_in_a_request(tmp_path):
-    path = tmp_path / "drawing.eps"
-    dark_noise().save(path)
+@pytest.mark.parametrize("as_files", [False, True])
+def test_only_a_data_file_with_the_ending_of_postscript_starts_ghostscript(tmp_path, monkeypatch, as_files):
+    started = []
 
-    assert images.image_files(tmp_path) == [path]
-    with pytest.raises(images.BadPicture, match="begins with b'%!PS"), images._opened(path.read_bytes()):
-        pass
+    def ghostscript(_tile, size, *_args, **_options):
+        started.append(size)
+        return Image.new("RGB", size).im
+
+    monkeypatch.setattr(EpsImagePlugin, "Ghostscript", ghostscript)
+    content = encoded(dark_noise(), "EPS")
+    for name in ("upload.jpg", "drawing.eps"):
+        (tmp_path / name).write_bytes(content)
+
+    def read(source):
+        return images.read_files(tmp_path, [source]) if as_files else images.read_pixels([source])
+
+    for source in (tmp_path / "upload.jpg", images.Embedded(content, "a cell")):
+        with pytest.raises(InvalidInput, match=r"PostScript, which is read only from a data file that ends in \.eps"):
+            read(source)
+    with pytest.raises(images.BadPicture, match="PostScript"):
+        images.as_request_item(content)
+    assert not started
+
+    assert len(read(tmp_path / "drawing.eps")) == 1
+    assert started
 
 
 def test_malformed_exif_data_costs_neither_the_image_nor_its_orientation():

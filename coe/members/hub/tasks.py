@@ -255,7 +255,7 @@ def _opened(item: Any) -> Any:
     if not isinstance(item, bytes):
         return Image.fromarray(item)
 
-    image = Image.open(io.BytesIO(item))
+    image = Image.open(io.BytesIO(images.with_end_marker(item)))
     try:
         ImageOps.exif_transpose(image)
     except images.METADATA_ERRORS:  # a pipeline would fail in the same way

@@ -7,14 +7,13 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
+from coe.data.images import MIN_DECODED_SIDE as MIN_DECODED_SIDE
 from coe.data.images import DecodedImage, decode, is_large, to_8_bits
 from coe.members.base import Batch, BatchReply
 from coe.members.devices.assignment import placed
 from coe.members.images.geometry import Geometry, Resized, ResizeMethod
 from coe.members.preprocessing import PreprocessingPool, Step, apply_steps
 
-MIN_DECODED_SIDE = 512
-"""Fast decoding keeps at least this many pixels on each side. Common models all use it, so they can share the step."""
 MAX_RESIZE_RATIO = 0.875
 """A model that would keep more than this share of a side gets a larger decoded image."""
 

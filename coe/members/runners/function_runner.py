@@ -17,13 +17,12 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.images import BadPicture, decode, decoded_pixels, is_large
+from coe.data.images import MIN_DECODED_SIDE, BadPicture, decode, decoded_pixels, is_large
 from coe.data.labels import both_classes, is_one_output, named
 from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Remedy, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
-from coe.members.images.steps import MIN_DECODED_SIDE
 from coe.members.preprocessing import Step
 from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys
