@@ -17,7 +17,17 @@ from coe.router.capacity import TierCapacity
 from coe.router.circuit_breaker import PlacementPicker, earliest_retry_s
 from coe.router.context import RouterContext
 from coe.router.pending_batch import PendingBatch
-from coe.router.queries import Batch, DeviceLost, InvalidReply, LateReply, MemberReply, ModelFailed, Query, Votes
+from coe.router.queries import (
+    Batch,
+    DeviceLost,
+    InvalidReply,
+    LateReply,
+    MemberReply,
+    ModelFailed,
+    Query,
+    Votes,
+    Withdrawn,
+)
 from coe.router.shared_calls import split_call
 from coe.types import IntArray, Placement
 from coe.types.records import BatchRun
@@ -61,6 +71,9 @@ class _Call:
     release_hedge_slot: Callable[[], None] | None
     """Set only for a hedged call, which takes an extra slot."""
     timeout_timer: asyncio.TimerHandle | None = None
+    withdrawal_timer: asyncio.TimerHandle | None = None
+    """Set only if the queries are due before the timeout."""
+    task: asyncio.Future[MemberReply] | None = None
     has_timed_out: bool = False
 
 
@@ -125,7 +138,7 @@ class TierCaller:
         """
         if self._context.demand is not None and not batch.is_audit:
             self._context.demand.on_votes_requested(member, len(rows))
-        self._dispatch(member, batch, rows, may_retry=True)
+        self._dispatch(member, batch, rows, may_retry=not batch.has_large_images)
 
     def _dispatch(self, member: str, batch: PendingBatch, rows: IntArray, *, may_retry: bool) -> None:
         """Pick a placement for an attempt, and start it as soon as that has a free slot."""
@@ -226,6 +239,9 @@ class TierCaller:
 
         task = context.tasks.start(context.call(placement, attempt.items))
         task.add_done_callback(partial(self._on_call_end, call))
+        call.task = task
+        if attempt.due_s < start_s + self._slo_s:
+            call.withdrawal_timer = batch.loop.call_later(attempt.due_s - start_s, context.withdraw, task)
 
     # --- Hedging ------------------------------------------------------------------------------------------------------
 
@@ -251,12 +267,18 @@ class TierCaller:
     # --- Ending a call ------------------------------------------------------------------------------------------------
 
     def _on_timeout(self, call: _Call) -> None:
-        """Report a call as failed and stop waiting for it. It keeps running, and is billed when it ends."""
+        """Report a call as failed and stop waiting for it. If it has started, it is billed when it ends."""
+        batch = call.attempt.batch
         call.has_timed_out = True
+        batch.has_timed_out = True
+        if call.task is not None:
+            self._context.withdraw(call.task)
 
-        breaker = self._pickers[call.attempt.member].breakers[call.placement_index]
-        breaker.on_timeout(self._context.clock(), call.start_s)
-        self._context.on_call_failure(call.placement.deployment, LateReply("no reply within the latency SLO"))
+        # One client's large image must not take a replica out of service for the others.
+        if not batch.has_large_images:
+            breaker = self._pickers[call.attempt.member].breakers[call.placement_index]
+            breaker.on_timeout(self._context.clock(), call.start_s)
+            self._context.on_call_failure(call.placement.deployment, LateReply("no reply within the latency SLO"))
 
         self._deliver_or_retry(call.attempt, None)
 
@@ -265,6 +287,8 @@ class TierCaller:
         attempt = call.attempt
         if call.timeout_timer is not None:
             call.timeout_timer.cancel()
+        if call.withdrawal_timer is not None:
+            call.withdrawal_timer.cancel()
         if call.release_hedge_slot is not None:
             call.release_hedge_slot()
 
@@ -379,6 +403,9 @@ class TierCaller:
                 context.on_call_success(placement.deployment)
         except asyncio.CancelledError:
             status = "cancelled"
+        except Withdrawn:
+            status = "skipped"
+            busy_s = 0.0
         except Exception as error:  # Any error of a replica is a missing vote.
             if isinstance(error, Unavailable):  # The provider rejected the requests and billed none.
                 unpriced = None

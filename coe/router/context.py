@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 from coe.router.cold_start import ColdTiers
 from coe.router.demand import DemandMeter
-from coe.router.queries import Call, CostTracker, Query
+from coe.router.queries import Call, CostTracker, Item, MemberReply, Query
 from coe.types.cascades import ProbabilityScale
 from coe.types.records import Answer, Record
 
@@ -109,6 +109,12 @@ class RouterContext:
     """The round-trip time to each deployment at another site."""
     free_deployments: Collection[str] = ()
     """Deployments of hosted models that charge no fees. All others may charge even for an interrupted call."""
+    decoding_s: Callable[[Item], float] | None = None
+    """Estimates the time that one thread needs to decode an item. None if the items are not image files."""
+    decoding_threads: Mapping[str, int] = field(default_factory=dict)
+    """The threads in which a replica decodes images, for each deployment that has several."""
+    withdraw: Callable[[asyncio.Future[MemberReply]], None] = lambda _call: None
+    """Asks the replica to drop a call unless it has started. A dropped call ends with `Withdrawn`."""
 
     on_call_failure: Callable[[str, Exception], None] = lambda _deployment, _error: None
     """Receives the deployment and the error of each call that failed or timed out."""

@@ -11,7 +11,8 @@ Otherwise the member's vote is missing. Every call is billed when it ends. If no
 query falls back on the answer of an earlier tier, marked as degraded. It fails only if there is no such answer, or
 with `rejects_degraded`.
 
-**Overload.** A full tier rejects the queries that reach it, and no others. See `coe.router.admission`.
+**Overload.** A full tier rejects the queries that reach it, and no others. See `coe.router.admission`, and
+`coe.router.large_images` for queries that take far longer than planned.
 
 **Cold starts.** A query that reaches a tier whose models are scaled to zero is rejected, and has no fallback.
 
@@ -23,7 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
@@ -95,6 +96,7 @@ class RouterCore:
         Raises:
             Overloaded: If every item needs a tier whose queue is too long to meet the latency SLO.
             ColdStart: If an item needs a model that is scaled to zero. This is a kind of `Overloaded`.
+            TooMuchWork: If the items are images that even an idle service could not decode in time.
         """
         queries = self._enqueue(items, timeout_s)
         try:
@@ -129,14 +131,16 @@ class RouterCore:
             self._record_rejections(items)
             raise cold_start
 
-        may_be_rejected_later = self._admit_request(items)
-        if demand is not None:
-            demand.on_arrival(len(items))
-
         now_s = self._context.clock()
         deadline_s = now_s + timeout_s
         create_future = self._loop.create_future
         queries = [Query(query_id, item, now_s, now_s, create_future(), deadline_s) for query_id, item in items.items()]
+
+        if self._context.decoding_s is not None:
+            self._admit_images(queries, self._context.decoding_s)
+        may_be_rejected_later = self._admit_request(items)
+        if demand is not None:
+            demand.on_arrival(len(items))
 
         if may_be_rejected_later:
             admissions: dict[int, Overloaded | None] = {}
@@ -153,6 +157,25 @@ class RouterCore:
         # Cached, because `get_running_loop` makes a system call each time.
         return asyncio.get_running_loop()
 
+    def _admit_images(self, queries: Sequence[Query], decoding_s: Callable[[Item], float]) -> None:
+        """Record the work of a request's image files, and raise `Overloaded` or `TooMuchWork` if it is too much."""
+        times_s = [decoding_s(query.item) for query in queries]
+        request_s = sum(times_s)
+        for query, time_s in zip(queries, times_s, strict=True):
+            query.decoding_s = time_s
+            query.request_decoding_s = request_s
+
+        try:
+            self.tiers[0].large_images.check_admission(queries, self._context.clock())
+        except Overloaded:
+            self._reject_request([query.query_id for query in queries])
+            raise
+
+    def _reject_request(self, query_ids: Collection[str]) -> None:
+        self._record_rejections(query_ids)
+        if self._context.demand is not None:
+            self._context.demand.on_rejection(len(query_ids))
+
     def _admit_request(self, query_ids: Collection[str]) -> bool:
         """Admit a request to the first tier, or raise `Overloaded`. Return whether a later tier is short of room."""
         arriving = len(query_ids)
@@ -166,9 +189,7 @@ class RouterCore:
 
         first_tier, *later_tiers = self.tiers
         if rejection := self._reject_if_full(first_tier, first_tier.queries_held, arriving):
-            self._record_rejections(query_ids)
-            if self._context.demand is not None:
-                self._context.demand.on_rejection(arriving)
+            self._reject_request(query_ids)
             raise rejection
 
         return any(tier.admission.is_overloaded or tier.admission.excess(tier.queries_held) > 0 for tier in later_tiers)
@@ -429,7 +450,7 @@ class RouterCore:
     @property
     def is_idle(self) -> bool:
         """Whether no query is queued and no call is in flight."""
-        return not self._context.tasks and not any(tier.waiting for tier in self.tiers)
+        return not self._context.tasks and not any(tier.queue_length for tier in self.tiers)
 
     async def run(self) -> None:
         """Send the batches of all tiers until canceled."""

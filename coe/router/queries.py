@@ -12,6 +12,7 @@ import numpy as np
 
 from coe.cascade.class_probabilities import calibrated_probabilities
 from coe.cost.parts import part_usd
+from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, FloatArray, IntArray, Placement, Probabilities, Tokens
 from coe.types.cascades import ProbabilityScale
 from coe.types.records import Answer
@@ -43,6 +44,10 @@ class Overloaded(Exception):
         self.retry_after_s = retry_after_s
 
 
+class TooMuchWork(InvalidInput):
+    """A request's images take so long to decode that even an idle service could not answer it in time."""
+
+
 class Unanswered(Exception):
     """A query has no answer: no member gave one that may be used, or the tier that it needed was full."""
 
@@ -62,6 +67,10 @@ class InvalidReply(Exception):
 
 class LateReply(Exception):
     """A member did not reply in time."""
+
+
+class Withdrawn(Exception):
+    """A replica dropped a call that it had not started, because the router had stopped waiting for it."""
 
 
 class ModelFailed(Exception):
@@ -225,6 +234,10 @@ class Query:
     """Set if the request arrived while a later tier was full: each later tier's rejection of it, or None if that tier
     admitted it. All queries of the request share this dictionary.
     """
+    decoding_s: float = 0.0
+    """For an image file, the estimated time that one thread needs to decode it."""
+    request_decoding_s: float = 0.0
+    """The same for all files of its request."""
 
 
 class Answers(list["Answer | Unanswered"]):

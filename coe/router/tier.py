@@ -20,6 +20,7 @@ from coe.router.admission import Admission
 from coe.router.calls import TierCaller
 from coe.router.capacity import ArrivalGaps, ThroughputEstimate, TierCapacity
 from coe.router.context import RouterContext
+from coe.router.large_images import LargeImageQueue
 from coe.router.pending_batch import PendingBatch
 from coe.router.queries import Query, VoteRow, holds_files, item_bytes
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, IntArray, Placement, Probabilities
@@ -115,6 +116,10 @@ class TierQueue:
         self.batch_size = self._capacity.batch_size
         self.waiting: deque[Query] = deque()
         self.queries_in_flight = 0
+        deployments = [placement.deployment for own in tier_placements.values() for placement in own]
+        threads = max(context.decoding_threads.get(deployment, 1) for deployment in deployments)
+        self.large_images = LargeImageQueue(self._capacity, self.slo_s, threads)
+        """The queries that are limited by their work. `waiting` and `queries_in_flight` do not include them."""
         self._arrival_gaps = ArrivalGaps(context.wait_s)
         self._running: asyncio.Future[None] | None = None
         """Pending while `run` runs. It receives any error from forming a batch."""
@@ -131,8 +136,13 @@ class TierQueue:
         return self._throughput.per_s(self._capacity.planned_per_s)
 
     @property
+    def queue_length(self) -> int:
+        """The queries that wait, including large images."""
+        return len(self.waiting) + len(self.large_images.waiting)
+
+    @property
     def queries_held(self) -> int:
-        """The queries that are queued or in flight."""
+        """The ordinary queries that are queued or in flight."""
         return len(self.waiting) + self.queries_in_flight
 
     @property
@@ -167,7 +177,14 @@ class TierQueue:
         is_tier_empty = not self.waiting and not self.queries_in_flight
         self._arrival_gaps.record_arrival(self._context.clock(), is_first=is_tier_empty)
 
-        self.waiting.extend(queries)
+        if self._context.decoding_s is None:
+            self.waiting.extend(queries)
+        else:
+            for query in queries:
+                if self.large_images.is_large(query):
+                    self.large_images.put(query)
+                else:
+                    self.waiting.append(query)
         self._schedule_check()
 
     async def run(self) -> None:
@@ -200,6 +217,9 @@ class TierQueue:
         """
         self._replace_check(None)
         try:
+            if self.large_images.waiting:
+                self._send_large_images()
+
             while self.waiting and not self._capacity.batches.is_full:
                 delay_s = 0.0 if wait_is_over else self._batch_delay_s()
                 if delay_s > 0:
@@ -236,14 +256,38 @@ class TierQueue:
         if not queries:
             return
 
+        self.queries_in_flight += len(queries)
+        self._take_slot(queries)
+        self._start_voting(queries, self._on_batch_end)
+
+    def _take_slot(self, queries: Sequence[Query]) -> None:
+        """Take a slot for a batch, and report that it has left the queue."""
         now_s = self._context.clock()
         self._context.on_batch_start(self.number, [now_s - query.queued_s for query in queries])
         if self._context.listener is not None:
             self._context.listener.on_batch(self.number, queries)
 
-        self.queries_in_flight += len(queries)
         self._capacity.batches.take_now()
-        self._start_voting(queries, self._on_batch_end)
+
+    def _send_large_images(self) -> None:
+        """Start the batches of large images that are due."""
+        large = self.large_images
+        now_s = self._context.clock()
+
+        while not self._capacity.batches.is_full and large.is_due(now_s, has_competition=self.queries_held > 0):
+            for query in large.pop_expired(now_s):
+                self._router.on_deadline(query)
+
+            if large.waiting:
+                queries = large.pop_batch(now_s, self._context.batch_bytes)
+                self._take_slot(queries)
+                self._start_voting(queries, partial(self._on_large_images_end, now_s), has_large_images=True)
+
+    def _on_large_images_end(self, start_s: float, batch: PendingBatch, _error: Exception | None) -> None:
+        """Release the slot of a batch of large images. Its time says nothing about the tier's throughput."""
+        now_s = self._context.clock()
+        self.large_images.on_batch_end(batch.queries, start_s, now_s, has_timed_out=batch.has_timed_out)
+        self._release_slot()
 
     def _pop_batch(self) -> list[Query]:
         """Remove as many of the oldest queries as fit into one call. Expired queries are finished and left out."""
@@ -281,7 +325,9 @@ class TierQueue:
         now_s = self._context.clock()
         self._throughput.on_batch_end(now_s, batch_size, is_full=is_valid_sample)
         self.admission.on_batch_end(now_s, batch_size, latency_s=now_s - batch.queries[0].arrival_s)
+        self._release_slot()
 
+    def _release_slot(self) -> None:
         self._capacity.batches.release()
         self._schedule_check()
         self._router.on_batch_end()
@@ -305,7 +351,13 @@ class TierQueue:
 
     # --- Voting -------------------------------------------------------------------------------------------------------
 
-    def _start_voting(self, queries: list[Query], on_end: Callable[[PendingBatch, Exception | None], None]) -> None:
+    def _start_voting(
+        self,
+        queries: list[Query],
+        on_end: Callable[[PendingBatch, Exception | None], None],
+        *,
+        has_large_images: bool = False,
+    ) -> None:
         """Create the pending batch and make its first calls."""
         # The remaining tiers share the time until a query's deadline equally.
         now_s = self._context.clock()
@@ -325,6 +377,7 @@ class TierQueue:
             due_s=due_s,
             clock=self._context.clock,
             on_end=on_end,
+            has_large_images=has_large_images,
         )
         batch.run_guarded(partial(self.call_next_members, batch))
 

@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
+from coe.cost.capacity import decoding_threads
 from coe.cost.model import usd_per_busy_s
+from coe.data.images import ImageFile
 from coe.errors import Unavailable
 from coe.ledger import LedgerLimits
 from coe.router.audits import AuditSampler
@@ -25,7 +27,7 @@ from coe.router.cold_start import ColdTiers
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.demand import DemandMeter
-from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, ModelFailed, Unanswered
+from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, MemberReply, ModelFailed, Unanswered
 from coe.router.scaling import deployed_placements
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
@@ -98,6 +100,7 @@ class ActivePlan:
         cluster: The source of the nodes' lifetimes and of pending replicas; None outside of Ray.
         scaling: The autoscaling settings; None for a fixed fleet.
         drift_store: Keeps the audits' state in the cluster, in addition to the ledger's directory.
+        withdraw: Asks a replica to drop a call that is overdue.
     """
 
     def __init__(
@@ -120,6 +123,7 @@ class ActivePlan:
         cluster: Cluster | None = None,
         scaling: Scaling | None = None,
         drift_store: DriftStore | None = None,
+        withdraw: Callable[[asyncio.Future[MemberReply]], None] = lambda _call: None,
     ) -> None:
         self.plan = plan
         self.demand = demand
@@ -130,6 +134,7 @@ class ActivePlan:
         self._list_alive_nodes = alive_nodes
         self._list_replicas = running
         self._peers = peers
+        self._withdraw = withdraw
 
         self._peer_ids: Collection[str] = ()
         self._failure_counts: Counter[str] = Counter()  # by deployment
@@ -170,6 +175,7 @@ class ActivePlan:
             folder_store = None if ledger_dir is None else FolderStore(ledger_dir)
             stores = [store for store in (folder_store, drift_store) if store is not None]
             self._drift = DriftMemory(self.totals, self._core.audits.controller, stores, clock)
+            self.totals.drift_state_alerts = self._drift.alerts
 
     def _router_context(self, call: Call, tracing: QueryTracing | None) -> RouterContext:
         plan = self.plan
@@ -191,7 +197,10 @@ class ActivePlan:
             rejects_degraded=plan.workload.rejects_degraded,
             batch_bytes=_max_batch_bytes(),
             round_trip_s=plan.round_trip_s,
+            decoding_s=_decoding_estimate(plan),
+            decoding_threads=_decoding_threads(plan),
             call=call,
+            withdraw=self._withdraw,
             clock=self._clock,
             record=record if tracing is None else tracing.recording(record),
             on_call_failure=self._on_call_failure,
@@ -255,9 +264,9 @@ class ActivePlan:
             self.start()
         self._core.submit(items, timeout_s, on_answers)
 
-    def count_queries(self, team: str, queries: int) -> None:
-        """Add queries to a team's share of the bill."""
-        self._recorder.count_queries(team, queries)
+    def count_queries(self, team: str, queries: int, usd: float | None) -> None:
+        """Add queries and their cost to a team's share of the bill."""
+        self._recorder.count_queries(team, queries, usd)
 
     def hand_over(self, at_s: float, successor: ActivePlan | None = None) -> None:
         """Stop auditing, and stop billing nodes at `at_s`, when the next plan takes them over."""
@@ -360,7 +369,29 @@ class ActivePlan:
         return {member: error for member, (at_s, error) in self._last_errors.items() if at_s >= since_s}
 
     def _queue_lengths(self) -> list[int]:
-        return [len(tier.waiting) for tier in self._core.tiers]
+        return [tier.queue_length for tier in self._core.tiers]
+
+
+def _decoding_estimate(plan: Plan) -> Callable[[np.ndarray], float] | None:
+    """Return the function that gives the decoding time of a parsed item, or None if the items are not image files."""
+    if not plan.pool.is_picture:
+        return None
+
+    is_fast = all(plan.pool.member(name).preprocessing == "fast" for name in plan.cascade.members)
+
+    def estimate(item: np.ndarray) -> float:
+        file = item[0]
+        if not isinstance(file, ImageFile):
+            return 0.0
+        return file.fast_decoding_s if is_fast else file.decoding_s
+
+    return estimate
+
+
+def _decoding_threads(plan: Plan) -> dict[str, int]:
+    """Return the number of threads in which the replicas of each deployment decode images."""
+    on_gpus = [p for p in plan.all_placements if p.api is None and plan.device(p).accelerators_per_node]
+    return {p.deployment: decoding_threads(plan.device(p), p.share) for p in on_gpus}
 
 
 def _max_batch_bytes() -> float:

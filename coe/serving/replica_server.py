@@ -16,21 +16,24 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
 import numpy as np
 
-from coe.router.queries import DeviceLost, InvalidReply, MemberReply
+from coe.router.queries import DeviceLost, InvalidReply, MemberReply, Withdrawn
 from coe.serving.transport import Address
 from coe.serving.wire import (
     KEY_BYTES,
     NONCE_BYTES,
     PROOF_BYTES,
+    WITHDRAWN,
     End,
     LongMessage,
     Malformed,
+    Message,
     check_proof,
     is_plain,
     message,
@@ -62,6 +65,22 @@ Outcome = MemberReply | BaseException
 
 OutcomeCallback = Callable[[Outcome, int], None]
 """Receives the outcome of a batch, and the number of batches queued behind it."""
+
+
+@dataclass(slots=True)
+class _Job:
+    """A batch that a replica has received."""
+
+    batch: np.ndarray
+    on_outcome: OutcomeCallback
+    is_withdrawn: bool = False
+    in_pipeline: Future[MemberReply] | None = None
+
+    def withdraw(self) -> None:
+        """Keep the batch from starting, because nobody waits for it anymore."""
+        self.is_withdrawn = True
+        if self.in_pipeline is not None:
+            self.in_pipeline.cancel()
 
 
 class ReplicaServer:
@@ -199,7 +218,7 @@ class ModelThread:
         self.is_closing = False
         self.device_error: str | None = None
 
-        self._batches: deque[tuple[np.ndarray, OutcomeCallback]] = deque()
+        self._batches: deque[_Job] = deque()
         self._batches_in_pipeline = 0
         self._is_predicting = False
         self._is_stopped = False
@@ -228,7 +247,7 @@ class ModelThread:
     def submit(self, batch: np.ndarray) -> Future[MemberReply]:
         """Queue a batch from any thread, and return a future for the model's reply or error."""
         reply: Future[MemberReply] = Future()
-        self._call_in_thread(partial(self._enqueue, batch, partial(_complete_future, reply)))
+        self._call_in_thread(partial(self._batches.append, _Job(batch, partial(_complete_future, reply))))
         return reply
 
     def add_router(self, connection: socket.socket, buffer: bytearray) -> None:
@@ -259,10 +278,8 @@ class ModelThread:
         if batch is None or self.is_closing:
             router.send_message({"closing": True})
         else:
-            self._enqueue(batch, router.send_outcome)
-
-    def _enqueue(self, batch: np.ndarray, on_outcome: OutcomeCallback) -> None:
-        self._batches.append((batch, on_outcome))
+            router.job = _Job(batch, router.send_outcome)
+            self._batches.append(router.job)
 
     def _run(self, load: Callable[[], PredictBatch], loaded: Future[None]) -> None:
         """Load the model, then run batches until the thread is stopped."""
@@ -278,14 +295,15 @@ class ModelThread:
 
             self._is_predicting = True
             while self._batches:
-                batch, on_outcome = self._batches.popleft()
-                outcome = self._run_batch(predict, batch)
+                job = self._batches.popleft()
+                outcome = Withdrawn() if job.is_withdrawn else self._run_batch(predict, job.batch)
                 if isinstance(outcome, Future):
-                    self._finish_later(outcome, on_outcome)
+                    job.in_pipeline = outcome
+                    self._finish_later(outcome, job.on_outcome)
                 else:
                     self._check_device(outcome)
                     self._poll(0)  # the reply reports the current length of the queue
-                    on_outcome(outcome, len(self._batches))
+                    job.on_outcome(outcome, len(self._batches))
             self._is_predicting = False
 
         for key in tuple(self._selector.get_map().values()):
@@ -306,7 +324,7 @@ class ModelThread:
         """Pass on a pipeline's outcome when it is ready. Until then, this thread receives the next batches."""
 
         def finish() -> None:
-            outcome = reply.exception() or reply.result()
+            outcome = Withdrawn() if reply.cancelled() else reply.exception() or reply.result()
             self._check_device(outcome)
             on_outcome(outcome, self._batches_in_pipeline - 1)
             self._batches_in_pipeline -= 1
@@ -347,6 +365,9 @@ class RouterSocket:
         buffer: The data that has already been read from it.
         on_batch: Receives each batch.
         on_close: Called just before the socket is closed.
+
+    Attributes:
+        job: The batch that has not been answered yet. A connection carries one at a time.
     """
 
     def __init__(
@@ -360,6 +381,7 @@ class RouterSocket:
         self._buffer = buffer
         self._on_batch = on_batch
         self._on_close = on_close
+        self.job: _Job | None = None
 
         self._long_message: LongMessage | None = None  # received in place, bypassing the buffer
         self._is_closed = False
@@ -377,8 +399,8 @@ class RouterSocket:
                 bytes_read = self._connection.recv_into(self._long_message.room)
                 if request := self._long_message.received(bytes_read):
                     self._long_message = None
-                    _, batch = request
-                    self._on_batch(batch, self)
+                    self._dispatch(request)
+                    self.read()  # a withdrawal may follow
         except BlockingIOError:
             return
         except OSError:
@@ -391,8 +413,7 @@ class RouterSocket:
         """Pass the complete batches in the buffer to `on_batch`."""
         try:
             while (request := taken(self._buffer)) is not None:
-                _, batch = request
-                self._on_batch(batch, self)
+                self._dispatch(request)
 
             if long_message := LongMessage.begun_in(self._buffer):
                 self._long_message = long_message
@@ -400,8 +421,20 @@ class RouterSocket:
         except Malformed:
             self._close()
 
+    def _dispatch(self, request: Message) -> None:
+        head, batch = request
+        if WITHDRAWN not in head:
+            self._on_batch(batch, self)
+        elif self.job is not None:
+            self.job.withdraw()
+
     def send_outcome(self, outcome: Outcome, queue_length: int) -> None:
         """Send the model's reply, or its error, which the router counts as a missing vote."""
+        self.job = None
+        if isinstance(outcome, Withdrawn):
+            self.send_message({WITHDRAWN: True})
+            return
+
         if isinstance(outcome, MemberReply) and not is_plain(outcome.probs):
             outcome = InvalidReply.from_output(outcome.probs)
 

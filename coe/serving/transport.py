@@ -16,8 +16,8 @@ import numpy as np
 
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
 from coe.router.balancing import ROUTER, Balancer, ReplicaSubset, replica_subset
-from coe.router.queries import Call, DeviceLost, MemberReply
-from coe.serving.wire import REPLY_KEYS, Malformed, Message, ReplicaClosing, RouterEnd
+from coe.router.queries import Call, DeviceLost, MemberReply, Withdrawn
+from coe.serving.wire import REPLY_KEYS, WITHDRAWN, Malformed, Message, ReplicaClosing, RouterEnd
 from coe.types import Placement
 from coe.utils.backoff import Backoff
 
@@ -119,6 +119,12 @@ class ConnectionPool:
         self.calls["direct"] += 1
         connection.last_call = self.calls["direct"]
         return connection.predict(batch, partial(self._on_call_failure, placement, batch, connection))
+
+    def withdraw(self, reply: asyncio.Future[MemberReply]) -> None:
+        """Ask the replica of a direct call to drop it, unless it has started."""
+        for connections in self._connections.values():
+            for connection in connections.values():
+                connection.withdraw(reply)
 
     def _on_call_failure(
         self,
@@ -293,6 +299,7 @@ class ReplicaConnection:
         self._on_idle = on_idle
 
         self._idle_sockets: list[RouterEnd] = []
+        self._busy_sockets: dict[asyncio.Future[MemberReply], RouterEnd] = {}
         self._connect_tasks: dict[asyncio.Task[RouterEnd], None] = {}  # keeps them from being garbage-collected
         self._is_closed = False
 
@@ -335,6 +342,11 @@ class ReplicaConnection:
 
         return reply
 
+    def withdraw(self, reply: asyncio.Future[MemberReply]) -> None:
+        """Withdraw a call, if it is one of this connection's. It fails with `Withdrawn` unless it has started."""
+        if (socket := self._busy_sockets.get(reply)) is not None:
+            socket.withdraw()
+
     def _on_connect_done(
         self,
         batch: np.ndarray,
@@ -354,6 +366,7 @@ class ReplicaConnection:
     def _send(
         self, socket: RouterEnd, batch: np.ndarray, reply: asyncio.Future[MemberReply], on_failure: FailureHandler
     ) -> None:
+        self._busy_sockets[reply] = socket
         socket.ask(batch, partial(self._on_response, socket, reply, on_failure))
 
     def _on_response(
@@ -365,6 +378,7 @@ class ReplicaConnection:
     ) -> None:
         """Free the socket and complete the future. This also runs if the caller has stopped waiting."""
         self._in_flight -= 1
+        del self._busy_sockets[reply]
         if isinstance(response, Exception):
             on_failure(reply, response)
             return
@@ -380,6 +394,9 @@ class ReplicaConnection:
         if "failed" in head:
             error_type = DeviceLost if head.get("lost") else MemberError
             on_failure(reply, error_type(head["failed"]))
+            return
+        if WITHDRAWN in head:
+            on_failure(reply, Withdrawn())
             return
         if probs is None:
             on_failure(reply, ReplicaClosing())

@@ -61,6 +61,8 @@ FILE_LENGTH = np.dtype("<u4")
 
 REPLY_KEYS = frozenset({"busy_s", "node", "ahead"})
 """The head of a reply with probabilities: seconds for the batch, node, and batches that wait at the replica."""
+WITHDRAWN = "withdrawn"
+"""The key in the head of a router's message that withdraws its batch, and of the reply if the batch was dropped."""
 Message = tuple[dict[str, Any], np.ndarray | None]
 """The head, and the array where there is one."""
 
@@ -247,6 +249,11 @@ class RouterEnd(End):
             return
         self._then = then
         self.transport.writelines(message({}, batch))
+
+    def withdraw(self) -> None:
+        """Ask the replica to drop the batch unless it has started. A reply comes in either case."""
+        if self._then is not None and not self.transport.is_closing():
+            self.transport.writelines(message({WITHDRAWN: True}))
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """asyncio: the connection is there."""

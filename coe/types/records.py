@@ -21,7 +21,7 @@ class BatchRun(NamedTuple):
     """One call of one member with a batch. Billed whatever its status: `busy_s` x `share` of the node's price.
 
     status: ok · late (answered after the router gave up) · failed · cancelled (it had begun, and the router no longer needed it)
-    · skipped (it never began, since the answers were settled before; it cost nothing).
+    · skipped (it never began, since the answers were settled or overdue before; it cost nothing).
     """
 
     tier: int

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from select import select
 from socket import AF_INET, SHUT_RDWR, socket
 from threading import Event
@@ -17,7 +20,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
-from coe.router.queries import MemberReply
+from coe.router.queries import MemberReply, Withdrawn
 from coe.serving import wire
 from coe.serving.replica_server import MAX_HANDSHAKES, PredictBatch, ReplicaServer, RouterSocket
 from coe.serving.transport import (
@@ -157,6 +160,39 @@ def test_batch_gets_its_reply() -> None:
         assert (reply.busy_s, reply.node) == (0.25, "node-1")
 
     with_a_port(doubled, asked)
+
+
+@pytest.mark.parametrize("has_pipeline", [False, True])
+@pytest.mark.parametrize("rows", [1, 100_000], ids=["short", "long"])
+def test_a_withdrawn_batch_does_not_run_unless_it_has_started(rows: int, has_pipeline: bool) -> None:
+    started: list[int] = []
+    may_finish = threading.Event()
+
+    def answer(batch: np.ndarray) -> MemberReply:
+        started.append(int(batch[0, 0]))
+        assert may_finish.wait(10)
+        return doubled(batch[:1])
+
+    async def asked(_port: ReplicaServer, line: ReplicaConnection) -> None:
+        await line.open()
+        await line.open()
+        running = line.predict(np.full((1, 2), 1.0))
+        await wait_until(lambda: started)
+        queued = line.predict(np.full((rows, 2), 2.0))
+        line.withdraw(running)
+        line.withdraw(queued)
+        if has_pipeline:
+            await asyncio.wait([queued], timeout=10)
+        may_finish.set()
+
+        await running
+        with pytest.raises(Withdrawn):
+            await queued
+        await asyncio.gather(*(line.predict(np.full((1, 2), 3.0)) for _ in range(2)))
+        assert started == [1, 3, 3]
+
+    with ThreadPoolExecutor(1) as pipeline:
+        with_a_port(partial(pipeline.submit, answer) if has_pipeline else answer, asked)
 
 
 def test_concurrent_large_batches_get_matching_replies() -> None:

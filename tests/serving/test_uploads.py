@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import io
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -12,13 +13,16 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from coe.errors import InvalidInput
+from coe.errors import InvalidInput, Problem
+from coe.router.queries import TooMuchWork
 from coe.serving import wire
+from coe.serving.http import image_items
 from coe.serving.http.large_bodies import LARGE_BYTES
+from coe.serving.http.protocol import TooLarge
 from coe.serving.http.uploads import form_files
 from coe.types import Access
 from coe.web.cross_origin import web_page_rejection
-from tests.serving.web_case import Served, served
+from tests.serving.web_case import Served, planned, served
 
 MAX_ITEMS = 12
 FORM_TYPE = "multipart/form-data; boundary=part"
@@ -107,6 +111,51 @@ def test_web_pages_cannot_upload_to_localhost(headers: dict[str, str], status: i
     assert rejection is not None
     assert rejection.status == status
     assert web_page_rejection("POST", {"content-type": FORM_TYPE}, accepts_uploads=True) is None
+
+
+def test_a_forms_preamble_and_lookalike_boundaries_are_no_parts() -> None:
+    contents = [b"", b"\r\n--par\r\n--partly\r\n", b"x--part"]
+
+    assert form_files(1000 * b"\r\n" + form(*contents) + b"epilogue", b"part", MAX_ITEMS) == contents
+
+
+def test_a_small_body_with_many_images_is_checked_outside_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    threads = set()
+
+    def as_request_item(content: bytes) -> bytes:
+        threads.add(threading.current_thread().name)
+        return content
+
+    monkeypatch.setattr(image_items, "as_request_item", as_request_item)
+    with served(is_picture=True) as service, httpx.Client(base_url=service.url) as client:
+        for headers in ({}, {}, {"Connection": "close"}):
+            response = client.post("/predict", files=100 * [("file", png(4))], headers=headers)
+            assert len(response.raise_for_status().json()["answers"]) == 100
+
+    assert service.router.direct == 2
+    assert threads == {"many-images_0"}
+
+
+def test_the_pixels_that_a_router_holds_for_one_request_are_limited() -> None:
+    reader = image_items.PictureReader((3, 4096, 4096))
+
+    with pytest.raises(TooLarge, match="at most 10"):
+        reader.file_items(form(*11 * [png(4)]), b"part", 1000)
+
+
+@pytest.mark.parametrize("headers", [{}, {"Connection": "close"}], ids=["direct", "asgi"])
+@pytest.mark.parametrize("path", ["/predict", "/v2/models/{name}/infer"])
+def test_too_much_work_gets_413(path: str, headers: dict[str, str]) -> None:
+    text = base64.b64encode(png(4)).decode()
+    tensor = {"name": "input", "shape": [1, 1], "datatype": "BYTES", "data": [text]}
+    body = {"items": [{"input": text}]} if path == "/predict" else {"inputs": [tensor]}
+
+    with served(is_picture=True) as service:
+        service.router.fault = TooMuchWork(Problem("request", "takes too long"))
+        url = service.url + path.format(name=planned(is_picture=True).name)
+        response = httpx.post(url, json=body, headers=headers)
+
+    assert (response.status_code, "takes too long" in response.text) == (413, True)
 
 
 def test_damaged_forms_raise_only_invalid_input() -> None:

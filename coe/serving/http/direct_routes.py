@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
 from urllib.parse import unquote
@@ -73,6 +73,7 @@ class DirectRoutes:
     def __init__(self, service: Service, submit: Submit, access: AccessMiddleware, forms: Forms) -> None:
         self.submit = submit
         self.access = access
+        self.parser = service.parser
         self._service = service
         self._forms = forms
 
@@ -156,11 +157,22 @@ class DirectRequest:
             form = self._head.form
             body = b"".join(self._chunks)
             self._chunks = []
-            try:
-                self._parsed_body = form.read(body)
-                self._routes.submit(*form.asked(self._parsed_body), self._send_answers)
-            except Exception as error:
-                self._send_error(error)
+
+            if form.has_many_images(body):
+                parsing = self._routes.parser.in_thread(form.read, body)
+                parsing.add_done_callback(lambda _: self._submit(parsing.result))
+            else:
+                self._submit(form.read, body)
+        else:
+            self._connection.finish_request()
+
+    def _submit(self, parse: Callable[..., Any], *args: bytes) -> None:
+        """Submit the items that `parse` returns, or reject the request."""
+        try:
+            self._parsed_body = parse(*args)
+            self._routes.submit(*self._head.form.asked(self._parsed_body), self._send_answers)
+        except Exception as error:
+            self._send_error(error)
 
         # A rejected request gets no callback from the router, so it finishes here.
         if self.has_ended:

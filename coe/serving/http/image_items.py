@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import math
 import re
 from dataclasses import dataclass
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from coe.data.image_formats import FORMATS
-from coe.data.images import BadPicture, as_item, as_pixels, is_picture
+from coe.data.images import BadPicture, as_pixels, as_request_item, is_picture
 from coe.errors import InvalidInput
 from coe.serving.http import uploads
 from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
@@ -19,10 +20,13 @@ from coe.web.cross_origin import MULTIPART
 
 RULE = "must be a JPEG, PNG or WebP file (or AVIF, GIF, BMP, TIFF, PPM or JPEG 2000)"
 BASE64: JsonSchema = {"type": "string", "contentEncoding": "base64", "description": "An image file, such as a JPEG."}
+_MANY_FILES = 32
+_MANY_PIXELS = 1_000_000
+_MAX_PIXEL_BYTES = 2 * 2**30
 _MEDIA_SUBTYPES = {"PPM": "x-portable-anymap", "JPEG2000": "jp2"}
 _ASCII_IMAGE = re.compile(rb"P[1-6]\s|BM|GIF8|II\*|MM\0")
 """The beginning of an image file that may have only ASCII bytes. The base64 of an image never begins so."""
-_OBJECT = re.compile(rb"\s*.{0,3}\{", re.DOTALL)
+_OBJECT = re.compile(rb"\s*+.{0,3}\{", re.DOTALL)
 """The beginning of a JSON object, perhaps after a byte-order mark."""
 
 
@@ -42,6 +46,22 @@ class PictureReader:
         """True for a body that is no JSON object, and so is one image or a form of images."""
         return is_picture(body[:64]) or bool(_ASCII_IMAGE.match(body)) or not _OBJECT.match(body)
 
+    def are_many(self, body: bytes, boundary: bytes | None) -> bool:
+        """Return whether a body may have so many images that reading them takes more than some milliseconds."""
+        if boundary and not is_picture(body[:64]):
+            count = body.count(b"--" + boundary) - 1
+        else:
+            count = 1 if self.is_file(body) else body.count(b"{") - 1
+
+        pixels = 0 if self.shape is None else count * self.shape[1] * self.shape[2]
+        return count > _MANY_FILES or (count > 1 and pixels > _MANY_PIXELS)
+
+    def max_items(self, configured: int) -> int:
+        """Return the most images of a request. Where the models take pixels, the router holds all of those."""
+        if self.shape is None:
+            return configured
+        return min(configured, max(1, _MAX_PIXEL_BYTES // (4 * math.prod(self.shape))))
+
     def file_items(self, body: bytes, boundary: bytes | None, max_items: int) -> list[np.ndarray | InvalidInput]:
         """Return the items of a body that is one file, or a form with this boundary, with an error for each bad part.
 
@@ -52,7 +72,7 @@ class PictureReader:
             return [self.item("body", body)]
 
         results: list[np.ndarray | InvalidInput] = []
-        for number, content in enumerate(uploads.form_files(body, boundary, max_items)):
+        for number, content in enumerate(uploads.form_files(body, boundary, self.max_items(max_items))):
             try:
                 results.append(self._file_item(f"form[{number}]", content))
             except InvalidInput as error:
@@ -74,7 +94,11 @@ class PictureReader:
 
     def _file_item(self, where: str, content: bytes) -> np.ndarray:
         try:
-            return np.array([as_item(content)], dtype=object) if self.shape is None else as_pixels(content, self.shape)
+            return (
+                np.array([as_request_item(content)], dtype=object)
+                if self.shape is None
+                else as_pixels(content, self.shape)
+            )
         except BadPicture as error:
             raise refused(where, RULE, str(error)) from None
 

@@ -27,6 +27,7 @@ class BodyParser:
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="large-bodies")
+        self._image_thread = ThreadPoolExecutor(1, thread_name_prefix="many-images")
         self._process: subprocess.Popen[bytes] | None = None
 
     async def parsed(
@@ -44,6 +45,10 @@ class BodyParser:
             raise error
         parsed: T = result
         return parsed
+
+    def in_thread(self, parse: Callable[[bytes], T], body: bytes) -> asyncio.Future[T]:
+        """Parse a small body whose images take long. One thread does so, which bounds the memory of their pixels."""
+        return asyncio.get_running_loop().run_in_executor(self._image_thread, parse, body)
 
     def _ask(self, request: bytes, body: bytes) -> tuple[Any, Exception | None]:
         """The reply of the process, which is started if need be."""

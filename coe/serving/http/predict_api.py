@@ -78,6 +78,7 @@ class PredictForm:
         pool = service.plan.pool
         self._pool = pool
         self._pictures = PictureReader.of(pool)
+        self._boundary = form_boundary(headers.get("content-type", ""))
         self.read = partial(
             parsed_items,
             input_shape=pool.input_shape,
@@ -86,13 +87,17 @@ class PredictForm:
             is_text=pool.is_text,
             records=service.records,
             pictures=self._pictures,
-            boundary=form_boundary(headers.get("content-type", "")),
+            boundary=self._boundary,
             is_partial=wants_details(request, "partial"),
         )
 
     def is_upload(self, body: bytes) -> bool:
         """Return whether a body is an image file or a form of them."""
         return self._pictures is not None and self._pictures.is_file(body)
+
+    def has_many_images(self, body: bytes) -> bool:
+        """Return whether checking or decoding a body's images would hold up other requests."""
+        return self._pictures is not None and self._pictures.are_many(body, self._boundary)
 
     def asked(self, question: ParsedItems) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
@@ -200,7 +205,7 @@ def validate_items(
     if not isinstance(items, list) or not items:
         found = f"{len(items)} items" if isinstance(items, list) else type(items).__name__
         raise refused("items", f"must be a list of 1 to {max_items} items", found)
-    check_count("items", len(items), max_items)
+    check_count("items", len(items), max_items if pictures is None else pictures.max_items(max_items))
 
     results: dict[str, np.ndarray | InvalidInput] = {}
     shape = tuple(input_shape)

@@ -26,7 +26,7 @@ from starlette.types import Receive
 from coe.data.images import MAX_FILE_BYTES
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
-from coe.router.queries import Answers, QueryCost, Unanswered
+from coe.router.queries import Answers, QueryCost, TooMuchWork, Unanswered
 from coe.serving.http import number_arrays
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
@@ -147,7 +147,7 @@ class TooLarge(InvalidInput):
     """A request is larger than this service accepts."""
 
 
-UNREADABLE = {TooLarge: 413, TooSlow: 408, Compressed: 415}
+UNREADABLE = {TooLarge: 413, TooMuchWork: 413, TooSlow: 408, Compressed: 415}
 """Error -> its HTTP status in every protocol."""
 
 

@@ -34,6 +34,9 @@ class Form(Protocol[Q]):
     def is_upload(self, body: bytes) -> bool:
         """Return whether a body consists of files, without any JSON to parse."""
 
+    def has_many_images(self, body: bytes) -> bool:
+        """Return whether checking or decoding a body's images would hold up other requests, however small it is."""
+
     def asked(self, question: Q) -> tuple[Mapping[str, np.ndarray], float]:
         """The items by their ids, and the seconds that the client waits."""
 
@@ -59,10 +62,9 @@ async def answered(
     try:
         form = form_of(request)
         question = await _parse_body(form, await body_of(request, service), service)
+        answers = context_of(request).answers = await service.ask(*form.asked(question))
     except InvalidInput as error:
         return refusal(error)
-    try:
-        answers = context_of(request).answers = await service.ask(*form.asked(question))
     except Overloaded as error:
         return overloaded(error)
     status, lines, body = form.reply(question, answers)
@@ -70,6 +72,9 @@ async def answered(
 
 
 async def _parse_body(form: Form[Q], body: bytes, service: Service) -> Q:
+    if len(body) <= LARGE_BYTES and form.has_many_images(body):
+        return await service.parser.in_thread(form.read, body)
+
     # Checking files does not hold the GIL for long, and costs far less than copying them to the parser's process.
     if len(body) > LARGE_BYTES and form.is_upload(body):
         return await asyncio.to_thread(form.read, body)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from python_multipart.exceptions import FormParserError
-from python_multipart.multipart import MultipartParser, parse_options_header
+import re
+
+from python_multipart.multipart import parse_options_header
 
 from coe.serving.http.protocol import JsonSchema, check_count, refused
 from coe.web.cross_origin import MULTIPART
@@ -14,6 +15,9 @@ SCHEMA: JsonSchema = {
     "required": ["file"],
 }
 _RULE = f"must be {MULTIPART} with one or more files"
+_LINE_END = b"\r\n"
+_MAX_BOUNDARY_BYTES = 256
+"""RFC 2046 allows 70."""
 
 
 def form_boundary(content_type: str) -> bytes | None:
@@ -33,30 +37,33 @@ def form_files(body: bytes, boundary: bytes, max_files: int) -> list[bytes]:
     """
     if not boundary:
         raise refused("Content-Type", "must include the form's boundary; let the HTTP client set this header")
+    if len(boundary) > _MAX_BOUNDARY_BYTES:
+        raise refused("Content-Type", f"must have a boundary of at most {_MAX_BOUNDARY_BYTES} bytes")
 
-    parts: list[list[bytes]] = []
-    is_complete = False
+    # Only searches look at the body. A parser that visits each byte in Python would hold up other requests.
+    delimiter = b"--" + boundary
+    if body.startswith(delimiter):
+        position = len(delimiter)
+    elif (preamble_end := body.find(b"\n" + delimiter)) >= 0:
+        position = preamble_end + 1 + len(delimiter)
+    else:
+        raise refused("body", _RULE, "a form without its boundary")
 
-    def begin_part() -> None:
-        parts.append([])
-        check_count("body", len(parts), max_files)
+    next_delimiter = re.compile(re.escape(_LINE_END + delimiter) + rb"(?=--|\r\n)")
+    parts: list[bytes] = []
+    while not body.startswith(b"--", position):
+        check_count("body", len(parts) + 1, max_files)
 
-    def add_data(data: bytes, start: int, end: int) -> None:
-        parts[-1].append(data[start:end])
+        end = next_delimiter.search(body, position)
+        if end is None:
+            raise refused("body", _RULE, "a form without its closing boundary")
+        headers_end = body.find(2 * _LINE_END, position, end.start() + len(_LINE_END))
+        if headers_end < 0 or not body.startswith(_LINE_END, position):
+            raise refused("body", _RULE, "a part without a blank line after its headers")
 
-    def end_form() -> None:
-        nonlocal is_complete
-        is_complete = True
+        parts.append(body[headers_end + 2 * len(_LINE_END) : end.start()])
+        position = end.end()
 
-    try:
-        parser = MultipartParser(boundary, {"on_part_begin": begin_part, "on_part_data": add_data, "on_end": end_form})
-        parser.write(body)
-        parser.finalize()
-    except FormParserError as error:
-        raise refused("body", _RULE, str(error)) from None
-
-    if not is_complete:
-        raise refused("body", _RULE, "a form without its closing boundary")
     if not parts:
         raise refused("body", _RULE, "an empty form")
-    return [b"".join(chunks) for chunks in parts]
+    return parts

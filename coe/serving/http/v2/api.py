@@ -46,6 +46,11 @@ class V2Form:
         del body
         return False
 
+    def has_many_images(self, body: bytes) -> bool:
+        """Return False, because the tensors of a small body are parsed in a fraction of a second."""
+        del body
+        return False
+
     def asked(self, question: tensors.Inference) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
         return question.items, min(question.timeout_s, self._timeout_s)

@@ -16,7 +16,7 @@ import numpy as np
 import coe
 from coe.data import tensor_bytes
 from coe.errors import InvalidInput
-from coe.router.queries import Overloaded, Unanswered
+from coe.router.queries import Overloaded, TooMuchWork, Unanswered
 from coe.serving.http.protocol import (
     Service,
     TooLarge,
@@ -130,7 +130,7 @@ class V2Rpc:
             if method == "ModelInfer":
                 return await self._infer(body, metadata, context)
             return self._told(method, read(f"{method}Request", body)), {}
-        except TooLarge as error:
+        except (TooLarge, TooMuchWork) as error:
             raise Failed(413, _text(error)) from None
         except InvalidInput as error:
             raise Failed(400, _text(error)) from None
