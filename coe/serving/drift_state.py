@@ -2,6 +2,8 @@
 
 The state belongs to the models and gates, so a new placement continues it and a new cascade does not. It is stored
 twice: beside the ledger, which outlives the cluster, and in Ray, which outlives the router's node.
+
+A store is read before every write. A state that is damaged, or of a newer release, is reported and never replaced.
 """
 
 from __future__ import annotations
@@ -10,14 +12,16 @@ import asyncio
 import hashlib
 import json
 import logging
+import math
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from copy import deepcopy
 from pathlib import Path
-from typing import Protocol, Self
+from typing import Any, Literal, Protocol, Self
 
-from pydantic import model_validator
+from pydantic import BaseModel, model_validator
 
+from coe.errors import NewerVersion, check_version
 from coe.ledger.sums_file import replace_file
 from coe.report.sums.audits import AuditSums
 from coe.report.sums.drift import AuditWindow, DriftAlert
@@ -31,10 +35,19 @@ SAVE_INTERVAL_S = 5.0
 """The time between checkpoints, which is the most that a killed router forgets."""
 CLOSE_TIMEOUT_S = 2.0
 
+_TIER_FIELDS = {"members", "rule", "quorum", "threshold", "carry", "dispatch"}
+_MEMBER_FIELDS = {"name", "runner", "model", "weights", "options", "sha256"}
+"""The fields that are always part of a state's key. Others count only if they are set, so new ones change no key."""
+
 
 class DriftState(FrozenModel):
-    """A checkpoint of the audit window, the drift alert and the debt, taken at `at_s`."""
+    """A checkpoint of the audit window, the drift alert and the debt, taken at `at_s`.
 
+    The states of release 0.6.0 have neither `kind` nor `version`, and are read as version 1.
+    """
+
+    kind: Literal["drift_state"] = "drift_state"
+    version: Literal[1] = 1
     at_s: float
     window: AuditWindow
     alert: DriftAlert
@@ -65,14 +78,15 @@ class FolderStore:
 
     def load_drift_state(self, key: str) -> bytes | None:
         """Return the state that was last stored under a key, if any."""
-        path = self._path(key)
+        path = self.path(key)
         return path.read_bytes() if path.exists() else None
 
     def store_drift_state(self, key: str, content: bytes) -> None:
         """Replace the state under a key."""
-        replace_file(self._path(key), content)
+        replace_file(self.path(key), content)
 
-    def _path(self, key: str) -> Path:
+    def path(self, key: str) -> Path:
+        """Return the file of a key."""
         return self._folder / f".drift-{key}.json"
 
 
@@ -99,6 +113,10 @@ class DriftMemory:
         self._stores = stores
         self._clock = clock
         self._failing: set[DriftStore] = set()
+        self._unreadable: dict[DriftStore, str] = {}  # store -> alert
+        self._unread = set(stores)
+        self._restored_at_s = -math.inf
+        self._found: DriftState | None = None  # a state that a store returned only after the start
         self._writer = ThreadPoolExecutor(max_workers=1, thread_name_prefix="coe-drift")
         self._is_finished = False
 
@@ -107,6 +125,10 @@ class DriftMemory:
 
         if (state := self._load()) is not None:
             self._restore(state)
+
+    def alerts(self) -> list[str]:
+        """Return an alert for each store whose state cannot be read."""
+        return list(self._unreadable.copy().values())
 
     def hand_over(self, successor: DriftMemory | None) -> None:
         """Save the final state, and pass it to the router's next plan if that has the same models and gates."""
@@ -128,8 +150,19 @@ class DriftMemory:
             if self._is_finished or (write is not None and not write.done()):
                 continue
 
+            found, self._found = self._found, None
+            if found is not None:
+                self._restore(found)
+
             state = self._snapshot()
-            if self._failing or state.window != saved.window or state.debt != saved.debt:
+            if (
+                found
+                or self._failing
+                or self._unread
+                or self._unreadable
+                or state.window != saved.window
+                or state.debt != saved.debt
+            ):
                 write = self._writer.submit(self._save, state)
                 saved = state
 
@@ -153,6 +186,7 @@ class DriftMemory:
         return deepcopy(DriftState(at_s=self._clock(), window=self._audits.window, alert=self._audits.alert, debt=debt))
 
     def _restore(self, state: DriftState) -> None:
+        self._restored_at_s = state.at_s
         self._audits.window = state.window
         self._audits.alert = state.alert
         if self._totals.shared is not None:
@@ -165,33 +199,86 @@ class DriftMemory:
         states = []
         for store in self._stores:
             try:
-                if (content := store.load_drift_state(self.key)) is not None:
-                    states.append(DriftState.model_validate_json(content))
-            except Exception as error:  # The file may be damaged, or the head node may be restarting.
-                log.warning("cannot read drift state %s, so earlier audits may be forgotten: %s", self.key, error)
+                states.append(self._read(store))
+            except Exception as error:  # The head node may be restarting.
+                log.warning("cannot read drift state %s yet: %s", self.key, error)
 
-        return max(states, key=lambda state: state.at_s, default=None)
+        return max(filter(None, states), key=lambda state: state.at_s, default=None)
+
+    def _read(self, store: DriftStore) -> DriftState | None:
+        """Return a store's state, or None if it has none that can be read. Errors of the store propagate."""
+        try:
+            content = store.load_drift_state(self.key)
+            state = None if content is None else _parse(content)
+        except NewerVersion:
+            self._report(store, "was written by a newer release of coe. Upgrade coe")
+        except (ValueError, PermissionError):
+            self._report(store, "is damaged, or private to another user. Restore it")
+        else:
+            self._unreadable.pop(store, None)
+            self._unread.discard(store)
+            return state
+        return None
+
+    def _report(self, store: DriftStore, problem: str) -> None:
+        place, reset = "Ray's memory", "restart Ray"
+        if isinstance(store, FolderStore):
+            place, reset = str(store.path(self.key)), "remove the file"
+
+        alert = (
+            f"The drift state in {place} {problem}, or {reset} to discard it. Until then, it is not updated, and an "
+            "earlier drift alert may be missing."
+        )
+        if self._unreadable.get(store) != alert:
+            log.warning("%s", alert)
+        self._unreadable[store] = alert
 
     def _save(self, state: DriftState) -> None:
-        content = state.model_dump_json().encode()
         for store in self._stores:
             try:
-                store.store_drift_state(self.key, content)
+                self._save_to(store, state)
                 self._failing.discard(store)
             except Exception as error:  # The disk may be full, or the head node may be restarting.
                 if store not in self._failing:
                     log.warning("cannot store the drift state, so a restart may forget recent audits: %s", error)
                 self._failing.add(store)
 
+    def _save_to(self, store: DriftStore, state: DriftState) -> None:
+        """Replace a store's state, unless it cannot be read or has an alert that this router has missed."""
+        is_first_read = store in self._unread
+        stored = self._read(store)
+        if store in self._unreadable:
+            return
+
+        is_missed = is_first_read and stored is not None and stored.at_s > self._restored_at_s
+        if is_missed and state.alert.since_s is None:
+            self._found = stored
+        else:
+            store.store_drift_state(self.key, state.model_dump_json().encode())
+
+
+def _parse(content: bytes) -> DriftState:
+    """Read a state. Raise `NewerVersion`, or `ValueError` if it is damaged."""
+    fields = json.loads(content)
+    if isinstance(fields, dict):
+        check_version("drift state", fields.get("version"))
+    return DriftState.model_validate_json(content)
+
 
 def _fingerprint_of_answers(plan: Plan) -> str:
-    """Return a digest of the parts of a plan that determine its answers."""
-    gates = plan.cascade.model_dump(mode="json", include={"tiers", "top_k", "temperatures"})
+    """Return a digest of the parts of a plan that determine its answers. It is the same in every release."""
+    gates = plan.cascade.model_dump(mode="json", include={"top_k", "temperatures"})
+    gates["tiers"] = [_key_fields(tier, _TIER_FIELDS) for tier in plan.cascade.tiers]
     models = {
-        member.name: member.model_dump(mode="json", exclude={"description"})
+        member.name: _key_fields(member, _MEMBER_FIELDS)
         for member in plan.pool.members
         if member.name in plan.cascade.members
     }
 
     text = json.dumps([gates, models, plan.pool.classes], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def _key_fields(value: BaseModel, always: set[str]) -> dict[str, Any]:
+    if_set = value.model_dump(mode="json", exclude={"description"}, exclude_defaults=True)
+    return if_set | value.model_dump(mode="json", include=always)

@@ -101,6 +101,7 @@ LAZY_KINDS = {
     "live": "coe.report.live.types:LiveView",
     "service": "coe.project.running:RunningService",
     "cluster": "coe.deploy.local_cluster:ClusterState",
+    "drift_state": "coe.serving.drift_state:DriftState",
     "job": "coe.types.jobs:Job",
     "student": "coe.students.training:StudentRecord",
 }

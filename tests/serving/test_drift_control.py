@@ -4,24 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shutil
+import time
 from pathlib import Path
 
 import numpy as np
 import pytest
 
+import coe
 from coe.report.sums.audits import Audited
 from coe.router.audits import AuditSampler, usd_per_audit
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
-from coe.serving.drift_state import FolderStore
+from coe.serving.drift_state import SAVE_INTERVAL_S, FolderStore
 from coe.simulator.virtual_clock import run_virtually
-from coe.types import Audits, Placement, Plan
+from coe.types import Audits, Member, Placement, Plan
 from coe.types.records import Answer
 from tests import report_case
 from tests.serving.active_plan_case import quick
 
 pytestmark = pytest.mark.slow
 
+STORED_STATE = Path(__file__).parents[1] / "stored/0.6.0/drift"
+"""The state that release 0.6.0 wrote for `PLAN` after 200 differing answers."""
 LIMIT = 0.05
 AUDITS = Audits(share=0.5, usd_per_hour=1000.0, alarm_above=LIMIT, tighten=True)
 REQUEST_ITEMS = 20
@@ -183,11 +188,17 @@ def test_state_survives_unless_the_models_change(tmp_path: Path, way: str, is_re
 
 
 @pytest.mark.parametrize(
-    ("original", "damaged"),
-    [(b"}}", b""), (b'"unit":', b'"unit":-'), (b'"evidence":[', b'"evidence":[1,'), (b'"early":', b'"early":9')],
+    ("original", "changed", "problem"),
+    [
+        (b"}}", b"", "is damaged"),
+        (b'"unit":', b'"unit":-', "is damaged"),
+        (b'"evidence":[', b'"evidence":[1,', "is damaged"),
+        (b'"early":', b'"early":9', "is damaged"),
+        (b'"version":1', b'"version":2', "newer release"),
+    ],
 )
-def test_damaged_state_is_logged_and_ignored(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, original: bytes, damaged: bytes
+def test_an_unreadable_state_is_reported_and_kept(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, original: bytes, changed: bytes, problem: str
 ) -> None:
     async def story() -> None:
         old = Service(store=FolderStore(str(tmp_path)))
@@ -195,9 +206,62 @@ def test_damaged_state_is_logged_and_ignored(
         await old.active.close()
 
         (path,) = tmp_path.iterdir()
-        path.write_bytes(path.read_bytes().replace(original, damaged))
-        assert Service(store=FolderStore(str(tmp_path))).audits.verdict == "open"
+        assert coe.read(path).version == 1
+        content = path.read_bytes().replace(original, changed)
+        path.write_bytes(content)
+
+        new = Service(store=FolderStore(str(tmp_path)))
+        await new.send(40, 0.0)
+        assert any(f"{path} " in alert.text and problem in alert.text for alert in new.active.totals.own_view().alerts)
+        await new.active.close()
+        assert path.read_bytes() == content
 
     with caplog.at_level(logging.WARNING, "coe.router"):
         run_virtually(story())
-    assert "cannot read drift state" in caplog.text
+    assert problem in caplog.text
+
+
+class LaterMember(Member):
+    """A model in a release that has added a field."""
+
+    later_field: int = 0
+
+
+@pytest.mark.parametrize("member_class", [Member, LaterMember])
+def test_the_alert_that_release_0_6_stored_is_restored(tmp_path: Path, member_class: type[Member]) -> None:
+    shutil.copytree(STORED_STATE, tmp_path, dirs_exist_ok=True)
+    members = tuple(member_class(**dict(member)) for member in PLAN.pool.members)
+    plan = PLAN.model_copy(update={"pool": PLAN.pool.model_copy(update={"members": members})})
+
+    async def story() -> None:
+        audits = Service(plan, store=FolderStore(str(tmp_path))).audits
+        assert audits.drift_since_s is not None
+        assert audits.strictness > 0
+
+    run_virtually(story())
+
+
+def test_a_store_that_is_down_at_the_start_is_read_before_it_is_written(tmp_path: Path) -> None:
+    class RestartingStore(FolderStore):
+        is_down = True
+
+        def load_drift_state(self, key: str) -> bytes | None:
+            if self.is_down:
+                raise TimeoutError
+            return super().load_drift_state(key)
+
+    shutil.copytree(STORED_STATE, tmp_path, dirs_exist_ok=True)
+    store = RestartingStore(str(tmp_path))
+
+    async def story() -> None:
+        service = Service(store=store)
+        service.active.start()
+        assert service.audits.drift_since_s is None
+
+        store.is_down = False
+        while service.audits.drift_since_s is None:
+            await asyncio.sleep(SAVE_INTERVAL_S)
+            time.sleep(0.001)  # the store's thread does not follow the virtual clock
+        await service.active.close()
+
+    run_virtually(asyncio.wait_for(story(), 2000 * SAVE_INTERVAL_S))
