@@ -39,6 +39,7 @@ from coe.deploy.package import MAX_BYTES, upload
 from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
+from coe.members.checks import self_check
 from coe.project.deployed_files import record_files
 from coe.project.folder import ProjectFolder
 from coe.project.on_cluster import last_served, remember
@@ -279,12 +280,23 @@ def _upload_models(args: PlannedArgs, written_folder: Path) -> PlannedArgs:
         remedy = f"copy {folder} to {FOLDER} on every node, or use a bucket: `service: {{code: s3://bucket/coe}}`"
         raise InvalidInput(Problem(str(models), rule, remedy=remedy))
     else:
-        uri = upload(models)
+        uri = upload(models, without=_unreadable_samples(models))
 
     digests = package_digests(args.plan, models)
     tokens = str(folder / TOKENS) if args.access.tokens == TOKENS_THERE else args.access.tokens
     access = args.access.model_copy(update={"tokens": tokens})
     return args.model_copy(update={"code": dict.fromkeys(digests, uri), "digests": digests, "access": access})
+
+
+def _unreadable_samples(models: Path) -> list[str]:
+    """Return the self-check's files that are private to another user, and say that their models are not checked."""
+    paths = [path for path in (models / self_check.FOLDER).rglob("*") if not os.access(path, os.R_OK)]
+    if paths:
+        _notify(
+            f"self-check: skipped, because the rows in {models / self_check.FOLDER} are private to another user; to "
+            "check with synthetic inputs, list the data in .coeignore and write the folder again"
+        )
+    return [path.relative_to(models).as_posix() for path in paths]
 
 
 def _find_folder(candidates: list[str], marker: str, key: str) -> Path:

@@ -44,6 +44,7 @@ from coe.members.code import check_unchanged
 from coe.planner.diff import reasons_to_redeploy
 from coe.router.audits import AuditSampler
 from coe.serving.http.v2.messages import SERVICER
+from coe.serving.readiness import ReadinessRule
 from coe.serving.scaling_policy import ROUTER
 from coe.storage.files import to_yaml, write_atomically, write_text
 from coe.types import Access, Audits, BearerTokens, LedgerLimits, Offer, Plan, Scaling, Tracing
@@ -75,6 +76,7 @@ def serve_config(
     is_everywhere: bool = False,
     logs: Literal["text", "json"] = "text",
     machines: Sequence[Offer] = (),
+    readiness: ReadinessRule = "first_tier",
 ) -> dict[str, Any]:
     """The configuration for `serve run`. It holds the whole plan; the only other files it needs are weights and a ledger folder.
 
@@ -86,6 +88,7 @@ def serve_config(
     logs: `json` for one JSON object a line.
     grpc_port: the port for gRPC; None for none.
     machines: further instance types that nodes of the cluster may have.
+    readiness: the tiers that must be able to answer for `/readyz` to return 200.
 
     Raises `InvalidInput` for hosted models without a price in the plan, for node types that cannot be labels, for two equal
     ports, for a service that other machines can reach without a token, and for audits that do not fit this plan; `Stale` for
@@ -131,6 +134,7 @@ def serve_config(
                     **({} if tracing is None else {"tracing": tracing.model_dump(mode="json", exclude_none=True)}),
                     **({} if access is None else {"access": access.model_dump(mode="json", exclude_none=True)}),
                     **({} if scaling is None else {"scaling": scaling.model_dump(mode="json")}),
+                    **({} if readiness == "first_tier" else {"readiness": readiness}),
                     **({"max_routers": routers} if routers > plan.router.replicas else {}),
                     **({} if audits is None else {"audits": audits.model_dump(mode="json", exclude_none=True)}),
                     **(
@@ -328,7 +332,7 @@ def write_folder(
         write_atomically(folder / name, lambda file, content=content: file.write(content))  # type: ignore[misc]
     for name, source in copies.items():
         shutil.rmtree(folder / name, ignore_errors=True)
-        (folder / name).mkdir()
+        (folder / name).mkdir(0o700)  # until the copies have their modes; `copytree` then sets the folder's
         write_text(folder / name / MARKER, first_line(plan, "this folder is regenerated each time"))
         shutil.copytree(source, folder / name, ignore=shutil.ignore_patterns("__pycache__", MARKER), dirs_exist_ok=True)
     gone = [name for name in NAMES if name not in texts and _is_ours(folder / name)]

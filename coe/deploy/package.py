@@ -14,8 +14,7 @@ from coe.deploy.contents import Contents, files_below
 from coe.deploy.ignore_file import IGNORE
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.remote import opened
-from coe.storage import files
-from coe.storage.permissions import is_private, private_folder
+from coe.storage import files, permissions
 
 MAX_BYTES = 500 * 2**20
 """Ray keeps packages in the memory of the head node, and accepts none that are larger."""
@@ -51,16 +50,20 @@ def stage(project: Path, target: Path, found: Contents, *, most_bytes: int | Non
         try:
             os.link((project / path).resolve(), place)  # a link itself would lead nowhere on another machine
         except OSError:
-            shutil.copyfile(project / path, place)
+            shutil.copy(project / path, place)
     return target
 
 
-def add_files(package: Path, texts: Mapping[str, str]) -> None:
-    """Write generated files, given by their relative paths, into a staged package."""
+def add_files(package: Path, texts: Mapping[str, str], *, is_private: bool = False) -> None:
+    """Write generated files, given by their relative paths, into a staged package.
+
+    Private files are readable only by their owner. Copies, archives and Ray's unpacked packages keep that mode.
+    """
     for name, text in texts.items():
         path = package / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.unlink(missing_ok=True)  # a staged file is a hard link to the user's
+        path.touch(0o600 if is_private else 0o666)
         path.write_text(text, encoding="utf-8")
 
 
@@ -91,18 +94,21 @@ def publish(package: Path, place: str) -> str:
         return f"{place}/{name}"
     folder = Path(place)
     if not (folder / name).exists():
-        private_folder(folder) if is_private(folder) else folder.mkdir(parents=True, exist_ok=True)
+        permissions.private_folder(folder) if permissions.is_private(folder) else folder.mkdir(
+            parents=True, exist_ok=True
+        )
         files.write_atomically(folder / name, lambda file: _zip(package, paths, file))
     return (folder / name).as_uri()
 
 
-def upload(package: Path) -> str:
-    """Give a folder to the connected cluster, and return its URI for `runtime_env`."""
+def upload(package: Path, without: Collection[str] = ()) -> str:
+    """Give a folder to the connected cluster, except for some relative paths, and return its URI for `runtime_env`."""
     from coe.utils.private_api import get_uri_for_directory, upload_package_if_needed
 
-    uri = str(get_uri_for_directory(str(package), include_gitignore=False, excludes=list(NOT_CONTENT)))
+    excludes = [*NOT_CONTENT, *(f"/{path}" for path in without)]
+    uri = str(get_uri_for_directory(str(package), include_gitignore=False, excludes=excludes))
     with tempfile.TemporaryDirectory() as place:
-        upload_package_if_needed(uri, place, str(package), include_gitignore=False, excludes=list(NOT_CONTENT))
+        upload_package_if_needed(uri, place, str(package), include_gitignore=False, excludes=excludes)
     return uri
 
 

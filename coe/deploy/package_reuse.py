@@ -33,7 +33,12 @@ RuntimeEnv = dict[str, Any]
 
 
 def content_digests(
-    plan: Plan, folder: Path, paths: Iterable[Path], samples: Collection[str], tokens: str | None = None
+    plan: Plan,
+    folder: Path,
+    paths: Iterable[Path],
+    samples: Collection[str],
+    tokens: str | None = None,
+    origin: self_check.Origin = "data",
 ) -> dict[str, str]:
     """Return a digest of each deployment's models and files.
 
@@ -43,6 +48,7 @@ def content_digests(
         paths: The files that are deployed, relative to `folder`.
         samples: The paths of the self-check's samples. Their rows do not count, so new data restarts no model.
         tokens: The tokens file, if it is deployed with the router.
+        origin: The origin of the samples. It counts, so that no model keeps rows that have since become private.
     """
     deployed = Contents(tuple(paths), (), ())
     share_of = shares(folder, deployed, file_references(plan, tokens))
@@ -63,7 +69,8 @@ def content_digests(
         files = {path.as_posix(): hash_file(path) for path in {*share.travelling, *unclaimed_modules}}
         facts: list[Any] = [release_id(), interface, files]
         for model in models_of.get(name, ()):
-            facts += [plan.pool.member(model).model_dump(mode="json"), self_check.sample_file(model) in samples]
+            has_sample = self_check.sample_file(model) in samples
+            facts += [plan.pool.member(model).model_dump(mode="json"), origin if has_sample else None]
 
         digests[name] = hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()
     return digests
@@ -73,7 +80,8 @@ def package_digests(plan: Plan, package: Path) -> dict[str, str]:
     """Return `content_digests` for a folder in which the files of all deployments have been staged."""
     paths = {path.relative_to(package) for path in files_below(package, ())}
     samples = {path for path in paths if path.is_relative_to(self_check.FOLDER)}
-    return content_digests(plan, package, paths - samples, {path.as_posix() for path in samples})
+    origin = self_check.stored_origin(package / min(samples)) if samples else "data"
+    return content_digests(plan, package, paths - samples, {path.as_posix() for path in samples}, origin=origin)
 
 
 def running_envs(application: str) -> dict[str, RuntimeEnv]:

@@ -53,13 +53,13 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
 
 def self_check_alerts(application: str, plan: Plan) -> list[str]:
     """Return the self-check alerts of one replica per deployment. The router collects those of all replicas."""
-    alerts = []
+    alerts: list[str] = []
     with _model_handles(application, plan) as handles:
-        replies = [handle.self_check_alert.remote() for _, handle in handles]
+        replies = [handle.self_check_alerts.remote() for _, handle in handles]
         for reply in replies:
             with suppress(Exception):  # a deployment may have no replica yet
-                alerts.append(reply.result(timeout_s=ALERT_S))
-    return [alert for alert in alerts if alert]
+                alerts += reply.result(timeout_s=ALERT_S).values()
+    return alerts
 
 
 def _difference(member: str, probs: NDArray[Any], certified: PredictionTable) -> dict[str, str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +12,9 @@ from coe.deploy.image import PROJECT_URI
 from coe.deploy.node_groups import TOKENS_THERE
 from coe.deploy.package import add_files, publish, stage
 from coe.errors import Command, InvalidInput, Problem
+from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.folder import ProjectFolder
-from coe.project.rollout import travelling
+from coe.project.rollout import STAGED, travelling
 from coe.storage import files
 from coe.types import BearerTokens, Plan
 from coe.types.servers import ServerPlan
@@ -32,14 +33,14 @@ def write_files(
     named: list[Any],
     config: Callable[[str, str | None], dict[str, Any]],
     folder: Path,
-    generated: Mapping[str, str] | None = None,
+    samples: Samples = NO_SAMPLES,
     report_settings: str = "",
 ) -> tuple[str, ...]:
     """Write the files for AWS, Google Cloud and Kubernetes, and return notes for the reader.
 
     named: the parts of the plan that name files of the project.
     config: makes the content of `serve.yaml` from the URI of the code and the path of the tokens on the cluster.
-    generated: further files to deploy with the models, as path -> text.
+    samples: the self-check's files, which are deployed with the models.
     report_settings: see `ClusterSetup`.
 
     Raises `InvalidInput` for a folder with files of others that would be overwritten.
@@ -48,8 +49,8 @@ def write_files(
     tokens = settings.access.tokens
     beside = None if tokens is None or Path(tokens).expanduser().is_absolute() else project.folder / tokens
     contents = travelling(project, named, folder.resolve(), tokens or "")
-    staged = stage(project.folder, project.cache.path("package"), contents, most_bytes=None)
-    add_files(staged, generated or {})
+    staged = stage(project.folder, project.cache.path(STAGED), contents, most_bytes=None)
+    add_files(staged, samples.texts, is_private=samples.are_private)
     code = PROJECT_URI if settings.code is None else publish(staged, settings.code)
     content = config(code, TOKENS_THERE if beside else None)
     setup = setup_here(

@@ -19,6 +19,7 @@ from coe.deploy.flow import deploy_and_wait
 from coe.deploy.http_proxy import proxy_of, running_proxy
 from coe.deploy.package import IN_IMAGE, add_files, publish, stage, upload
 from coe.errors import Command, InvalidInput, Problem
+from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder
 from coe.project.load.settings import LEDGER
@@ -31,6 +32,8 @@ from coe.utils.release import release_id
 
 CONFIG = "serve.yaml"
 CODE = "code"
+STAGED = "package"
+"""The folder in `.coe` in which the files to deploy are collected."""
 
 
 @contextmanager
@@ -155,14 +158,14 @@ def packages(
     where: Where,
     named: Mapping[str, list[Any]],
     notify: Notify,
-    generated: Mapping[str, Mapping[str, str]] | None = None,
+    samples: Samples = NO_SAMPLES,
 ) -> dict[str, str]:
     """Deployment -> the URI from which the connected cluster's nodes get its code and weights. named: texts that name these.
 
     They are put into the place that `service.code` names. Without one, a cluster on this machine reads them from `.coe`, and
-    another one gets them through Ray. `generated` has further files, as deployment -> path -> text.
+    another one gets them through Ray. The self-check's `samples` are added to them.
     """
-    place, staged, own = project.file.service.code, project.cache.path("package"), project.cache.path(CODE).resolve()
+    place, staged, own = project.file.service.code, project.cache.path(STAGED), project.cache.path(CODE).resolve()
     if place is not None and place.startswith(IN_IMAGE):
         return dict.fromkeys(named, place)
     tokens = project.file.service.access.tokens
@@ -174,11 +177,11 @@ def packages(
         stage(project.folder, staged, found)  # refuses more than Ray keeps
     uris = {}
     for name, share in shares(project.folder, found, named).items():
-        texts = (generated or {}).get(name, {})
+        texts = samples.by_deployment.get(name, {})
         if not share.travelling and not texts:
             continue
         package = stage(project.folder, staged, share, most_bytes=None)
-        add_files(package, texts)
+        add_files(package, texts, is_private=samples.are_private)
         uris[name] = upload(package) if through_ray else publish(package, place or str(own))
     return uris
 

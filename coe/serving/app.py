@@ -21,6 +21,7 @@ from coe.cost.capacity import in_flight
 from coe.router.scaling import deployed_placements
 from coe.serving.member import HostedReplica, MemberReplica
 from coe.serving.occupancy import connected_nodes
+from coe.serving.readiness import ReadinessRule
 from coe.serving.router import Router
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
@@ -35,7 +36,7 @@ GPU_HEALTH_S = 2.0
 SHUTDOWN_POLL_S = 0.2
 SHUTDOWN_S = 10.0
 """Seconds that a stopping replica has to finish its work; batches take far less."""
-_ROUTER_SETTINGS = {"ledger_dir", "ledger", "tracing", "access", "scaling"}
+_ROUTER_SETTINGS = {"ledger_dir", "ledger", "tracing", "access", "scaling", "readiness"}
 """The arguments that a router reads only when it starts."""
 
 
@@ -65,6 +66,8 @@ class CascadeArgs(BaseModel):
     """The most routers that `scaling` may ask for, if that is more than the plan has."""
     audits: Audits | None = None
     """Shadow audits of early answers by the last tier; None for none."""
+    readiness: ReadinessRule = "first_tier"
+    """The tiers that must be able to answer for `/readyz` to return 200."""
     machines: tuple[Offer, ...] = ()
     """The project's instance types that the plan does not use, so that their nodes are not mistaken for the plan's."""
 
@@ -110,7 +113,16 @@ def application_on(
     )
     settings = args.model_dump(mode="json", include=_ROUTER_SETTINGS) | {"has_peers": routers > 1}
     return versioned(deployment, args.code.get(ROUTER), _questions(plan), settings).bind(
-        plan, args.ledger_dir, handles, args.access, args.scaling, args.ledger, args.tracing, args.audits, routers
+        plan,
+        args.ledger_dir,
+        handles,
+        args.access,
+        args.scaling,
+        args.ledger,
+        args.tracing,
+        args.audits,
+        routers,
+        args.readiness,
     )
 
 

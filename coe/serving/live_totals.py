@@ -85,7 +85,8 @@ class LiveTotals:
         self.startups = NodeStartups(plan, None)
         self.ceiling_alerts: Sequence[str] = ()
         """The alerts on models that need more replicas than their maximum."""
-        self.self_check_alerts: Callable[[], Sequence[str]] = tuple
+        self.drift_state_alerts: Callable[[], Sequence[str]] = tuple
+        self.self_check_alerts: Callable[[], Sequence[Alert]] = tuple
         """Returns the alerts on replicas whose outputs differ from the certified ones."""
         self._others: dict[str, tuple[float, RouterState | None]] = {}
         """Router -> the time and state of its last reply."""
@@ -191,11 +192,11 @@ class LiveTotals:
 
         overdue = self.pending.overdue.values()
         alerts = [
-            *(Alert(kind="self_check", text=text) for text in self.self_check_alerts()),
+            *self.self_check_alerts(),
             *(Alert(kind="pending_replicas", subject=entry.deployment, text=entry.alert) for entry in overdue),
             *(Alert(kind="ceiling", text=text) for text in self.ceiling_alerts),
             *view.alerts,
-            *(Alert(kind="ledger", text=note) for note in _notes(states)),
+            *(Alert(kind="ledger", text=note) for note in (*_notes(states), *self.drift_state_alerts())),
         ]
         view = view.model_copy(update={"routers_covered": len(states), "startups": self.startups.observed()})
         return view.with_alerts(alerts)

@@ -26,7 +26,7 @@ from coe.cost import rentals
 from coe.cost.capacity import decoding_threads
 from coe.cost.machines import HERE
 from coe.members.base import BatchReply, Checked, blank_batch, make_runner
-from coe.members.checks.self_check import run_self_check
+from coe.members.checks.self_check import UnreadableSample, run_self_check
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
 from coe.members.devices.throttling import Paced
 from coe.members.fees import item_fees_usd
@@ -64,13 +64,13 @@ class MemberReplica:
         node = ray.get_runtime_context().get_node_id()
         is_planned_for_cpus = placement.on_vcpus or placement.share > 1
         device = Device(share=placement.share) if is_planned_for_cpus else device_of(offer, placement.share)
-        self._self_check_alerts: list[str] = []
+        self._self_check_alerts: dict[str, str] = {}
 
         def load_and_check(member: str) -> Checked:
             alone = placement.model_copy(update={"member": member, "shared": ()})
             runner = _warmed_up(pool, alone, base_dir, device)
             if alert := check_outputs(runner, pool, alone, base_dir, device):
-                self._self_check_alerts.append(alert)
+                self._self_check_alerts[member] = alert
             return runner
 
         def load() -> PredictBatch:
@@ -83,9 +83,9 @@ class MemberReplica:
 
         self._server = ReplicaServer(replica, ray.util.get_node_ip_address(), load)
 
-    async def self_check_alert(self) -> str:
-        """Return the alert of this replica's self-check, or an empty string. Routers call this method by name."""
-        return " ".join(self._self_check_alerts)
+    async def self_check_alerts(self) -> dict[str, str]:
+        """Return the alerts of this replica's self-checks, by model. Routers call this method by name."""
+        return self._self_check_alerts
 
     async def address(self, router_host: str) -> Address | None:
         """The address for routers on that node, without Serve; None where connections between processes are encrypted."""
@@ -317,14 +317,18 @@ def check_outputs(
 ) -> str:
     """Run a loaded model's self-check. Log and return its alert, or return an empty string if there is none."""
     on_gpu = device is None or bool(device.gpu)
-    difference = run_self_check(pool.member(placement.member), runner.ask, Path(base_dir or "."), on_gpu=on_gpu)
-    if not difference:
-        return ""
+    try:
+        difference = run_self_check(pool.member(placement.member), runner.ask, Path(base_dir or "."), on_gpu=on_gpu)
+    except UnreadableSample as error:
+        alert = f"{placement.member} could not run its self-check on {placement.node_type}: {error}."
+    else:
+        if not difference:
+            return ""
+        alert = (
+            f"{placement.member} failed its self-check on {placement.node_type}: {difference}. The accuracy guarantee "
+            "may not hold there. Compare the node's package versions with yours, or use another instance type."
+        )
 
-    alert = (
-        f"{placement.member} failed its self-check on {placement.node_type}: {difference}. The accuracy guarantee may "
-        "not hold there. Compare the node's package versions with yours, or use another instance type."
-    )
     log.warning("%s", alert)
     return alert
 

@@ -1,6 +1,7 @@
 """The readiness of a router: every tier has started, and the first one can form its quorum.
 
-A later tier that goes down does not count, or load balancers would also drop the queries that never reach it.
+A later tier that goes down does not count, or load balancers would also drop the queries that never reach it. With
+`service.readiness: all_tiers` it does, so that they switch to another cluster.
 
 A member is down after `FAILURES` failed calls in a row, until one succeeds or `MEMORY_S` have passed: without traffic its
 recovery would never show.
@@ -11,8 +12,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from typing import Literal
 
 from coe.types import Cascade
+
+ReadinessRule = Literal["first_tier", "all_tiers"]
 
 FAILURES = 3
 MEMORY_S = 10.0
@@ -51,18 +55,22 @@ class Readiness:
         shortfalls = (self._shortfall(tier, absent) for tier in range(len(self._cascade.tiers)))
         return list(filter(None, shortfalls))
 
-    def blocking(self, starting: Collection[str], absent: Collection[str]) -> list[str]:
+    def blocking(
+        self, starting: Collection[str], absent: Collection[str], rule: ReadinessRule = "first_tier"
+    ) -> list[str]:
         """Return the reasons why the router should get no traffic; empty if it is ready.
 
         Args:
             starting: The deployments that have not had a running replica yet.
             absent: Those that have none now.
+            rule: The tiers that must be able to answer once all have started.
         """
         missing = self.missing({*starting, *absent})
         is_starting = not self._was_complete and not self._has_answered.issuperset(starting)
         self._was_complete |= not missing
 
-        return missing if is_starting or self._shortfall(0, {*starting, *absent}) else []
+        needs_all_tiers = is_starting or rule == "all_tiers"
+        return missing if needs_all_tiers or self._shortfall(0, {*starting, *absent}) else []
 
     def _shortfall(self, tier: int, absent: Collection[str]) -> str:
         """Describe the models that a tier needs and lacks; empty if it can answer."""

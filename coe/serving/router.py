@@ -33,7 +33,7 @@ from coe.serving.http.v2.rpc import V2Methods, V2Rpc
 from coe.serving.http.web import application
 from coe.serving.live_totals import Told
 from coe.serving.logs import write_to_serves_log
-from coe.serving.readiness import Starting
+from coe.serving.readiness import ReadinessRule, Starting
 from coe.serving.replica_discovery import Replicas, alive_nodes, running_replicas
 from coe.serving.scaling_policy import ROUTER
 from coe.serving.self_check_alerts import SelfCheckAlerts
@@ -77,6 +77,7 @@ class Router(V2Methods):
         tracing: Tracing | None = None,
         audits: Audits | None = None,
         max_routers: int = 1,
+        readiness: ReadinessRule = "first_tier",
     ) -> None:
         write_to_serves_log()
         tune_web_server(DirectProtocol)
@@ -86,6 +87,7 @@ class Router(V2Methods):
         self._ledger_limits = ledger_limits
         self._scaling = scaling
         self._audits = audits
+        self._readiness_rule = readiness
         self._tracer_provider = provider_of(tracing, os.environ)
 
         # This replica's view of the Serve application.
@@ -162,6 +164,7 @@ class Router(V2Methods):
             plan,
             ledger_dir=self._ledger_dir,
             call=self._pool.call,
+            withdraw=self._pool.withdraw,
             router=serve.get_replica_context().replica_tag,
             followed=autoscaled,
             limits=self._ledger_limits,
@@ -258,8 +261,8 @@ class Router(V2Methods):
         self._start_pool()
         self._active.submit(items, timeout_s, on_answers)
 
-    def _count_queries(self, team: str, queries: int) -> None:
-        self._active.count_queries(team, queries)
+    def _count_queries(self, team: str, queries: int, usd: float | None) -> None:
+        self._active.count_queries(team, queries, usd)
 
     # --- The models' replicas -----------------------------------------------------------------------------------------
 
@@ -282,11 +285,11 @@ class Router(V2Methods):
         addresses: list[Address | None] = await asyncio.gather(*requests)
         return addresses
 
-    async def _fetch_self_check(self, deployment: str, replica: str) -> str | None:
-        alert: str | None = await self._discovery.ask(
-            deployment, replica, "self_check_alert", timeout_s=CONTROL_CALL_TIMEOUT_S
+    async def _fetch_self_check(self, deployment: str, replica: str) -> dict[str, str] | None:
+        alerts: dict[str, str] | None = await self._discovery.ask(
+            deployment, replica, "self_check_alerts", timeout_s=CONTROL_CALL_TIMEOUT_S
         )
-        return alert
+        return alerts
 
     async def _call_by_serve(self, placement: Placement, batch: np.ndarray) -> MemberReply:
         """Send a batch through Serve's handle."""
@@ -469,7 +472,7 @@ class Router(V2Methods):
 
     def _missing_for_readiness(self) -> list[str]:
         """Return the reasons why the router is not ready."""
-        return self._active.readiness.blocking(self._starting.look(), self._absent_deployments())
+        return self._active.readiness.blocking(self._starting.look(), self._absent_deployments(), self._readiness_rule)
 
     def _absent_deployments(self) -> set[str]:
         """Return the deployments that lack a replica. One at zero does not, since only a query can start it."""

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
+from coe.report.live.types import Alert
 from coe.types import Plan
 
 log = logging.getLogger("coe.router")
@@ -18,23 +19,27 @@ class SelfCheckAlerts:
 
     Args:
         running: Returns the IDs of the running replicas, by deployment. It may block.
-        fetch_alert: Takes a deployment and a replica ID. Returns the replica's alert, an empty string if it has none,
-            or None if it does not respond.
+        fetch_alert: Takes a deployment and a replica ID. Returns the replica's alerts by model, or None if it does
+            not respond.
     """
 
     def __init__(
         self,
         running: Callable[[], Mapping[str, Collection[str]]],
-        fetch_alert: Callable[[str, str], Awaitable[str | None]],
+        fetch_alert: Callable[[str, str], Awaitable[Mapping[str, str] | None]],
     ) -> None:
         self._running = running
         self._fetch_alert = fetch_alert
-        self._results: dict[tuple[str, str], str | None] = {}
+        self._results: dict[tuple[str, str], Mapping[str, str] | None] = {}
 
-    def alerts(self) -> list[str]:
-        """Return one alert for each deployment that has a failed replica."""
-        by_deployment = {deployment: alert for (deployment, _), alert in self._results.items() if alert}
-        return list(by_deployment.values())
+    def alerts(self) -> list[Alert]:
+        """Return one alert for each model and deployment with a failed replica. Its subject is the model."""
+        texts = {
+            (deployment, model): text
+            for (deployment, _), by_model in self._results.items()
+            for model, text in (by_model or {}).items()
+        }
+        return [Alert(kind="self_check", subject=model, text=text) for (_, model), text in texts.items()]
 
     async def run(self, active_plan: Callable[[], Plan]) -> None:
         """Follow the replicas until canceled."""

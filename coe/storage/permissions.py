@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+from collections.abc import Iterable
 from pathlib import Path
 
 PRIVATE = ".coe"
@@ -20,6 +21,19 @@ _OTHERS, _NOT_THE_OWNER = 0o007, 0o077
 def is_private(path: Path) -> bool:
     """True for a path in a folder `.coe`."""
     return PRIVATE in path.absolute().parent.parts
+
+
+def are_public(paths: Iterable[Path]) -> bool:
+    """Return whether every user of this machine may read these files, and enter all folders above them."""
+    files = {path.resolve() for path in paths}
+    folders = {folder for file in files for folder in file.parents}
+
+    # The bits for others do not apply to members of the file's group.
+    return _all_have(files, stat.S_IRGRP | stat.S_IROTH) and _all_have(folders, stat.S_IXGRP | stat.S_IXOTH)
+
+
+def _all_have(paths: Iterable[Path], bits: int) -> bool:
+    return all(path.stat().st_mode & bits == bits for path in paths)
 
 
 def private_folder(folder: Path) -> Path:

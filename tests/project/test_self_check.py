@@ -1,16 +1,21 @@
 """The self-check, from a project's sample to a replica's alert."""
 
 import asyncio
+import json
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 import coe
+from coe.deploy.package import add_files
+from coe.members.base import BatchReply
 from coe.members.checks.self_check import FOLDER, CheckSample, sample_file
 from coe.members.devices.assignment import CPU
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.serving.member import check_outputs, loaded
 from coe.serving.self_check_alerts import SelfCheckAlerts
+from tests.fleet_case import aws_plan
 from tests.starter_case import write_quick_starter
 
 LARGE = """
@@ -96,9 +101,36 @@ def test_every_kind_of_row_survives_the_file(rows):
     np.testing.assert_array_equal(CheckSample.from_json(sample.to_json()).rows, rows, strict=True)
 
 
+@pytest.mark.parametrize(
+    ("change", "alert"),
+    [
+        pytest.param(lambda fields: fields, "", id="current"),
+        pytest.param(lambda fields: fields | {"version": 2}, "has a newer version", id="newer"),
+        pytest.param(lambda fields: [fields], "is damaged", id="damaged"),
+        pytest.param(
+            lambda fields: {key: fields[key] for key in fields.keys() - {"version", "origin"}} | {"probs": [[1, 0]]},
+            "1 sample rows",
+            id="unversioned",
+        ),
+    ],
+)
+def test_a_replica_reads_every_released_sample_and_reports_others(tmp_path, change, alert):
+    plan = aws_plan()
+    placement = plan.placements[0]
+    probs = np.array([[0.25, 0.75]])
+    sample = CheckSample(plan.pool.member(placement.member).sha256, np.zeros((1, 1)), probs, np.array([1]))
+    add_files(tmp_path, {sample_file(placement.member): json.dumps(change(json.loads(sample.to_json())))})
+
+    runner = SimpleNamespace(ask=lambda _rows: BatchReply(probs))
+    reported = check_outputs(runner, plan.pool, placement, str(tmp_path), CPU)
+
+    assert alert in reported
+    assert bool(reported) == bool(alert)
+
+
 def test_a_router_retries_silent_replicas_and_forgets_stopped_ones():
     running = {"net@t4": ["good", "bad"]}
-    replies = {"good": [""], "bad": [None, "it differs"]}
+    replies = {"good": [{}], "bad": [None, {"net": "it differs"}]}
 
     async def fetch_alert(_deployment, replica):
         return replies[replica].pop(0)
@@ -107,8 +139,8 @@ def test_a_router_retries_silent_replicas_and_forgets_stopped_ones():
 
     def next_alerts():
         asyncio.run(checks.update(["net@t4"]))
-        return checks.alerts()
+        return [(alert.subject, alert.text) for alert in checks.alerts()]
 
-    assert [next_alerts() for _ in range(3)] == [[], ["it differs"], ["it differs"]]
+    assert [next_alerts() for _ in range(3)] == [[], [("net", "it differs")], [("net", "it differs")]]
     running["net@t4"].remove("bad")
     assert next_alerts() == []

@@ -89,3 +89,12 @@ def test_a_later_tier_blocks_traffic_only_until_it_has_started() -> None:
     assert not readiness.blocking(starting={"large@a100"}, absent=())
     assert not readiness.blocking(starting={"large@a100"}, absent=large)
     assert readiness.blocking(starting=(), absent={"small@t4"})
+
+
+def test_a_later_tier_that_goes_down_blocks_traffic_only_with_all_tiers() -> None:
+    case = Case(quorum=3)
+    assert not case.readiness.blocking((), (), "all_tiers")
+
+    case.break_down("large@t4", "large@a100")
+    assert not case.readiness.blocking((), ())
+    assert case.readiness.blocking((), (), "all_tiers") == ["tier 2 needs 1 of 1 models; down: large"]

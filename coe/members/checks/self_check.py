@@ -9,18 +9,21 @@ from __future__ import annotations
 import base64
 import json
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 
+from coe.errors import InvalidInput, check_version
 from coe.members.base import Batch, BatchReply
 from coe.members.predict import answered
 from coe.types import IntArray, Member, Probabilities
 
 FOLDER = "coe-self-check"
+VERSION = 1
+"""The version of a sample's file. The files of release 0.6.0 have none, and are read as version 1."""
 
 FLOAT32_TOLERANCE = 0.01
 LOW_PRECISION_TOLERANCE = 0.05
@@ -32,12 +35,42 @@ DECIMALS = 4
 MAX_CHECK_S = 10.0
 """The time after which a slow model skips the remaining rows."""
 
+_READ_ERRORS = (InvalidInput, OSError, ValueError, LookupError, TypeError, AttributeError)
+
 Predict = Callable[[Batch], BatchReply]
+Origin = Literal["data", "private data", "synthetic"]
+"""The source of a sample's inputs. Data is private unless every user of the machine can read it."""
+
+
+@dataclass(frozen=True)
+class Samples:
+    """The files to deploy with a plan.
+
+    Attributes:
+        by_deployment: The text of each deployment's files, by their paths.
+        origin: The source of their inputs.
+    """
+
+    by_deployment: Mapping[str, Mapping[str, str]]
+    origin: Origin = "data"
+
+    @property
+    def texts(self) -> dict[str, str]:
+        """The text of all files, by their paths."""
+        return {path: text for texts in self.by_deployment.values() for path, text in texts.items()}
+
+    @property
+    def are_private(self) -> bool:
+        """Whether only their owner may read the files."""
+        return self.origin == "private data"
+
+
+NO_SAMPLES = Samples({})
 
 
 @dataclass(frozen=True)
 class CheckSample:
-    """Rows of the data, and one model's outputs for them.
+    """Some inputs, and one model's outputs for them.
 
     Attributes:
         fingerprint: The fingerprint of the model that computed the outputs.
@@ -45,6 +78,7 @@ class CheckSample:
         probs: The probabilities, of shape (n, classes).
         answers: The class indices, of shape (n,).
         batch_noise: The largest change in a probability that the other rows of a batch caused.
+        origin: The source of the inputs.
     """
 
     fingerprint: str | None
@@ -52,12 +86,15 @@ class CheckSample:
     probs: Probabilities
     answers: IntArray
     batch_noise: float = 0.0
+    origin: Origin = "data"
 
     def to_json(self) -> str:
         """Serialize the sample. Records and image files are encoded in Base64."""
         cells = self.rows.ravel().tolist()
         is_binary = isinstance(cells[0], bytes)
         fields = {
+            "version": VERSION,
+            "origin": self.origin,
             "fingerprint": self.fingerprint,
             "shape": self.rows.shape,
             "dtype": self.rows.dtype.char,
@@ -71,8 +108,10 @@ class CheckSample:
 
     @classmethod
     def from_json(cls, text: str) -> CheckSample:
-        """Read the result of `to_json`."""
+        """Read the result of `to_json`. Raise `InvalidInput` if it has a newer version."""
         fields: dict[str, Any] = json.loads(text)
+        check_version(FOLDER, fields.get("version", 1), VERSION)
+
         cells = list(map(base64.b64decode, fields["cells"])) if fields["base64"] else fields["cells"]
         return cls(
             fingerprint=fields["fingerprint"],
@@ -80,12 +119,25 @@ class CheckSample:
             probs=np.array(fields["probs"], dtype=np.float32),
             answers=np.array(fields["answers"], dtype=np.int64),
             batch_noise=fields["batch_noise"],
+            origin=fields.get("origin", "data"),
         )
+
+
+class UnreadableSample(Exception):
+    """A deployed sample cannot be read. The message gives the cause and the remedy, and quotes no row."""
 
 
 def sample_file(model: str) -> str:
     """Return the path of a model's sample, relative to the deployed files."""
     return f"{FOLDER}/{model}.json"
+
+
+def stored_origin(path: Path) -> Origin:
+    """Return the origin in a sample's file. Replicas report a file that cannot be read."""
+    try:
+        return CheckSample.from_json(path.read_text(encoding="utf-8")).origin
+    except _READ_ERRORS:
+        return "data"
 
 
 def tolerance(member: Member, *, on_gpu: bool) -> float:
@@ -117,18 +169,32 @@ def run_self_check(member: Member, predict: Predict, folder: Path, *, on_gpu: bo
     Returns:
         A description of the difference. It is empty if the outputs match, or if no sample was deployed for this
         version of the model.
+
+    Raises:
+        UnreadableSample: The sample is damaged, newer than this release, or private to another user.
     """
-    path = folder / sample_file(member.name)
-    if not path.is_file():
+    sample = _read_sample(folder, sample_file(member.name))
+    if sample is None or sample.fingerprint != member.sha256:  # `ray up` leaves the files of earlier plans on a node
         return ""
 
     try:
-        sample = CheckSample.from_json(path.read_text(encoding="utf-8"))
-        if sample.fingerprint != member.sha256:  # `ray up` leaves the files of earlier plans on a node
-            return ""
         return _compare(sample, predict, tolerance(member, on_gpu=on_gpu) + sample.batch_noise)
     except Exception as error:  # its message may quote a row, which must not reach the dashboard
         return f"running the sample rows raised {type(error).__name__}"
+
+
+def _read_sample(folder: Path, name: str) -> CheckSample | None:
+    try:
+        return CheckSample.from_json((folder / name).read_text(encoding="utf-8"))
+    except FileNotFoundError:
+        return None
+    except PermissionError:
+        reason = "is private to another user. Run Ray as its owner, or list the data in .coeignore and deploy again"
+    except InvalidInput:
+        reason = "has a newer version than this release reads. Upgrade coe on the nodes"
+    except _READ_ERRORS:
+        reason = "is damaged. Deploy the project again"
+    raise UnreadableSample(f"{name} {reason}")
 
 
 def _compare(sample: CheckSample, predict: Predict, max_change: float) -> str:
@@ -144,7 +210,8 @@ def _compare(sample: CheckSample, predict: Predict, max_change: float) -> str:
 
     if max(changes) <= max_change:
         return ""
-    return (
-        f"{changed_answers} of {len(changes)} sample rows get another answer than the certified one, "
-        f"and probabilities differ by up to {max(changes):.2f}"
-    )
+
+    what = "sample rows get another answer than the certified one"
+    if sample.origin == "synthetic":
+        what = "synthetic inputs get another answer than on the machine that made the plan"
+    return f"{changed_answers} of {len(changes)} {what}, and probabilities differ by up to {max(changes):.2f}"

@@ -12,6 +12,7 @@ from coe.project.classifiers.check.scaling_notes import deployment_notes
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import file_references, project_digests, project_serve_config
 from coe.project.classifiers.serve.target_nodes import choose_target
+from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.file import FILE
 from coe.project.folder import Notify
 from coe.project.rollout import packages
@@ -42,7 +43,8 @@ def build_application(project: ClassifierProject, *, is_local: bool, needs_nodes
     samples = sample_files(project, target.plan, notify)
 
     # Upload through Ray even for a single node, whose other processes cannot import from the project's folder.
-    code = packages(project, "cluster", file_references(target.plan, settings.access.tokens), notify, samples)
+    with upgrade_notes(project, target.plan, notify):
+        code = packages(project, "cluster", file_references(target.plan, settings.access.tokens), notify, samples)
 
     is_apart = target.may_be_apart and service.has_direct_ingress()
     where: Where = "local" if target.is_local else "cluster"

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
 
 from coe.data.dataset import content_hashes
+from coe.data.image_metadata import without_metadata
+from coe.data.images import BadPicture
 from coe.data.records import only_columns
+from coe.deploy.ignore_file import IGNORE
 from coe.deploy.package import IN_IMAGE
 from coe.members.base import Batch, make_runner, own_columns
-from coe.members.checks.self_check import CheckSample, predict_each, sample_file
+from coe.members.checks.self_check import NO_SAMPLES, CheckSample, Origin, Samples, predict_each, sample_file
 from coe.members.checks.staleness import ROUNDING, asked_again
+from coe.members.checks.synthetic_rows import synthetic_rows
+from coe.project.classifiers.serve.sample_origin import choose_origin
 from coe.project.folder import Notify
 from coe.storage import files
-from coe.types import IntArray, Member, Plan
+from coe.types import Member, Plan
 
 if TYPE_CHECKING:
     from coe.project.classifiers.project import ClassifierProject
@@ -30,76 +36,121 @@ NOT_LOCAL = ("openai", "endpoint", "table")
 """Runners whose outputs are not computed on the node."""
 
 
-def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> dict[str, dict[str, str]]:
-    """Return the self-check's files as deployment -> path -> text, and tell the user that they contain data."""
+def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samples:
+    """Return the self-check's files, and tell the user whether they contain data."""
     settings = project.file.service
     placements = [p for p in plan.placements if plan.pool.member(p.member).runner not in NOT_LOCAL]
     if not settings.self_check or not placements:
-        return {}
+        return NO_SAMPLES
     if (settings.code or "").startswith(IN_IMAGE):
         notify("self-check: skipped, because service.code names a folder in your own image")
-        return {}
+        return NO_SAMPLES
 
-    texts = {name: _cached_sample(project, plan.pool.member(name)) for p in placements for name in p.members}
-    if skipped := [model for model, text in texts.items() if not text]:
-        notify(f"self-check: skipped for nondeterministic models: {', '.join(skipped)}")
-    if any(texts.values()):
+    origin, reason = choose_origin(project)
+    texts = {name: _cached_sample(project, plan.pool.member(name), origin) for p in placements for name in p.members}
+
+    if origin == "synthetic":
+        notify(f"self-check: uses synthetic inputs and no rows of the data, because {reason}")
+    elif any(texts.values()):
         notify(
             f"self-check: up to {MAX_ROWS} rows of the data are deployed with the models; "
-            "to deploy none, set `service: {self_check: false}`"
+            f"to use synthetic inputs instead, list the data in {IGNORE}"
         )
+    if skipped := [model for model, text in texts.items() if not text]:
+        also = ", and those that reject synthetic inputs" if origin == "synthetic" else ""
+        notify(f"self-check: skipped for nondeterministic models{also}: {', '.join(skipped)}")
 
     samples = {p.deployment: {sample_file(name): texts[name] for name in p.members if texts[name]} for p in placements}
-    return {deployment: sample for deployment, sample in samples.items() if sample}
+    return Samples(samples, origin)
 
 
-def _cached_sample(project: ClassifierProject, member: Member) -> str:
+def _cached_sample(project: ClassifierProject, member: Member, origin: Origin) -> str:
+    """Return a model's sample as JSON, or an empty string if it cannot have one."""
+
+    def compute() -> str:
+        sample = _synthetic_sample(project, member) if origin == "synthetic" else _data_sample(project, member)
+        return "" if sample is None else replace(sample, origin=origin).to_json()
+
     inputs = {
         "model": member.sha256 or "",
         "data": project.stages.students.data_fingerprint,
         "outputs": project.predictions().fingerprint([member.name]),
+        "origin": origin,
     }
     return project.cache.get(
         sample_file(member.name),
         inputs,
-        compute=partial(_compute_sample, project, member),
+        compute=compute,
         read=lambda path: path.read_text(encoding="utf-8"),
         write=files.write_text,
     )
 
 
-def _compute_sample(project: ClassifierProject, member: Member) -> str:
-    """Return a model's sample as JSON, or an empty string if the model is nondeterministic."""
+def _synthetic_sample(project: ClassifierProject, member: Member) -> CheckSample | None:
+    """Return the model's outputs on this machine, or None if it is nondeterministic or rejects the inputs."""
+    row_bytes = np.dtype(np.float32).itemsize * math.prod(project.pool.input_shape)
+    rows = synthetic_rows(project.pool, min(MAX_ROWS, max(1, MAX_BYTES // row_bytes)))
+
+    try:
+        return _run_twice(project, member, rows)
+    except _ModelError:
+        return None
+
+
+def _data_sample(project: ClassifierProject, member: Member) -> CheckSample | None:
+    """Return rows of the data with the model's outputs, or None if it is nondeterministic."""
     certified = _certified_sample(project, member)
+    if certified is None:
+        return None
 
-    with closing(make_runner(member, project.pool, project.folder)) as runner:
-        runner.load()
-        try:
-            probs, answers = zip(*predict_each(runner.ask, certified.rows), strict=True)
-            repeated_probs = [row_probs for row_probs, _ in predict_each(runner.ask, certified.rows)]
-        except Exception:  # a model that fails on a single row fails in service too, and its replicas report that
-            return certified.to_json()
+    try:
+        alone = _run_twice(project, member, certified.rows)
+    except _ModelError:  # a model that fails on a single row fails in service too, and its replicas report that
+        return certified
+    if alone is None:
+        return None
 
-    if np.abs(np.subtract(probs, repeated_probs)).max() > ROUNDING:
-        return ""
-
-    change = float(np.abs(np.subtract(probs, certified.probs)).max())
+    change = float(np.abs(alone.probs - certified.probs).max())
     if change <= ROUNDING:
-        return certified.to_json()
+        return certified
 
     # Either the outputs depend on the batch, or this machine does not reproduce the certified ones.
     verdict = asked_again(member, project.pool, project.folder, project.data, project.predictions())
     if verdict == "random":
-        return ""
+        return None
     if verdict == "changed":
-        return certified.to_json()
-    return replace(certified, probs=np.array(probs), answers=np.array(answers), batch_noise=change).to_json()
+        return certified
+    return replace(alone, batch_noise=change)
 
 
-def _certified_sample(project: ClassifierProject, member: Member) -> CheckSample:
+class _ModelError(Exception):
+    """A loaded model raised an error."""
+
+
+def _run_twice(project: ClassifierProject, member: Member, rows: Batch) -> CheckSample | None:
+    """Return the model's outputs for each row alone, or None if a second run gives others."""
+    with closing(make_runner(member, project.pool, project.folder)) as runner:
+        runner.load()
+        try:
+            probs, answers = zip(*predict_each(runner.ask, rows), strict=True)
+            repeated_probs = [row_probs for row_probs, _ in predict_each(runner.ask, rows)]
+        except Exception as error:
+            raise _ModelError from error
+
+    if np.abs(np.subtract(probs, repeated_probs)).max() > ROUNDING:
+        return None
+    return CheckSample(member.sha256, rows, np.array(probs), np.array(answers))
+
+
+def _certified_sample(project: ClassifierProject, member: Member) -> CheckSample | None:
     """Return the sample with the stored predictions, and with only the columns that the model reads."""
     table = project.predictions()
-    indices, rows = _choose_rows(project)
+    chosen = dict(_choose_rows(project))
+    if not chosen:
+        return None
+
+    indices = list(chosen)
+    rows = np.stack(list(chosen.values()))
     if columns := own_columns(member, project.pool):
         rows = only_columns(rows, columns)
 
@@ -112,20 +163,28 @@ def _certified_sample(project: ClassifierProject, member: Member) -> CheckSample
     return CheckSample(member.sha256, rows, probs, answers)
 
 
-def _choose_rows(project: ClassifierProject) -> tuple[IntArray, Batch]:
-    """Return the rows with the smallest content hashes: their indices in the predictions, and their inputs.
+def _choose_rows(project: ClassifierProject) -> Iterator[tuple[int, Batch]]:
+    """Yield the rows with the smallest content hashes: their index in the predictions, and their input.
 
-    This is a random sample that does not depend on the rows' order or labels.
+    This is a random sample that does not depend on the rows' order or labels. Image files lose their metadata.
     """
     table = project.predictions()
     data = project.data
     row_of = {item: row for row, item in enumerate(data.items.tolist())}
     data_rows = np.array([row_of[item] for item in table.items.tolist()])
-
     hashes = content_hashes(data.x[data_rows]) if table.content is None else table.content
-    indices = np.unique(hashes, return_index=True)[1][:MAX_ROWS]
-    rows = data.x[data_rows[indices]]
 
-    sizes = [row.nbytes if row.dtype.kind in "fiub" else sum(map(len, row.ravel())) for row in rows]
-    count = max(1, int(np.searchsorted(np.cumsum(sizes), MAX_BYTES, side="right")))
-    return indices[:count], rows[:count]
+    total_bytes = 0
+    for index in np.unique(hashes, return_index=True)[1][:MAX_ROWS].tolist():
+        row = data.x[data_rows[index]]
+        if data.is_picture:
+            try:
+                row = np.array([without_metadata(row[0])], dtype=object)
+            except BadPicture:
+                continue
+
+        is_first = not total_bytes
+        total_bytes += row.nbytes if row.dtype.kind in "fiub" else sum(map(len, row.ravel()))
+        if total_bytes > MAX_BYTES and not is_first:
+            return
+        yield index, row

@@ -24,6 +24,7 @@ from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import file_references, project_digests, project_serve_config
 from coe.project.classifiers.serve.target_nodes import match_cluster, replanning_advice
 from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
+from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.deployed_files import record_files
 from coe.project.file import FILE
 from coe.project.folder import Notify
@@ -121,7 +122,8 @@ def _deploy(
         # Upload the code and build the Serve config.
         name = find_place(project, address, plan, running(project), replace=replace, log=notify)
         samples = sample_files(project, plan, notify)
-        code = packages(project, where, file_references(plan, project.file.service.access.tokens), notify, samples)
+        with upgrade_notes(project, plan, notify):
+            code = packages(project, where, file_references(plan, project.file.service.access.tokens), notify, samples)
         previous_plan = _served_plan(project, address)
         is_apart = service.routers_may_be_apart(matching)
         config = project_serve_config(project, plan, where, code, name=name, is_apart=is_apart)
@@ -158,7 +160,7 @@ def _deploy(
         forget_packages(project, code)
         record_files(project, plan)
         _run_smoke_test(project, plan, name)
-        for alert in self_check_alerts(name, plan) if samples else ():
+        for alert in self_check_alerts(name, plan) if samples.texts else ():
             notify(alert)
     return state
 

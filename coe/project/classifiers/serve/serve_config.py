@@ -12,10 +12,12 @@ from coe.deploy.node_groups import listens_on
 from coe.deploy.package import IN_IMAGE, left_out
 from coe.deploy.package_reuse import content_digests
 from coe.errors import InvalidInput, Problem
+from coe.members.checks.self_check import Samples
 from coe.members.remote import is_uri
 from coe.project.classifiers.check.scaling_notes import ceiling_notes
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
+from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.cluster_files import refuse_own_folder, write_files
 from coe.project.file import FILE
 from coe.project.offers import named_offers
@@ -101,6 +103,7 @@ def project_serve_config(
         host=listens_on(host, access, is_apart=is_apart),
         port=settings.port,
         grpc_port=settings.grpc_port,
+        readiness=settings.readiness,
         machines=_lookalike_offers(project, plan) if is_cluster else (),
     )
 
@@ -120,16 +123,14 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
 
     notes: list[str] = []
     samples = sample_files(project, plan, notes.append)
-    generated = {path: text for texts in samples.values() for path, text in texts.items()}
 
     references = list(file_references(plan).values())
-    notes += write_files(project, plan, references, config, folder, generated, report_settings(project))
+    with upgrade_notes(project, plan, notes.append):
+        notes += write_files(project, plan, references, config, folder, samples, report_settings(project))
     return (*notes, *ceiling_notes(plan, project.file.service.scaling))
 
 
-def project_digests(
-    project: ClassifierProject, plan: Plan, where: Where, samples: Mapping[str, Mapping[str, str]]
-) -> dict[str, str]:
+def project_digests(project: ClassifierProject, plan: Plan, where: Where, samples: Samples) -> dict[str, str]:
     """Return a digest of each deployment's content; none if the files are in the user's own image."""
     settings = project.file.service
     if (settings.code or "").startswith(IN_IMAGE):
@@ -138,8 +139,7 @@ def project_digests(
     tokens = settings.access.tokens
     not_uploaded = [] if where == "cluster" or tokens is None else [tokens]
     contents = travelling(project, [*file_references(plan, tokens).values()], *not_uploaded)
-    sample_paths = {path for texts in samples.values() for path in texts}
-    return content_digests(plan, project.folder, contents.travelling, sample_paths, tokens)
+    return content_digests(plan, project.folder, contents.travelling, samples.texts, tokens, samples.origin)
 
 
 def _lookalike_offers(project: ClassifierProject, plan: Plan) -> list[Offer]:

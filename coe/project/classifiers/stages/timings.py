@@ -32,6 +32,7 @@ from coe.profiling.steps import with_common_step_times
 from coe.profiling.threads import ThreadSpeedups, may_gain_from_threads, measure_thread_speedups, thread_counts
 from coe.profiling.timing_sample import SAMPLE_ROWS, lengths, sample_fingerprint, timing_sample
 from coe.project.cache import digest
+from coe.project.classifiers.keys.sharing_key import apply_sharing_key
 from coe.project.classifiers.keys.timings_key import imported_profiles, stated_timings
 from coe.project.classifiers.stages.baseline_engine import in_torch, is_accelerated, profile_in_torch
 from coe.project.classifiers.stages.distillation import Distillation
@@ -262,7 +263,7 @@ class Timings:
 
     def _node_profiles(self, versions: Mapping[str, str]) -> NodeProfiles:
         hardware = self._pricing.hardware
-        cpu_times = self._timer.time_models(versions, hardware)
+        cpu_times = apply_sharing_key(self._project.file, self._timer.time_models(versions, hardware))
         return NodeProfiles(self._project, self._students.pool, hardware, cpu_times)
 
     def _cached_profiles(self) -> Profiles:

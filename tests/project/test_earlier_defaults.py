@@ -1,0 +1,81 @@
+"""The options that restore the behavior of release 0.5.0, and the notes that name them after an upgrade."""
+
+import re
+
+import pytest
+import yaml
+from PIL import Image
+
+import coe
+from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.project.classifiers.serve.upgrade_notes import MARKER
+from coe.serving.app import CascadeArgs
+
+pytestmark = pytest.mark.slow
+
+MODELS = """
+import numpy as np
+
+def red(images):
+    return np.array([[0.9, 0.1] if image.getpixel((0, 0))[0] < 128 else [0.1, 0.9] for image in images])
+"""
+SETTINGS = """
+models: {left: "models:red", right: "models:red", large: "models:red"}
+data: photos
+machines: [aws/c7i.large]
+cascade: [{ask: [left, right], answer_if: all agree}, large]
+timings: {left: {core: {1: 5 ms}}, right: {core: {1: 5 ms}}, large: {core: {1: 200 ms}}}
+promise: {accuracy: within 20% of large, p99: 2 s, load: 50/s}
+service: {access: {anyone: true}}
+"""
+
+
+@pytest.fixture
+def folder(tmp_path):
+    for number in range(120):
+        path = tmp_path / "photos" / "ab"[number % 2] / f"{number}.jpg"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        Image.new("RGB", (300 + number, 200), (255 * (number % 2), number, 0)).save(path)
+
+    (tmp_path / "models.py").write_text(MODELS)
+    (tmp_path / "coe.yaml").write_text(SETTINGS)
+    return tmp_path
+
+
+def proposed_options(folder):
+    notes = write_cluster_files(coe.open(folder), folder / "cluster")
+    return [re.search("`([^`]*)`$", note)[1] for note in notes if "as in 0.5.0" in note]
+
+
+def placed_models(folder):
+    return {placement.member for placement in coe.open(folder).plan().placements}
+
+
+def test_an_upgrade_names_each_option_once_and_both_work_when_copied(folder):
+    assert proposed_options(folder) == proposed_options(folder) == []
+    assert placed_models(folder) == {"left", "large"}
+
+    (folder / ".coe" / MARKER).unlink()  # as an older release leaves the folder
+    options = proposed_options(folder)
+    assert len(options) == 2
+    assert proposed_options(folder) == []
+
+    settings = yaml.safe_load(SETTINGS)
+    proposed = yaml.safe_load("\n".join(options))
+    proposed["service"] |= settings["service"]
+    (folder / "coe.yaml").write_text(yaml.safe_dump(settings | proposed))
+    (folder / ".coe" / MARKER).unlink()
+    assert proposed_options(folder) == []
+
+    args = yaml.safe_load((folder / "cluster/serve.yaml").read_text())["applications"][0]["args"]
+    del args["folder"]
+    assert CascadeArgs.model_validate(args).readiness == "all_tiers"
+    assert placed_models(folder) == {"left", "right", "large"}
+
+
+def test_a_shared_placement_contradicts_the_option(folder):
+    placement = "placement: {left: {shared: true}, right: {shared: true}}\n"
+    (folder / "coe.yaml").write_text(f"{SETTINGS}{placement}share_replicas: false\n")
+
+    with pytest.raises(coe.InvalidInput, match=r"placement\.left\.shared: contradicts"):
+        coe.open(folder).plan()
