@@ -518,18 +518,19 @@ def _sessions(state: ClusterState) -> list[int]:
 
 
 def processes(state: ClusterState, sessions: list[int] | None = None) -> list[int]:
-    """Every living process of a cluster: in a session of its nodes, or marked with its id (where Linux shows it)."""
+    """Every living process of a cluster: in a session of its nodes, or marked with its id."""
     ours = set(_sessions(state) if sessions is None else sessions)
-    mark = f"{CLUSTER_ENV}={state.cluster_id}".encode()
-    return [p.pid for p in _all_processes() if p.session in ours or mark in _marks(p.pid)]
+    return [p.pid for p in _all_processes() if p.session in ours or _cluster_id(p.pid) == state.cluster_id]
 
 
-def _marks(pid: int) -> list[bytes]:
-    """The initial environment of a process, where the system shows it."""
-    try:
-        return Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-    except OSError:
-        return []
+def _cluster_id(pid: int) -> str | None:
+    """Return the cluster's ID in a process's initial environment, if the system shows it."""
+    import psutil
+
+    with contextlib.suppress(psutil.Error, OSError):
+        cluster_id: str | None = psutil.Process(pid).environ().get(CLUSTER_ENV)
+        return cluster_id
+    return None
 
 
 _children: dict[int, subprocess.Popen[bytes]] = {}
@@ -563,34 +564,20 @@ class _Process:
 
 
 def _all_processes() -> Iterator[_Process]:
-    if not Path("/proc/self/stat").exists():
-        yield from _processes_by_ps()
-        return
-    for entry in os.listdir("/proc"):
-        if entry.isdigit() and (process := _process(int(entry))) is not None:
-            yield process
+    import psutil  # coe-gateway imports this module, but starts no cluster
+
+    boot_s = psutil.boot_time()
+    for pid in psutil.pids():
+        with contextlib.suppress(psutil.Error, OSError):  # it has ended meanwhile
+            process = psutil.Process(pid)
+            if process.status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
+                yield _Process(pid, os.getsid(pid), _format_start_time(process.create_time(), boot_s))
 
 
-def _process(pid: int) -> _Process | None:
-    """A process from /proc/pid/stat (proc(5)): state, session and start time follow the name, which may hold any character."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-    except OSError:
-        return None
-    return None if fields[0] in "ZX" else _Process(pid, int(fields[3]), fields[19])
-
-
-def _processes_by_ps() -> Iterator[_Process]:
-    """The processes as `ps` lists them, where there is no /proc (macOS)."""
-    environment = {**os.environ, "LC_ALL": "C", "TZ": "UTC"}
-    listed = subprocess.run(
-        ["ps", "-A", "-o", "pid=,stat=,lstart="], capture_output=True, text=True, check=True, env=environment
-    )
-    for line in listed.stdout.splitlines():
-        pid, status, started = line.split(None, 2)
-        with contextlib.suppress(OSError):
-            if not status.startswith("Z"):
-                yield _Process(int(pid), os.getsid(int(pid)), started.strip())
+def _format_start_time(created_s: float, boot_s: float) -> str:
+    """Return a start time as `cluster.json` stores it: clock ticks since the boot on Linux, and otherwise the date."""
+    ticks = round((created_s - boot_s) * os.sysconf("SC_CLK_TCK"))  # unlike a date, the same after the clock is set
+    return str(ticks) if sys.platform == "linux" else time.asctime(time.gmtime(created_s))
 
 
 def _started(pid: int) -> str:
