@@ -62,6 +62,7 @@ def test_fast_preprocessing_equals_the_processor_up_to_rounding(family, tmp_path
         difference = (fast_pixel_values(ours, content) - processed(theirs, content)).abs() / one_level
         assert difference.quantile(0.99) < 2.1  # elsewhere, the kernels clip a filter's overshoot differently
         assert difference.mean() < 0.3
+        assert difference.max() < 8
 
 
 @pytest.mark.parametrize("orientation", [1, 6])
