@@ -1,6 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-fast test-slow test-long test-smoke test-all test-journeys test-faults test-gpu test-kubernetes test-focus test-timm test-newest newest
+.PHONY: test-fast test-slow test-long test-smoke test-all test-journeys test-upgrade test-faults test-gpu test-kubernetes test-focus test-timm test-newest newest
 
 # The name of `make test` up to 0.3.0.
 test-fast: test
@@ -19,6 +19,10 @@ test-all: setup test-timm test-kubernetes test-focus
 
 test-journeys: setup
 	$(BIN)/pytest -n $(JOBS) tests/journeys tests/serving/test_served_journeys.py
+
+# List what changes for users of the latest release. OLD and NEW name other releases, ONLY selects scenarios, and ALL=1 runs every journey.
+test-upgrade: setup
+	$(BIN)/python .ci/upgrade $(if $(OLD),--old $(OLD)) $(if $(NEW),--new $(NEW)) $(if $(ONLY),--only '$(ONLY)') $(if $(ALL),--all)
 
 # The names of these files keep them out of the other targets. The tests disturb each other, so they run in one process.
 test-faults: setup
