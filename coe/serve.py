@@ -27,7 +27,7 @@ from ray.serve import Application
 from ray.serve.exceptions import RayServeException
 
 from coe.deploy import applications, config_updates, service
-from coe.deploy.blueprint import Blueprint, places_for
+from coe.deploy.blueprint import Blueprint, check_nodes, places_for
 from coe.deploy.build import WRITTEN_IMPORT_PATH
 from coe.deploy.connection import connect, start_here
 from coe.deploy.http_proxy import running_proxy
@@ -35,11 +35,10 @@ from coe.deploy.image import PROJECT, PROJECT_URI
 from coe.deploy.local_cluster import default_address
 from coe.deploy.node_copies import is_same_on_all_nodes
 from coe.deploy.node_groups import FOLDER, TOKENS, TOKENS_THERE
-from coe.deploy.package import MAX_BYTES, upload
+from coe.deploy.package import MAX_BYTES, upload_readable
 from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.members.checks import self_check
 from coe.project.deployed_files import record_files
 from coe.project.folder import ProjectFolder
 from coe.project.on_cluster import last_served, remember
@@ -152,12 +151,7 @@ def _build_project(args: ProjectArgs) -> Blueprint:
 def _build_plan(args: PlannedArgs) -> Blueprint:
     """Match a saved plan to the cluster's nodes, and upload its models."""
     matching = places_for(args)
-    if matching.missing():
-        if not _waits_for_nodes(args):
-            raise Unavailable(matching.shortage())
-        _notify(matching.waiting_note())
-    for note in matching.assumptions():
-        _notify(note)
+    check_nodes(matching, _notify, waits=_waits_for_nodes(args))
 
     if args.folder is not None:
         args = _upload_models(args, Path(args.folder))
@@ -280,23 +274,12 @@ def _upload_models(args: PlannedArgs, written_folder: Path) -> PlannedArgs:
         remedy = f"copy {folder} to {FOLDER} on every node, or use a bucket: `service: {{code: s3://bucket/coe}}`"
         raise InvalidInput(Problem(str(models), rule, remedy=remedy))
     else:
-        uri = upload(models, without=_unreadable_samples(models))
+        uri = upload_readable(models, _notify)
 
     digests = package_digests(args.plan, models)
     tokens = str(folder / TOKENS) if args.access.tokens == TOKENS_THERE else args.access.tokens
     access = args.access.model_copy(update={"tokens": tokens})
     return args.model_copy(update={"code": dict.fromkeys(digests, uri), "digests": digests, "access": access})
-
-
-def _unreadable_samples(models: Path) -> list[str]:
-    """Return the self-check's files that are private to another user, and say that their models are not checked."""
-    paths = [path for path in (models / self_check.FOLDER).rglob("*") if not os.access(path, os.R_OK)]
-    if paths:
-        _notify(
-            f"self-check: skipped, because the rows in {models / self_check.FOLDER} are private to another user; to "
-            "check with synthetic inputs, list the data in .coeignore and write the folder again"
-        )
-    return [path.relative_to(models).as_posix() for path in paths]
 
 
 def _find_folder(candidates: list[str], marker: str, key: str) -> Path:

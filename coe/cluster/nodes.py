@@ -1,17 +1,17 @@
 """The nodes of a Ray cluster, matched with the instance types of a plan.
 
-A node with the label `coe.dev/node-type` has that type. Any other node is identified by what Ray reports: its GPU type, and
-its numbers of GPUs and CPUs. A node that could be either of two instance types is not used, since its price would be a guess.
+A node with the label `coe.dev/node-type` has that type. Any other node is identified by what Ray reports: its GPU type,
+and its numbers of GPUs and CPUs. A node that could be either of two instance types is not used, since its price would
+be a guess. `coe.cluster.node_notes` explains the result to the user.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from coe.cluster.autoscaler import NO_AUTOSCALER, selected_values
-from coe.cluster.gpu_nodes import start_commands
+from coe.cluster.autoscaler import selected_values
 from coe.cluster.labels import (
     ACCELERATOR_LABEL,
     NODE_TYPE_LABEL,
@@ -22,7 +22,7 @@ from coe.cluster.labels import (
 )
 from coe.cost import accelerators
 from coe.cost.machines import HERE, name_of
-from coe.router.scaling import deployed_placements, node_bounds, replica_bounds
+from coe.router.scaling import deployed_placements, replica_bounds
 from coe.types import Offer, Plan, Scaling
 
 HEAD = "node:__internal_head__"
@@ -40,10 +40,10 @@ class Places(Protocol):
     """An assignment of a plan's replicas to nodes."""
 
     def selector(self, node_type: str) -> Selector:
-        """The label selector for replicas of a node type."""
+        """Return the label selector for replicas of a node type."""
 
     def router_options(self, routers: int, scaling: Scaling | None = None) -> Options:
-        """The options of a router, where there are up to so many. scaling: the bounds of the models' replicas."""
+        """Return the options of one of up to `routers` routers. `scaling` bounds the models' replicas."""
 
     def includes_head(self, node_type: str) -> bool:
         """Return whether the replicas of a node type may run on the head node."""
@@ -100,7 +100,7 @@ class Node:
 
 
 def living(nodes: Iterable[Mapping[str, Any]]) -> tuple[Node, ...]:
-    """The living ones among the result of `ray.nodes()`."""
+    """Return the live nodes in the result of `ray.nodes()`."""
     return tuple(
         Node(n["NodeID"], n["NodeManagerAddress"], {NODE_ID_LABEL: n["NodeID"], **n["Labels"]}, n["Resources"])
         for n in nodes
@@ -109,7 +109,7 @@ def living(nodes: Iterable[Mapping[str, Any]]) -> tuple[Node, ...]:
 
 
 def is_selected(labels: Mapping[str, str], selector: Mapping[str, str]) -> bool:
-    """True where a node's labels satisfy a label selector of Ray: ``a``, ``!a``, ``in(a,b)`` or ``!in(a,b)`` for each key."""
+    """Return whether labels satisfy a selector, whose values are ``a``, ``!a``, ``in(a,b)`` or ``!in(a,b)``."""
 
     def holds(key: str, wanted: str) -> bool:
         return (labels.get(key) in selected_values(wanted)) != wanted.startswith("!")
@@ -118,7 +118,7 @@ def is_selected(labels: Mapping[str, str], selector: Mapping[str, str]) -> bool:
 
 
 def possible_offers(node: Node, offers: Sequence[Offer], router_type: str = "") -> list[Offer]:
-    """The offers that a node may be: none, exactly one, or several that Ray's facts do not tell apart."""
+    """Return the instance types that a node may have. There are several if Ray's facts do not tell them apart."""
     if node.node_type:
         return [offer for offer in offers if offer.node_type == node.node_type]
     found = [offer for offer in offers if _fits(node, offer)]
@@ -210,38 +210,41 @@ class Matching:
             scaling: The service's autoscaling settings, if it has any.
             has_autoscaler: Whether Ray's autoscaler can add nodes to the cluster.
         """
-        self._scaling = scaling
-        self._has_autoscaler = has_autoscaler
+        self.scaling = scaling
+        self.has_autoscaler = has_autoscaler
         planned = {offer.node_type for offer in plan.offers}
         offers = [*plan.offers, *(offer for offer in others if offer.node_type not in planned)]
-        self.plan, self._nodes = plan, nodes
+        self.plan = plan
+        self.all_nodes = nodes
         self.head = next((node for node in nodes if node.is_head), None)
-        self._possible = {node.id: possible_offers(node, offers, plan.router.node_type) for node in nodes}
+        self.possible_offers = {node.id: possible_offers(node, offers, plan.router.node_type) for node in nodes}
         self.nodes: dict[str, list[Node]] = {}
         """Node type of the plan -> its nodes."""
         for wanted in plan.nodes:
-            own = [n for n in nodes if [offer.node_type for offer in self._possible[n.id]] == [wanted.node_type]]
+            own = [n for n in nodes if [offer.node_type for offer in self.possible_offers[n.id]] == [wanted.node_type]]
             labelled = [node for node in own if node.node_type]
             self.nodes[wanted.node_type] = labelled if len(labelled) >= wanted.count else own
 
     def missing(self) -> dict[str, int]:
-        """Node type -> the number of nodes that the plan needs beyond those that the cluster has or can add."""
+        """Return the number of nodes that the plan needs beyond those that the cluster has or can add, by type."""
         lacking = {n.node_type: n.count - len(self.nodes[n.node_type]) for n in self.plan.nodes}
-        return {node_type: count for node_type, count in lacking.items() if count > 0 and not self._can_grow(node_type)}
+        return {node_type: count for node_type, count in lacking.items() if count > 0 and not self.can_grow(node_type)}
 
-    def _can_grow(self, node_type: str) -> bool:
+    def can_grow(self, node_type: str) -> bool:
         """Return whether the autoscaler adds nodes of a type on demand. It cannot if replicas select nodes by ID."""
-        if self._scaling is None or not self._has_autoscaler or self.plan.offer(node_type).part_of:
+        if self.scaling is None or not self.has_autoscaler or self.plan.offer(node_type).part_of:
             return False
-        return not _lists_nodes(self.selector(node_type))
+        return not lists_nodes(self.selector(node_type))
 
     def selector(self, node_type: str) -> Selector:
-        """The label selector for replicas of a node type. It also fits nodes that replace the present ones."""
+        """Return the label selector for replicas of a node type. It also fits nodes that replace the present ones."""
         if node_type not in self.nodes:
             return self._standby_selector(self.plan.offer(node_type))
 
         own, offer = self.nodes[node_type], self.plan.offer(node_type)
-        if all(node.node_type for node in own) and (own or not self._nodes or any(n.node_type for n in self._nodes)):
+        if all(node.node_type for node in own) and (
+            own or not self.all_nodes or any(n.node_type for n in self.all_nodes)
+        ):
             return {NODE_TYPE_LABEL: label_value(node_type)}
         if offer.accelerators_per_node:
             named = {node.accelerator for node in own} or {
@@ -250,18 +253,18 @@ class Matching:
             selector = {ACCELERATOR_LABEL: _one_of(named)}
         else:
             selector = {
-                ACCELERATOR_LABEL: "!" + _one_of(_GPU_TYPES | {n.accelerator for n in self._nodes if n.gpus} - {""})
+                ACCELERATOR_LABEL: "!" + _one_of(_GPU_TYPES | {n.accelerator for n in self.all_nodes if n.gpus} - {""})
             }
         if not all(is_selected(node.labels, selector) for node in own):  # some state their GPU as a resource only
             return {NODE_ID_LABEL: _one_of(node.id for node in own)}
-        strangers = [node.id for node in self._nodes if node not in own and is_selected(node.labels, selector)]
+        strangers = [node.id for node in self.all_nodes if node not in own and is_selected(node.labels, selector)]
         return selector | ({NODE_ID_LABEL: "!" + _one_of(strangers)} if strangers else {})
 
     def _standby_selector(self, offer: Offer) -> Selector:
         """Select a standby's nodes by our label, or in a cluster without it by a GPU type that identifies them."""
-        known = {*self.plan.offers, *self.plan.standby_offers, *filter(None, map(self.offer_of, self._nodes))}
+        known = {*self.plan.offers, *self.plan.standby_offers, *filter(None, map(self.offer_of, self.all_nodes))}
         is_unique = all(other.accelerator != offer.accelerator or other.node_type == offer.node_type for other in known)
-        is_unlabeled = bool(self._nodes) and not any(node.node_type for node in self._nodes)
+        is_unlabeled = bool(self.all_nodes) and not any(node.node_type for node in self.all_nodes)
 
         if offer.accelerators_per_node and is_unique and is_unlabeled:
             return {ACCELERATOR_LABEL: _one_of([accelerators.ray_type(offer.accelerator) or offer.accelerator])}
@@ -272,7 +275,7 @@ class Matching:
         return self.head in self.nodes[node_type]
 
     def router_nodes(self, routers: int) -> list[Node]:
-        """The nodes that routers may run on.
+        """Return the nodes that routers may run on.
 
         A single router stays beside Serve's proxy on the head, where it can listen on the loopback interface. If it
         needs a whole node, that requires a head of its type and without our label.
@@ -283,7 +286,7 @@ class Matching:
         return [node for node in own if routers == 1 and node.is_head and not node.node_type] or own
 
     def router_options(self, routers: int, scaling: Scaling | None = None) -> Options:
-        """The options of a router. With a node to itself, it claims the CPUs of its type, or all that are declared."""
+        """Return a router's options. Alone on a node, it claims the CPUs of its type, or all that are declared."""
         if self.plan.router.shares_node:
             return self._shared_router_options(routers, scaling)
         node_type, own = self.plan.router.node_type, self.router_nodes(routers)
@@ -313,119 +316,15 @@ class Matching:
 
     def offer_of(self, node: Node) -> Offer | None:
         """Return the instance type of a node, or None if it is unknown or ambiguous."""
-        offers = self._possible[node.id]
+        offers = self.possible_offers[node.id]
         return offers[0] if len(offers) == 1 else None
-
-    def assumptions(self) -> Iterator[str]:
-        """Sentences on autoscaling, on the prices of nodes without the label, and on a head that is not billed."""
-        if any(HERE in (offer.node_type, offer.part_of) for offer in self.plan.offers):
-            return  # the price is that of this machine, however Ray divides it
-        yield from self._autoscaling_notes()
-
-        parts = []
-        for node_type, own in self.nodes.items():
-            offer = self.plan.offer(node_type)
-            for hardware in dict.fromkeys(node.hardware for node in own if not node.node_type):
-                parts.append(f"{hardware} as {node_type} (${offer.usd_per_hour:.4g} per hour)")
-        if parts:
-            yield (
-                f"Ray does not report instance types, so nodes are priced by their hardware: {'; '.join(parts)}. If your "
-                "instance types differ, list them in coe.yaml: `machines: {cluster: [TYPE, ...]}`."
-            )
-        if (head := self.unplanned_head) is not None:
-            yield (
-                f"The router runs on the head node ({head.hardware}), whose cost is NOT included: the plan does not need "
-                "that node. To include it, add its instance type to `machines` in coe.yaml, and deploy the project again."
-            )
-
-    def _autoscaling_notes(self) -> Iterator[str]:
-        """Yield what `service.scaling` does to the nodes of this cluster."""
-        if self._scaling is None:
-            return
-        if not self._has_autoscaler:
-            yield (
-                f"Replicas follow the load, but {NO_AUTOSCALER}. No node is released, so autoscaling saves no rent. "
-                "The cluster files of `coe plan --write cluster` include the autoscaler."
-            )
-            return
-
-        ranges = []
-        for node_type, (minimum, maximum) in node_bounds(self.plan, self._scaling).items():
-            running = len(self.nodes.get(node_type, ()))
-            if minimum == maximum <= running:
-                continue
-
-            label = self._needed_label(node_type)
-            if node_type not in self.nodes:
-                ranges.append(f"up to {maximum} x {node_type} (as a fallback; {label})")
-            elif self._can_grow(node_type):
-                ranges.append(f"{minimum} to {maximum} x {node_type} ({running} running; {label})")
-            else:
-                yield f"The cluster cannot add nodes of {node_type}: that needs the {label}."
-        if ranges:
-            yield (
-                f"Ray's autoscaler rents nodes as the load requires: {', '.join(ranges)}. Each node group must declare "
-                "its label under `labels`, and allow that many nodes. Deploying does not change the groups; the files "
-                "of `coe plan --write cluster` do."
-            )
-
-    def shortage(self) -> str:
-        """One line on the missing nodes, and on what the cluster has instead."""
-        wanted = ", ".join(
-            f"{count} x {name} ({_hardware(self.plan.offer(name))})" for name, count in self.missing().items()
-        )
-        used = {node.id for own in self.nodes.values() for node in own}
-        unused = dict.fromkeys(self._why_unused(node) for node in self._nodes if node.id not in used)
-        others = f" Its other nodes: {'; '.join([*unused][:8])}." if unused else ""
-        if self._scaling is not None and not self._has_autoscaler:
-            others += f" It needs all nodes for the peak load: {NO_AUTOSCALER}."
-        return f"the Ray cluster is missing nodes that the plan needs: {wanted}.{others}{self._how_to_start_parts()}"
-
-    def _how_to_start_parts(self) -> str:
-        """Return the commands for missing nodes of machines with several GPU types; empty if there are none."""
-        parts = [offer for offer in map(self.plan.offer, self.missing()) if offer.part_of]
-        if not parts:
-            return ""
-        commands = " and ".join(f"`{command}`" for command in start_commands(parts, head_address="HEAD:6379"))
-        return f" A machine with several GPU types needs one Ray node per type: {commands}."
 
     def listed_types(self) -> list[str]:
         """Return the entries of `machines` for the project's instance types that the cluster's nodes have."""
-        offers = [offer for offer in map(self.offer_of, self._nodes) if offer is not None and not offer.for_routers]
+        offers = [offer for offer in map(self.offer_of, self.all_nodes) if offer is not None and not offer.for_routers]
         return list(
             dict.fromkeys(name_of(offer) if offer.provider else offer.part_of or offer.node_type for offer in offers)
         )
-
-    def waiting_note(self) -> str:
-        """Return a line on the nodes that replicas wait for, with the labels that an autoscaler needs to add them."""
-        needs = [f"{count} x {name} ({self._needed_label(name)})" for name, count in self.missing().items()]
-        return (
-            f"Waiting for nodes: {'; '.join(needs)}. An autoscaler adds them only if their node group declares the "
-            "label under `labels`; it does not see the labels that Ray detects when a node starts."
-        )
-
-    def _needed_label(self, node_type: str) -> str:
-        """Return what a new node needs to run the replicas of a node type, such as ``label KEY=VALUE``."""
-        selector = self.selector(node_type)
-        if _lists_nodes(selector):
-            return f"label {NODE_TYPE_LABEL}={node_type} on all nodes of this type, followed by a new deployment"
-
-        labels = required_labels(selector)
-        return f"label {labels}" if labels else "no GPU"
-
-    def _why_unused(self, node: Node) -> str:
-        names = [name_of(offer) if offer.provider else offer.node_type for offer in self._possible[node.id]]
-        if node.node_type:
-            return node.node_type
-        if len(names) > 1:
-            return f"{node.hardware}, which could be {' or '.join(names)}: keep only the correct one under `machines`"
-        if node.gpus and not node.accelerator:
-            return f"{node.hardware}: start it with --labels {ACCELERATOR_LABEL}=TYPE"
-        return f"{node.hardware}, {f'identified as {names[0]}' if names else 'which matches nothing under `machines`'}"
-
-
-def _hardware(offer: Offer) -> str:
-    return f"{offer.accelerators_per_node} {offer.accelerator}" if offer.accelerators_per_node else "no GPU"
 
 
 def required_labels(selector: Mapping[str, str]) -> str:
@@ -434,7 +333,7 @@ def required_labels(selector: Mapping[str, str]) -> str:
     return ", ".join(f"{key}={selected_values(value)[0]}" for key, value in required.items())
 
 
-def _lists_nodes(selector: Selector) -> bool:
+def lists_nodes(selector: Selector) -> bool:
     """Return whether a selector accepts only certain node IDs, and so no new node."""
     return NODE_ID_LABEL in selector and not selector[NODE_ID_LABEL].startswith("!")
 

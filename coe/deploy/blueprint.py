@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ray.serve import Application
 
+from coe.cluster import node_notes
 from coe.cluster.nodes import Matching, Places
 from coe.deploy.http_proxy import RESTART, HttpProxy, proxy_of
 from coe.deploy.package_reuse import RuntimeEnv, reuse_packages, running_envs
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, Unavailable
 from coe.serving.app import CascadeArgs, application_on
 from coe.serving.occupancy import connected_nodes, match_connected
 
@@ -19,6 +20,17 @@ from coe.serving.occupancy import connected_nodes, match_connected
 def places_for(args: CascadeArgs) -> Matching:
     """Match a saved plan to the connected cluster's nodes."""
     return match_connected(args.plan, connected_nodes(args.plan.name), args.machines, args.scaling)
+
+
+def check_nodes(matching: Matching, notify: Callable[[str], None], *, waits: bool) -> None:
+    """Describe how a saved plan matches the nodes. Raise `Unavailable` if some are missing, unless replicas wait."""
+    if matching.missing():
+        if not waits:
+            raise Unavailable(node_notes.shortage(matching))
+        notify(node_notes.waiting_note(matching))
+
+    for note in node_notes.assumptions(matching):
+        notify(note)
 
 
 @dataclass(frozen=True)

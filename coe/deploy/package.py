@@ -7,12 +7,13 @@ import os
 import shutil
 import tempfile
 import zipfile
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 
 from coe.deploy.contents import Contents, files_below
 from coe.deploy.ignore_file import IGNORE
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members.checks import self_check
 from coe.members.remote import opened
 from coe.storage import files, permissions
 
@@ -110,6 +111,18 @@ def upload(package: Path, without: Collection[str] = ()) -> str:
     with tempfile.TemporaryDirectory() as place:
         upload_package_if_needed(uri, place, str(package), include_gitignore=False, excludes=excludes)
     return uri
+
+
+def upload_readable(package: Path, notify: Callable[[str], None]) -> str:
+    """Upload a folder that another user may have written, without the self-check's rows if they are private."""
+    folder = package / self_check.FOLDER
+    unreadable = [path for path in folder.rglob("*") if not os.access(path, os.R_OK)]
+    if unreadable:
+        notify(
+            f"self-check: skipped, because the rows in {folder} are private to another user; to check with synthetic "
+            f"inputs, list the data in {IGNORE} and write the folder again"
+        )
+    return upload(package, without=[path.relative_to(package).as_posix() for path in unreadable])
 
 
 def _upload(package: Path, paths: list[Path], uri: str) -> None:

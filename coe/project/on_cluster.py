@@ -90,6 +90,7 @@ def collect(project: ProjectFolder, *, every_line: bool = False) -> Found:
 
 
 def _from_cluster(project: ProjectFolder, address: str, state: RunningService | None, every_line: bool) -> Found:
+    from coe.cluster import node_notes
     from coe.deploy import applications, service  # imports Ray
     from coe.deploy.connection import connected
     from coe.deploy.http_proxy import proxy_of
@@ -110,7 +111,7 @@ def _from_cluster(project: ProjectFolder, address: str, state: RunningService | 
             _remember_latest(cache, known)
             return Found()
         url = proxy_of(applications.serve_details()).url(served.route_prefix)
-        return _describe(project, plan, url, tuple(service.matching(plan).assumptions()))
+        return _describe(project, plan, url, tuple(node_notes.assumptions(service.matching(plan))))
 
 
 def _describe(project: ProjectFolder, plan: Plan | None, url: str = "", notes: tuple[str, ...] = ()) -> Found:

@@ -11,6 +11,7 @@ from ray._private.label_utils import validate_label_selector
 from ray._raylet import node_labels_match_selector
 
 import coe
+from coe.cluster import node_notes
 from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL
 from coe.cluster.nodes import HEAD, Matching, is_selected, living
 from coe.deploy import service
@@ -49,7 +50,7 @@ def test_rays_own_labels_are_enough() -> None:
     later = [*nodes, node("t3", "T4")]
     assert [selected(found, later, n.node_type) for n in PLAN.nodes] == [{"head"}, {"t1", "t2", "t3"}, {"l"}]
     assert found.router_options(1)["num_cpus"] == 0, "as on KubeRay, where the head declares none"
-    assert "1 T4 and 4 CPUs as g4dn.xlarge ($0.526 per hour)" in next(found.assumptions())
+    assert "1 T4 and 4 CPUs as g4dn.xlarge ($0.526 per hour)" in next(node_notes.assumptions(found))
 
 
 def test_nodes_with_our_label_are_used_as_before() -> None:
@@ -64,7 +65,7 @@ def test_nodes_with_our_label_are_used_as_before() -> None:
     ]
     found = Matching(PLAN, living([*labelled, node("of-others", "T4")]))
     assert [found.selector(n.node_type) for n in PLAN.nodes] == [{NODE_TYPE_LABEL: n.node_type} for n in PLAN.nodes]
-    assert not list(found.assumptions())
+    assert not list(node_notes.assumptions(found))
 
 
 def test_instance_types_with_the_same_gpu_are_told_apart_or_not_used() -> None:
@@ -79,8 +80,8 @@ def test_instance_types_with_the_same_gpu_are_told_apart_or_not_used() -> None:
     found = Matching(PLAN, living(nodes), larger)
     assert selected(found, nodes, "g4dn.xlarge") == {"small"}
     assert found.missing() == {"g4dn.xlarge": 1, "g6.xlarge": 1}
-    assert "1 T4 and 3 CPUs, which could be aws/g4dn.xlarge or aws/g4dn.2xlarge" in found.shortage()
-    assert "\n" not in found.shortage()
+    assert "1 T4 and 3 CPUs, which could be aws/g4dn.xlarge or aws/g4dn.2xlarge" in node_notes.shortage(found)
+    assert "\n" not in node_notes.shortage(found)
 
 
 @pytest.mark.parametrize(
@@ -164,7 +165,7 @@ def test_a_cpu_head_runs_the_router_of_a_gpu_plan_and_is_reported_as_unbilled() 
     assert not matching.missing()
     assert [each.id for each in matching.router_nodes(1)] == ["head"]
     assert matching.router_options(1) == {"num_cpus": 0, "num_gpus": 0, "resources": {HEAD: 0.001}}
-    assert "head node (no GPU and 0 CPUs), whose cost is NOT included" in [*matching.assumptions()][-1]
+    assert "head node (no GPU and 0 CPUs), whose cost is NOT included" in [*node_notes.assumptions(matching)][-1]
 
 
 def test_several_routers_run_on_the_planned_nodes() -> None:
@@ -182,7 +183,7 @@ def test_several_routers_run_on_the_planned_nodes() -> None:
 def test_the_waiting_note_names_the_label_that_replicas_select(labels, needed) -> None:
     matching = Matching(shared_plan({"g4dn.xlarge": 1}), living([node("head", labels=labels)]))
 
-    assert f"1 x g4dn.xlarge (label {needed})" in matching.waiting_note()
+    assert f"1 x g4dn.xlarge (label {needed})" in node_notes.waiting_note(matching)
     assert is_selected(dict([needed.split("=")]), matching.selector("g4dn.xlarge"))
 
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from ray.core.generated.autoscaler_pb2 import GetClusterStatusReply
 
+from coe.cluster import node_notes
 from coe.cluster.autoscaler import AutoscalerState, parse_cluster_status
 from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL, node_labels
 from coe.cluster.nodes import HEAD, Matching, Node
@@ -32,15 +33,15 @@ def test_types_without_a_node_are_not_missing_and_their_labels_are_named(node, l
     matching = Matching(PLAN, [node], scaling=Scaling(), has_autoscaler=True)
 
     assert not matching.missing()
-    assert f"1 to 2 x {LARGE} (0 running; label {label})" in " ".join(matching.assumptions())
+    assert f"1 to 2 x {LARGE} (0 running; label {label})" in " ".join(node_notes.assumptions(matching))
 
 
 def test_without_an_autoscaler_the_peak_fleet_is_needed_and_the_error_says_why():
     matching = Matching(PLAN, [LABELED_HEAD], scaling=Scaling())
 
     assert matching.missing() == {SMALL: 1, LARGE: 2}
-    assert "cannot grow" in matching.shortage()
-    assert "saves no rent" in " ".join(matching.assumptions())
+    assert "cannot grow" in node_notes.shortage(matching)
+    assert "saves no rent" in " ".join(node_notes.assumptions(matching))
 
 
 def test_a_fixed_fleet_needs_its_nodes_on_an_autoscaling_cluster_too():

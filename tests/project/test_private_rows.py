@@ -12,6 +12,7 @@ import yaml
 from PIL import Image
 
 import coe
+from coe.deploy import package
 from coe.deploy.package_reuse import package_digests
 from coe.members.checks.self_check import CheckSample, sample_file
 from coe.members.devices.assignment import CPU
@@ -21,6 +22,7 @@ from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.rollout import packages
 from coe.serving.member import check_outputs, loaded
 from coe.storage.permissions import are_public
+from coe.utils import private_api
 
 pytestmark = pytest.mark.slow
 
@@ -174,11 +176,26 @@ def test_private_rows_stay_out_of_a_shared_folder(tmp_path):
 
     notes, _ = write_cluster(tmp_path / "shop")
 
-    [package] = (tmp_path / "shared").iterdir()
-    with zipfile.ZipFile(package) as archive:
+    [archive_path] = (tmp_path / "shared").iterdir()
+    with zipfile.ZipFile(archive_path) as archive:
         rows = CheckSample.from_json(archive.read(f"project/{sample_file('large')}").decode()).rows
     assert np.abs(rows).max() < 7000
     assert "others may have access to service.code" in notes
+
+
+def test_another_users_private_rows_do_not_stop_an_upload(tmp_path, monkeypatch):
+    package.add_files(tmp_path, {sample_file("large"): "rows", "models.py": ""})
+    uploaded = {}
+    notes = []
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    monkeypatch.setattr(private_api, "upload_package_if_needed", lambda *_, **options: uploaded.update(options))
+
+    uri = package.upload_readable(tmp_path, notes.append)
+
+    (tmp_path / sample_file("large")).write_text("other rows")
+    assert package.upload_readable(tmp_path, notes.append) == uri, "Ray's digest leaves the rows out"
+    assert f"/{sample_file('large')}" in uploaded["excludes"]
+    assert "private to another user" in notes[0]
 
 
 def test_a_readable_file_in_a_closed_folder_is_not_public(tmp_path):

@@ -10,6 +10,7 @@ import os
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from coe.cluster import node_notes
 from coe.cost import machines
 from coe.deploy import service
 from coe.deploy.build import header
@@ -114,9 +115,9 @@ def _deploy(
         matching = match_cluster(project, plan) if where == "cluster" else service.matching(plan)
         plan = matching.plan
         if matching.missing():
-            raise Unavailable(f"{matching.shortage()} {missing_nodes_remedy()}.{replanning_advice(matching)}")
+            raise Unavailable(f"{node_notes.shortage(matching)} {missing_nodes_remedy()}.{replanning_advice(matching)}")
         if where == "cluster":
-            for note in matching.assumptions():
+            for note in node_notes.assumptions(matching):
                 notify(note)
 
         # Upload the code and build the Serve config.

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from coe.cluster import node_notes
 from coe.cluster.nodes import Matching, Node, Places, possible_offers
 from coe.cost import machines
 from coe.cost.model import node_lines
@@ -62,10 +63,10 @@ def choose_target(project: ClassifierProject, *, is_local: bool, needs_nodes: bo
 
     if matching.missing() and needs_nodes:
         remedies = "Add them, or pass local=true to run every model on one machine."
-        raise Unavailable(f"{matching.shortage()} {remedies}{replanning_advice(matching)}")
+        raise Unavailable(f"{node_notes.shortage(matching)} {remedies}{replanning_advice(matching)}")
     if matching.missing():
-        notify(matching.waiting_note())
-    for note in matching.assumptions():
+        notify(node_notes.waiting_note(matching))
+    for note in node_notes.assumptions(matching):
         notify(note)
     return Target(matching.plan, matching, is_local=False, may_be_apart=service.routers_may_be_apart(matching))
 
