@@ -5,7 +5,6 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
@@ -20,6 +19,7 @@ from coe.project.gateway.kind import Gateway
 from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, ReportOptions, SimulateOptions, json_text
 from coe.project.opening import kind_of
 from coe.project.quantities import increase, per_second
+from coe.storage import files
 from coe.types.billing import REPORT_SETTINGS
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
@@ -213,14 +213,14 @@ def report(
     every: Annotated[bool, typer.Option("--all", help="List every plan served so far, with the total.")] = False,
     month: Annotated[
         str | None,
-        typer.Option("--month", metavar="YYYY-MM", help="Report the charges of all plans in this month (UTC)."),
+        typer.Option("--month", metavar="YYYY-MM", help="Report the charges of all plans in this month."),
     ] = None,
     exports: Annotated[
         list[Path] | None,
         typer.Option(
             "--cloud-export",
             metavar="PATH",
-            help="Use the actual charges in this AWS, Google Cloud or FOCUS billing export.",
+            help="Reconcile with this AWS, Google Cloud or FOCUS billing export, and use its charges.",
         ),
     ] = None,
     focus: Annotated[bool, typer.Option("--focus", help="Print the charges of all plans as FOCUS 1.2 CSV.")] = False,
@@ -232,17 +232,18 @@ def report(
     Example:
       coe report
       coe report --html report.html
+      coe report --month 2026-12 --cloud-export cur/ --html december.html
       coe report --month 2026-12 --focus
     """
     refuse_together(all=every, html=html, jobs=jobs)
     refuse_together(all=every, bench=benched, jobs=jobs)
     refuse_together(html=html, json=as_json)
     if focus or exports or month is not None:
-        refuse_together(focus=focus, json=as_json)
+        refuse_together(focus=focus, json=as_json, html=html)
         option = "focus" if focus else "cloud_export" if exports else "month"
-        refuse_together(**{option: True}, html=html, bench=benched)
+        refuse_together(**{option: True}, bench=benched)
         refuse_together(**{option: True}, jobs=jobs)
-        _print_statement(folder, month, exports or (), focus=focus, as_json=as_json)
+        _print_statement(folder, month, exports or (), html, focus=focus, as_json=as_json)
         return
     from coe.project.classifiers.scoring.records import job_report
 
@@ -255,20 +256,31 @@ def report(
     _print(output)
 
 
-def _print_statement(folder: Path, month: str | None, exports: Sequence[Path], *, focus: bool, as_json: bool) -> None:
-    """Print a project's statement as a table, as FOCUS or as JSON."""
+def _print_statement(
+    folder: Path, month: str | None, exports: Sequence[Path], html: Path | None, *, focus: bool, as_json: bool
+) -> None:
+    """Print a project's statement as text, FOCUS or JSON. With `html`, write it as a page instead."""
     from coe.project.statement import statement
     from coe.report.views.focus import focus_csv
-    from coe.report.views.text import render_statement
+    from coe.report.views.statement import reconciliation_notes, render_statement, statement_as_dict, statement_page
 
     with _opened_for_report(folder) as kind:
         kind.project.progress("reading the charges", 0, 1)
         result = statement(kind, month=month, exports=exports)
+
+    project = kind.project
     if focus:
-        print(focus_csv(kind.project.name, kind.project.file.service.billing.tags, result.charges), end="")
-        _print(Output(notes=result.notes))
+        print(
+            focus_csv(project.name, project.file.service.billing.tags, result.charges, result.period.time_zone), end=""
+        )
+        _print(Output(notes=(*reconciliation_notes(result), *result.notes)))
+    elif as_json:
+        _print(Output(verbatim=json_text(statement_as_dict(result))))
+    elif html is not None:
+        files.write_text(html, statement_page(project.name, result))
+        _print(Output(notes=[f"wrote {html}: open it in a browser"]))
     else:
-        _print(Output(verbatim=json_text(asdict(result))) if as_json else Output(render_statement(result)))
+        _print(Output(render_statement(result)))
 
 
 def plan(

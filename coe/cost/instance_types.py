@@ -25,6 +25,8 @@ _WITHOUT_VNNI = {
 }
 """Families with older CPUs. E2 instances get whichever CPU is available."""
 
+_WITH_GPUS = {"aws": r"(g|gr|p)\d", "gcp": r"[ag]\d"}
+
 
 def canonical_name(name: str) -> str:
     """Return the form in which names are compared.
@@ -70,6 +72,12 @@ def is_retired(offer: Offer) -> bool:
     """Return whether the cloud has stopped offering an instance type."""
     name = full_type(offer)
     return any(fnmatchcase(name, pattern) for pattern in _RETIRED)
+
+
+def has_gpus(cloud: str, instance_type: str) -> bool:
+    """Return whether the name of an AWS or Google Cloud instance type shows that it has GPUs."""
+    family = _WITH_GPUS.get(cloud)
+    return family is not None and re.match(family, instance_type) is not None
 
 
 def has_vnni(offer: Offer) -> bool | None:

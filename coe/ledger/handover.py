@@ -12,19 +12,22 @@ from contextlib import suppress
 from coe.errors import InvalidInput
 from coe.ledger.stored import StoredLedger
 from coe.types.records import NodeSpan
-from coe.types.sums import Period, cut, seconds_in, subtract, union
+from coe.types.sums import ALL_TIME, Period, cut, seconds_in, subtract, union
 
 MAX_HANDOVER_S = 900.0
 """Plans that overlap for longer are separate services, each with nodes of its own."""
 
 
-def successor_spans(ledger: StoredLedger, spans: Sequence[NodeSpan], others: Iterable[StoredLedger]) -> list[NodeSpan]:
+def successor_spans(
+    ledger: StoredLedger, spans: Sequence[NodeSpan], others: Iterable[StoredLedger], period: Period = ALL_TIME
+) -> list[NodeSpan]:
     """Return the node time of the routers that took over from a ledger's router.
 
     Args:
         ledger: The ledger. If it names no cluster, nothing shows that others have the same nodes.
         spans: Its node time.
         others: The ledgers of other plans.
+        period: The time that is of interest.
     """
     if not ledger.cluster or not spans:
         return []
@@ -36,7 +39,7 @@ def successor_spans(ledger: StoredLedger, spans: Sequence[NodeSpan], others: Ite
     for other in others:
         if other.cluster == ledger.cluster and start_s < other.header.started_s < end_s:
             with suppress(InvalidInput):  # The report on that plan names the damage.
-                recorded = other.summed().tally.spans.found
+                recorded = other.summed(period).tally.spans.found
                 if seconds_in(cut(covered_by(recorded), start_s, end_s)) <= MAX_HANDOVER_S:
                     later += recorded
     return later

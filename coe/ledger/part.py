@@ -16,6 +16,8 @@ PATTERNS = ("*.jsonl", "*.jsonl.gz")
 BEGINS = b'{"kind": "ledger"'
 SUMS, PLAN = ".sums", ".plan.json"
 """Endings of the files beside the lines: their hourly sums, and the plan that they name."""
+ENDINGS = (".jsonl", ".jsonl.gz", SUMS)
+"""Endings of all files of a ledger."""
 _NAME = re.compile(r"(?P<ledger>.+?)(?:_(?P<number>\d{5,}))?\.(?:jsonl(?:\.gz)?|sums)")
 
 

@@ -8,21 +8,23 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from itertools import chain, pairwise
+from itertools import accumulate, chain, pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.ledger.handover import covered_by, successor_spans, without_handover
 from coe.ledger.lines import LostRecords
 from coe.ledger.node_time import node_time_once
 from coe.ledger.part import SUMS, is_ledger, ledger_of, part_path
-from coe.ledger.part_reading import PartReader, deleted_by, plan_in
-from coe.ledger.stored import Reading, StoredLedger, files_at, ledgers_of
+from coe.ledger.part_reading import PartReader, plan_in
+from coe.ledger.stored import Listing, Reading, StoredLedger, by_ledger, files_at, ledgers_of
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position
 from coe.ledger.unwritten import Unwritten, is_disk_full, plan_prefix, read_markers
+from coe.types.billing import DAY_S
 from coe.types.records import NodeSpan, Record
-from coe.types.sums import CallSums, LedgerSums, Period, cut, overlap_s, seconds_in, subtract, union
+from coe.types.sums import ALL_TIME, CallSums, LedgerSums, Period, cut, overlap_s, seconds_in, subtract, union
 
 HOLE_S = 1.0
 """Spans of node time follow each other without a gap; a longer one than this is reported."""
@@ -68,17 +70,19 @@ class LedgerReader:
     Node time that several ledgers of a cluster report counts once: each router writes that of the whole service. Clusters add up.
     """
 
-    def __init__(self, path: str | Path, plan_fingerprint: str | None = None) -> None:
+    def __init__(self, path: str | Path | Listing, plan_fingerprint: str | None = None) -> None:
         """Raises `InvalidInput` where no ledger is of the plan, and for files that do not begin as a ledger does."""
-        path = Path(path)
+        listing = path if isinstance(path, Listing) else Listing(Path(path))
+        path = listing.path
+        self._listing = listing
         self._is_alone = path.is_file()
-        self._folder = path.parent if self._is_alone else path
-        if not (files := files_at(path)):
+        self._folder = listing.folder
+        if not listing.files:
             refuse_if_unwritten(path)
             remedy = "check that the service was started with this folder"
             raise InvalidInput(Problem(str(path), "contains no ledger (*.jsonl)", remedy=remedy))
-        if not (every := ledgers_of(files, self._folder)):
-            raise InvalidInput(Problem(str(files[0]), "is empty and has no header"))
+        if not (every := listing.ledgers):
+            raise InvalidInput(Problem(str(listing.files[0]), "is empty and has no header"))
         plans = sorted({ledger.header.plan_fingerprint for ledger in every})
         if plan_fingerprint in plans:
             plans = [plan_fingerprint]
@@ -91,9 +95,8 @@ class LedgerReader:
         self._every = every
         self._ledgers = [ledger for ledger in every if ledger.header.plan_fingerprint == plans[0]]
         self._others = [ledger for ledger in every if ledger.header.plan_fingerprint != plans[0]]
-        self._unreadable = sorted(
-            {ledger_of(f) for f in files if f.suffix == SUMS and not is_ledger(f)} - {ledger.name for ledger in every}
-        )
+        self._period = ALL_TIME
+        self._summed: list[tuple[StoredLedger, Reading]] = []
         self.torn_lines = self.missing_records = 0
         self.pauses: tuple[Period, ...] = ()
         """Times between ledgers in which the plan was not served."""
@@ -102,6 +105,10 @@ class LedgerReader:
         self.unnamed_routers = 0.0
         """The mean number of routers at once whose ledgers name no cluster."""
         self.notes: tuple[str, ...] = ()
+
+    def limit_sums_to(self, period: Period) -> None:
+        """Make `sums` skip the files that cannot concern a period. Sums and notes are then complete only within it."""
+        self._period = period
 
     @property
     def paused_s(self) -> float:
@@ -140,7 +147,8 @@ class LedgerReader:
     def needs_sums(self) -> bool:
         """True where a bill from the lines would be incomplete, or take long."""
         sizes = (path.stat().st_size for ledger in self._ledgers for path in ledger.lines.values())
-        return not all(ledger.has_every_line() for ledger in self._ledgers) or sum(sizes) > SMALL_BYTES
+        is_large = any(total > SMALL_BYTES for total in accumulate(sizes))
+        return is_large or not all(ledger.has_every_line() for ledger in self._ledgers)
 
     @property
     def is_of_several(self) -> bool:
@@ -162,20 +170,43 @@ class LedgerReader:
 
     def sums(self) -> LedgerSums:
         """The hourly sums of all records, also of those without a line. The gaps are known after that."""
-        total, readings = Tally(), []
-        for ledger in self._ledgers:
-            reading = ledger.summed()
+        total = Tally()
+        self._summed = [(ledger, ledger.summed(self._period)) for ledger in self._relevant_ledgers()]
+        for _, reading in self._summed:
             total.merge(reading.tally.take_hours())
-            readings.append(reading)
-        spans = self._conclude(readings, is_summed=True)
+
+        spans = self._conclude(self._summed, is_summed=True)
         times = [*((h.first_s, h.last_s) for h in total.hours), *((s.start_s, s.end_s) for s in spans)]
         extent_s = min((t[0] for t in times), default=math.inf), max((t[1] for t in times), default=-math.inf)
         return LedgerSums(tuple(total.hours), tuple(spans), extent_s, self.pauses, self.clusters)
+
+    def records_of_sums(self) -> Iterator[Record]:
+        """Yield the records in the files of lines that the last call of `sums` has covered."""
+        for ledger, reading in self._summed:
+            if reading.concerns(self._period, ledger.header.started_s):
+                for part in ledger.parts(reading.first_part, reading.last_part):
+                    yield from part.records()
 
     def charges(self) -> Iterator[CallSums | NodeSpan]:
         """Everything that cost money: the calls, summed by the hour, then the node time."""
         sums = self.sums()
         return chain((calls for hour in sums.hours for calls in hour.calls.values()), sums.spans)
+
+    def _relevant_ledgers(self) -> list[StoredLedger]:
+        """Leave out the ledgers that began long after the period, except one that may bill or bridge a gap in it."""
+        latest_s = self._period[1] + DAY_S
+        clusters = {ledger.cluster for ledger in self._every if ledger.header.started_s <= latest_s}
+
+        successors: dict[str, StoredLedger] = {}
+        for ledger in sorted(self._ledgers, key=lambda ledger: ledger.header.started_s):
+            if ledger.header.started_s > latest_s and (ledger.cluster in clusters or not successors):
+                successors.setdefault(ledger.cluster, ledger)
+
+        return [
+            ledger
+            for ledger in self._ledgers
+            if ledger.header.started_s <= latest_s or successors.get(ledger.cluster) is ledger
+        ]
 
     def _passing(self, *, keeps_order: bool) -> Iterator[Record]:
         readings = [Reading(parts=list(ledger.parts())) for ledger in self._ledgers]
@@ -186,48 +217,56 @@ class LedgerReader:
                     if not keeps_order:
                         continue
                 yield record
-        spans = self._conclude(readings, is_summed=False)
+        spans = self._conclude(list(zip(self._ledgers, readings, strict=True)), is_summed=False)
         yield from () if keeps_order else spans
 
-    def _conclude(self, readings: Sequence[Reading], *, is_summed: bool) -> list[NodeSpan]:
+    def _conclude(self, readings: Sequence[tuple[StoredLedger, Reading]], *, is_summed: bool) -> list[NodeSpan]:
         """Fill in the gaps that were found, and the times of service; returns the node time."""
         by_cluster: dict[str, list[tuple[StoredLedger, Reading]]] = {}
-        for ledger, reading in zip(self._ledgers, readings, strict=True):
+        for ledger, reading in readings:
             by_cluster.setdefault(ledger.cluster, []).append((ledger, reading))
         spans: list[NodeSpan] = []
         runs = {name: _runs(own) for name, own in by_cluster.items()}
         handovers: list[Period] = []
         for name, own in by_cluster.items():
-            cluster_spans, handed_over = _node_time(own, self._others)
+            cluster_spans, handed_over = _node_time(own, self._others, self._period)
             spans += cluster_spans
             handovers += handed_over
             served = _served(runs[name], [o for o in self._others if o.cluster == name])
             self.clusters[name] = subtract(served, handed_over)
 
-        unnamed = [run[:2] for run in runs.get("", ())]
+        unnamed = [(run.start_s, run.end_s) for run in runs.get("", ())]
         self.unnamed_routers = seconds_in(unnamed) / (seconds_in(union(unnamed)) or 1.0)
         served = union(chain(_served(list(chain(*runs.values())), self._others), *self.clusters.values()))
         between_runs = [(before[1], after[0]) for before, after in pairwise(served)]
         self.pauses = union([*between_runs, *subtract(handovers, chain(*self.clusters.values()))])
-        self.notes = (*self._gaps(readings, is_summed=is_summed), *self._cluster_notes())
+        self.notes = (*self._gaps(readings, is_summed=is_summed), *self._cluster_notes(list(chain(*runs.values()))))
         return spans
 
-    def _cluster_notes(self) -> Iterator[str]:
+    def _cluster_notes(self, runs: Sequence[_Run]) -> Iterator[str]:
+        for before, after in _unclosed_gaps(runs):
+            unbilled = cut(self.pauses, before.end_s, after.start_s)
+            if not _may_share_nodes(before, after) and cut(unbilled, *self._period):
+                yield (
+                    f"The ledger of cluster {before.cluster} ends at {_time(before.end_s)} without being closed, and "
+                    f"another cluster starts at {_time(after.start_s)}. Its nodes are not billed in between."
+                )
+
         if overlap_s(chain(*self.clusters.values())) > 0:
             names = [name or "one unnamed" for name in sorted(self.clusters)]
             shown = ", ".join(names[:HOLES_NAMED]) + (", …" if len(names) > HOLES_NAMED else "")
             yield f"{len(names)} clusters served this plan ({shown}); their node costs are summed."
 
-    def _gaps(self, readings: Sequence[Reading], *, is_summed: bool) -> list[str]:
+    def _gaps(self, readings: Sequence[tuple[StoredLedger, Reading]], *, is_summed: bool) -> list[str]:
         """Count what is missing, and say it. Deletions are recorded in the file that was begun then, whatever its plan."""
-        deleted = {d.name for ledger in self._every for path in ledger.lines.values() for d in deleted_by(path)}
+        deleted = self._listing.deleted
         read = [
             _joined(ledger.name, reading, deleted, is_alone=self._is_alone)
-            for ledger, reading in zip(self._ledgers, readings, strict=True)
-            if is_summed or reading.parts
+            for ledger, reading in readings
+            if (reading.concerns(self._period, ledger.header.started_s) if is_summed else reading.parts)
         ]
         notes = [note for own in read for note in own.notes]
-        notes += [f"{name}: {NO_SUMS}" for name in self._unreadable]
+        notes += [f"{name}: {NO_SUMS}" for name in self._listing.unreadable]
         present = {ledger.name for ledger in self._every}
         gone = sorted(name for name in deleted if ledger_of(Path(name)) not in present)
         if gone and not self._is_alone:
@@ -258,8 +297,18 @@ class LedgerReader:
         return [marker for marker in markers if marker.plan == plan_prefix(self.plan_fingerprint) or not marker.line]
 
 
+def readers_by_plan(folder: Path) -> list[LedgerReader]:
+    """Return a reader for each plan that has a ledger in a folder, which is listed only once."""
+    listing = Listing(folder)
+    fingerprints = {ledger.header.plan_fingerprint for ledger in listing.ledgers}
+    return [LedgerReader(listing, fingerprint) for fingerprint in sorted(fingerprints)]
+
+
 def unwritten_notes(folder: Path) -> list[str]:
     """Describe the records that the ledgers in a folder could not write, whatever their plan."""
+    if not read_markers(folder):
+        return []
+
     ledgers = ledgers_of(files_at(folder), folder, skips_others=True)
     return [_describe_unwritten(marker) for marker in _current_markers(folder, ledgers)]
 
@@ -289,7 +338,7 @@ def _describe_unwritten(marker: Unwritten) -> str:
 
 
 def _node_time(
-    read: Sequence[tuple[StoredLedger, Reading]], others: Sequence[StoredLedger]
+    read: Sequence[tuple[StoredLedger, Reading]], others: Sequence[StoredLedger], period: Period
 ) -> tuple[list[NodeSpan], tuple[Period, ...]]:
     """Return a plan's node time in one cluster, and the periods in which all its routers had a successor."""
     written = [reading.tally.spans.found for _, reading in read]
@@ -297,7 +346,7 @@ def _node_time(
     billed = []
     in_charge: list[Period] = []
     for (ledger, _), own in zip(read, written, strict=True):
-        later = successor_spans(ledger, own, others)
+        later = successor_spans(ledger, own, others, period)
         billed.append(without_handover(own, later))
         in_charge += subtract(covered_by(own), covered_by(later))
 
@@ -312,29 +361,50 @@ def _node_time(
     return spans, handed_over
 
 
-def _runs(read: Iterable[tuple[StoredLedger, Reading]]) -> list[tuple[float, float, bool]]:
-    """Start and end of each ledger with node time, and whether it was closed."""
-    return [
-        (min(ledger.header.started_s, *(s.start_s for s in spans)), max(s.end_s for s in spans), reading.is_closed)
-        for ledger, reading in read
-        if (spans := reading.tally.spans.found)
-    ]
+class _Run(NamedTuple):
+    """The time from a ledger's start to its last node time."""
+
+    start_s: float
+    end_s: float
+    is_closed: bool
+    cluster: str
 
 
-def _served(runs: Sequence[tuple[float, float, bool]], others: Sequence[StoredLedger]) -> tuple[Period, ...]:
-    """The times in which machines were rented for a plan. others: the ledgers of other plans.
+def _runs(read: Iterable[tuple[StoredLedger, Reading]]) -> list[_Run]:
+    runs = []
+    for ledger, reading in read:
+        if spans := reading.tally.spans.found:
+            start_s = min(ledger.header.started_s, *(span.start_s for span in spans))
+            runs.append(_Run(start_s, max(span.end_s for span in spans), reading.is_closed, ledger.cluster))
+    return runs
 
-    After a ledger that was never closed the machines may have run on, until this plan or another was served again.
+
+def _served(runs: Sequence[_Run], others: Sequence[StoredLedger]) -> tuple[Period, ...]:
+    """Return the times in which nodes were rented for a plan, given the ledgers of other plans.
+
+    After a ledger that was never closed, its cluster may have run on until it served this plan or another again.
     """
-    periods, reached_s, is_closed = [], -math.inf, True
-    for start_s, end_s, closes in sorted(runs):
-        if start_s > reached_s and not is_closed:
-            began_s = (other.header.started_s for other in others)
-            periods.append((reached_s, min((s for s in began_s if reached_s < s < start_s), default=start_s)))
-        periods.append((start_s, end_s))
-        if end_s > reached_s:
-            reached_s, is_closed = end_s, closes
+    periods = [(run.start_s, run.end_s) for run in runs]
+    for before, after in _unclosed_gaps(runs):
+        if _may_share_nodes(before, after):
+            starts_s = (other.header.started_s for other in others)
+            end_s = min((at_s for at_s in starts_s if before.end_s < at_s < after.start_s), default=after.start_s)
+            periods.append((before.end_s, end_s))
     return union(periods)
+
+
+def _unclosed_gaps(runs: Sequence[_Run]) -> Iterator[tuple[_Run, _Run]]:
+    """Yield the runs on both sides of each gap that follows a ledger which was never closed."""
+    latest = None
+    for run in sorted(runs):
+        if latest is not None and run.start_s > latest.end_s and not latest.is_closed:
+            yield latest, run
+        if latest is None or run.end_s > latest.end_s:
+            latest = run
+
+
+def _may_share_nodes(before: _Run, after: _Run) -> bool:
+    return before.cluster == after.cluster or not (before.cluster and after.cluster)
 
 
 def read_ledger(path: str | Path, plan_fingerprint: str | None = None) -> LedgerFile:
@@ -349,8 +419,11 @@ def read_ledger(path: str | Path, plan_fingerprint: str | None = None) -> Ledger
 
 def plans_in(path: str | Path) -> frozenset[str]:
     """Fingerprints of the plans whose ledgers lie at `path`, a file or a folder, by their first lines."""
-    files = (file for file in files_at(Path(path)) if file.suffix != SUMS or is_ledger(file))
-    return frozenset(plan for file in files if (plan := plan_in(file)) is not None)
+    plans = set()
+    for files in by_ledger(files_at(Path(path))).values():
+        readable = (file for file in files if file.suffix != SUMS or is_ledger(file))
+        plans.add(next(filter(None, map(plan_in, readable)), None))
+    return frozenset(filter(None, plans))
 
 
 @dataclass(frozen=True)
@@ -395,7 +468,11 @@ def _joined(
     torn = parts[-1].torn_lines if parts else 0
     if torn:
         found.append(f"{name}: the last line is truncated.")
-    has_ended = reading.is_closed or any(p.version == 1 or (is_alone and p.end is not None) for p in parts)
+    has_ended = (
+        reading.is_closed
+        or reading.is_cut_short
+        or any(p.version == 1 or (is_alone and p.end is not None) for p in parts)
+    )
     return _Joined(
         torn,
         missing + reading.missing_records + sum(line.records for line in lost),

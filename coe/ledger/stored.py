@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import math
+import os
 import re
+from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import cache, cached_property
 from itertools import islice
 from pathlib import Path
 
 from coe.ledger.lines import LostRecords
-from coe.ledger.part import PATTERNS, SUMS, is_ledger, ledger_of, number_of, sums_path
-from coe.ledger.part_reading import PartReader, first_line, opened
+from coe.ledger.part import ENDINGS, SUMS, is_ledger, ledger_of, number_of, sums_path
+from coe.ledger.part_reading import PartReader, deleted_by, first_line, opened
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position, SumsFile, read_sums
+from coe.types.sums import ALL_TIME, Period
 
 FROM_STORE = "from-store"
 """The subfolder with copies of the sums in an object store; any other may name a cluster."""
@@ -36,6 +41,31 @@ class Reading:
     missing_records: int = 0
     lacks_sums: bool = False
     """True where a file of sums is absent or damaged, and its lines are gone, too."""
+    first_part: int = 0
+    last_part: float = math.inf
+    """The numbers of the files of lines that hold the records which were read."""
+
+    @property
+    def is_cut_short(self) -> bool:
+        """Whether the ledger goes on after the files that were read."""
+        return self.last_part < math.inf
+
+    def concerns(self, period: Period, started_s: float) -> bool:
+        """Return whether a ledger that started at `started_s` may have records or gaps in a period."""
+        spans = self.tally.spans.found
+        if not spans or self.lacks_sums or self.lost:
+            return True
+
+        first_s = min(started_s, *(span.start_s for span in spans))
+        return first_s < period[1] and max(span.end_s for span in spans) >= period[0]
+
+    def add(self, stored: SumsFile) -> None:
+        """Add the next file of sums."""
+        self.tally.merge(stored.hours, stored.spans)
+        self.tally.auditing = stored.auditing
+        self.reached = stored.reached
+        if stored.lost.records:
+            self.lost.append(stored.lost)
 
     @property
     def is_closed(self) -> bool:
@@ -55,9 +85,10 @@ class StoredLedger:
     lines: dict[int, Path] = field(default_factory=dict)
     sums: dict[int, Path] = field(default_factory=dict)
 
-    def parts(self, first: int = 0) -> Iterator[PartReader]:
-        """Readers of its lines, from the file of that number on."""
-        return (part for number in sorted(self.lines) if number >= first and (part := opened(self.lines[number])))
+    def parts(self, first: int = 0, last: float = math.inf) -> Iterator[PartReader]:
+        """Readers of its files of lines, from one number to another."""
+        numbers = sorted(number for number in self.lines if first <= number <= last)
+        return (part for number in numbers if (part := opened(self.lines[number])))
 
     def latest_sums(self) -> SumsFile | None:
         """Its last file of sums; None where there is none, or that is damaged."""
@@ -85,9 +116,59 @@ class StoredLedger:
         last = max(first, up_to.part)
         return all(n in self.lines for n in range(first, last + 1)) and self.lines[last].stat().st_size >= up_to.bytes
 
-    def summed(self) -> Reading:
-        """Its stored sums, and those of the lines behind them. Lines also stand in for sums that are absent or damaged."""
-        reading, auditing = Reading(), None
+    def summed(self, period: Period = ALL_TIME) -> Reading:
+        """Add up the stored sums, and the lines behind them. Lines also stand in for sums that are absent or damaged.
+
+        Args:
+            period: The time that must be complete. Files of sums that lie outside it are skipped.
+        """
+        return (None if period == ALL_TIME else self._summed_around(period)) or self._summed_whole()
+
+    def _summed_around(self, period: Period) -> Reading | None:
+        """Read the sums from the last file before a period to the first after it; None if one of them is unusable."""
+        start_s, end_s = period
+        last_number = max(self.sums, default=0)
+
+        @cache
+        def stored(number: int) -> SumsFile | None:
+            return read_sums(self.sums[number]) if number in self.sums else None
+
+        def reaches_period(number: int) -> bool:
+            content = stored(number)
+            return content is None or content.last_s is None or content.last_s >= start_s
+
+        if self.header.started_s >= start_s:
+            first_number = 1
+        elif not reaches_period(last_number):
+            first_number = last_number
+        else:
+            first_number = max(1, bisect_left(range(1, last_number + 1), True, key=reaches_period))
+
+        reading = Reading()
+        is_past_period = self.header.started_s > end_s
+        for number in range(first_number, max(1, last_number) + 1):
+            content = stored(number)
+            if content is None:
+                return None
+
+            if number > first_number or number == 1:
+                reading.missing_records += max(0, content.records_before - reading.reached.records)
+            reading.add(content)
+
+            # Records are written when they end, so one more file may hold calls and node time of the period.
+            if is_past_period and number < last_number:
+                reading.last_part = content.reached.part
+                break
+            is_past_period = content.last_s is not None and content.last_s > end_s
+
+        if first_number > 1 and (first := stored(first_number)) is not None:
+            reading.first_part = first.reached.part
+        if not reading.is_cut_short:
+            self._add_lines(reading)
+        return reading
+
+    def _summed_whole(self) -> Reading:
+        reading = Reading()
         for number in range(1, max(self.sums, default=0) + 1):
             stored = read_sums(self.sums[number]) if number in self.sums else None
             if stored is None:
@@ -96,10 +177,7 @@ class StoredLedger:
                 reading.lacks_sums = True
                 continue
             reading.missing_records += max(0, stored.records_before - reading.reached.records)
-            reading.tally.merge(stored.hours, stored.spans)
-            reading.lost += [stored.lost] if stored.lost.records else []
-            reading.reached, auditing = stored.reached, stored.auditing
-        reading.tally.auditing = auditing
+            reading.add(stored)
         self._add_lines(reading)
         return reading
 
@@ -144,17 +222,68 @@ class StoredLedger:
         return True
 
 
+class Listing:
+    """The files of ledgers at a path, which the readers of several plans can share."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.folder = path.parent if path.is_file() else path
+        self.files = files_at(path)
+
+    @cached_property
+    def ledgers(self) -> list[StoredLedger]:
+        """The ledgers of all plans. Raises `InvalidInput` for files that do not begin as a ledger does."""
+        return ledgers_of(self.files, self.folder)
+
+    @cached_property
+    def deleted(self) -> set[str]:
+        """The names of the files that were deleted on purpose."""
+        return {entry.name for ledger in self.ledgers for path in ledger.lines.values() for entry in deleted_by(path)}
+
+    @cached_property
+    def unreadable(self) -> list[str]:
+        """The names of the ledgers of which only damaged sums are left."""
+        used = {path for ledger in self.ledgers for path in ledger.sums.values()}
+        unused = (file for file in self.files if file not in used and file.suffix == SUMS)
+        names = {ledger_of(file) for file in unused if not is_ledger(file)}
+        return sorted(names - {ledger.name for ledger in self.ledgers})
+
+
 def files_at(path: Path) -> list[Path]:
     """A file itself; or the lines and sums in a folder, and those one level below it."""
     if not path.is_dir():
         return [path] if path.exists() else []
-    below = [file for pattern in (*PATTERNS, f"*{SUMS}") for file in path.glob(f"*/{pattern}") if is_ledger(file)]
-    return [*files_in(path), *sorted(below)]
+
+    with os.scandir(path) as entries:
+        subfolders = sorted(entry.name for entry in entries if entry.is_dir())
+    return [*files_in(path), *(file for name in subfolders for file in _ledger_files_in(path / name))]
+
+
+def _ledger_files_in(subfolder: Path) -> Iterator[Path]:
+    """Yield the files of a subfolder that belong to ledgers. Sums are not opened once their ledger is known."""
+    for files in by_ledger(files_in(subfolder)).values():
+        is_known = False
+        for file in files:
+            if (is_known and file.name.endswith(SUMS)) or is_ledger(file):
+                is_known = True
+                yield file
+
+
+def by_ledger(files: Iterable[Path]) -> dict[tuple[str, str], list[Path]]:
+    """Group files by their folder and the name of their ledger."""
+    groups: dict[tuple[str, str], list[Path]] = defaultdict(list)
+    for file in files:
+        groups[os.path.dirname(file), ledger_of(file)].append(file)
+    return groups
 
 
 def files_in(folder: Path) -> list[Path]:
     """The lines and sums in a folder."""
-    return sorted(file for pattern in (*PATTERNS, f"*{SUMS}") for file in folder.glob(pattern))
+    try:
+        names = os.listdir(folder)
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return []
+    return [folder / name for name in sorted(names) if name.endswith(ENDINGS)]
 
 
 def ledgers_of(files: list[Path], folder: Path, *, skips_others: bool = False) -> list[StoredLedger]:
@@ -162,11 +291,9 @@ def ledgers_of(files: list[Path], folder: Path, *, skips_others: bool = False) -
 
     Raises `InvalidInput` for files that do not begin as a ledger does, unless `skips_others`.
     """
-    named: dict[tuple[Path, str], list[Path]] = defaultdict(list)
-    for file in files:
-        named[file.parent, ledger_of(file)].append(file)
     found: dict[tuple[str, str], StoredLedger] = {}
-    for (place, name), own in sorted(named.items()):
+    for (_, name), own in sorted(by_ledger(files).items()):
+        place = own[0].parent
         readable = (file for file in own if not (skips_others or file.suffix == SUMS) or is_ledger(file))
         if (header := next(filter(None, map(opened, readable)), None)) is None:
             continue

@@ -54,6 +54,11 @@ class SumsFile:
         """True where further records belong into the next file."""
         return len(self.hours) > HOURS
 
+    @property
+    def last_s(self) -> float | None:
+        """The time of its latest record; None if it has no records."""
+        return max([*(hour.last_s for hour in self.hours), *(span.end_s for span in self.spans)], default=None)
+
     def save(self, path: Path, header: str) -> None:
         """Write the file. Raises `OSError`, and then leaves it as it was."""
         options = orjson.OPT_NON_STR_KEYS | orjson.OPT_SERIALIZE_NUMPY | orjson.OPT_APPEND_NEWLINE

@@ -24,8 +24,7 @@ if TYPE_CHECKING:
     from coe.deploy.blueprint import Blueprint
     from coe.project.consent import Actions
     from coe.project.running import RunningService
-    from coe.types.billing import Charge, Statement
-    from coe.types.sums import Period
+    from coe.types.billing import BillingPeriod, Export, Statement
 
 Load = str | float | None
 """A load that overrides the planned one, such as ``"400/s"``."""
@@ -147,12 +146,12 @@ class ProjectKind(ABC):
         """Show the service's cost so far, compared with its baseline."""
 
     @abstractmethod
-    def charges(self, paid: Sequence[Charge], within: Period) -> Statement:
+    def charges(self, export: Export | None, period: BillingPeriod) -> Statement:
         """Return the charges of a period.
 
         Args:
-            paid: Charges from the cloud's billing export, which replace list prices.
-            within: The period.
+            export: The cloud's billing export, whose amounts replace the plan's prices.
+            period: The period.
         """
 
     def status(self, service: RunningService) -> str:

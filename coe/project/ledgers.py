@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from coe.errors import Unavailable
-from coe.ledger import LedgerReader, plans_in
+from coe.gateway.config import OPENAI
 from coe.ledger.archive import Store
-from coe.ledger.reading import unwritten_notes
+from coe.ledger.reading import readers_by_plan, unwritten_notes
 from coe.ledger.stored import FROM_STORE
+from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
 from coe.report.findings.precision import sampling_notes
-from coe.types.billing import Charge
 from coe.types.records import NodeSpan
-from coe.types.sums import CallSums, Period
+from coe.types.sums import ALL_TIME, CallSums, Period
 
 
 class GatewayLedger(NamedTuple):
@@ -42,10 +42,12 @@ def fetch_from_store(project: ProjectFolder, folder: Path) -> None:
             raise Unavailable(f"service.ledger.parquet: {place} cannot be read: {error}") from None
 
 
-def gateway_ledger(project: ProjectFolder, folder: Path) -> GatewayLedger:
-    """Read a gateway's folder of ledgers."""
+def gateway_ledger(project: ProjectFolder, folder: Path, period: Period = ALL_TIME) -> GatewayLedger:
+    """Read a gateway's folder of ledgers. Files that cannot concern the period are skipped."""
     fetch_from_store(project, folder)
-    readers = [LedgerReader(folder, plan) for plan in sorted(plans_in(folder))]
+    readers = readers_by_plan(folder)
+    for reader in readers:
+        reader.limit_sums_to(period)
     charges = [each for reader in readers for each in reader.charges()]
 
     gaps = dict.fromkeys(note for reader in readers for note in reader.notes) or unwritten_notes(folder)
@@ -53,6 +55,12 @@ def gateway_ledger(project: ProjectFolder, folder: Path) -> GatewayLedger:
     return GatewayLedger(charges, (*gaps, *precision), sum(reader.unaccounted for reader in readers))
 
 
-def in_period(charges: Sequence[Charge], period: Period) -> tuple[Charge, ...]:
-    """The charges that start in a period."""
-    return tuple(charge for charge in charges if period[0] <= charge.start_s < period[1])
+def providers_of(file: ProjectFile) -> dict[str, str]:
+    """Return the host that bills each hosted model of `coe.yaml`."""
+    providers = {}
+    for name, entry in file.models.items():
+        if isinstance(entry, dict) and "openai" in entry:
+            addresses = entry.get("at") or entry.get("base_url") or OPENAI
+            first = addresses if isinstance(addresses, str) else addresses[0]
+            providers[name] = urlsplit(first).hostname or ""
+    return providers

@@ -93,7 +93,8 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
         "# Nodes follow the load. If an estimate is wrong or an instance type is sold out, the rent may reach 3 times",
         "# that of the planned peak; or write dollars, such as $5/h. Without `scaling`, the fleet is fixed.",
         "# If a model is down, the queries that need it get 503; with `degraded: answer`, an uncertified answer.",
-        "service: {scaling: {max_cost: 3x}, degraded: reject}",
+        "# Monthly statements charge each client's token for the work that it caused.",
+        "service: {scaling: {max_cost: 3x}, degraded: reject, billing: {split: work}}",
     ]
 
 

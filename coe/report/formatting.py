@@ -24,6 +24,11 @@ def usd_column(values: Sequence[float | None]) -> list[str]:
     return [_usd(value, decimals) if value is not None else UNKNOWN for value in values]
 
 
+def usd_with(decimals: int, value: float) -> str:
+    """Dollars with a given number of decimals."""
+    return _usd(value, decimals)
+
+
 def _decimals(values: Iterable[float | None]) -> int:
     """Enough for three digits of the smallest value, but not more than six of the largest."""
     sizes = [abs(v) for v in values if v]
@@ -120,6 +125,11 @@ def hours(value: float) -> str:
     """Hours with three significant digits, or five decimals."""
     decimals = 5 if abs(value) < 1e-9 else max(2, min(8, 2 - _magnitude(abs(value))))
     return f"{value + 0.0:,.{decimals}f}"
+
+
+def node_hours(value: float) -> str:
+    """Node-hours with at most two decimals: ``720``, ``0.25``."""
+    return "<0.01" if 0 < value < 0.005 else f"{value:,.2f}".rstrip("0").rstrip(".")
 
 
 def interval(low: float | None, high: float | None) -> str:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
+from functools import cached_property
 from typing import Annotated, Literal
+from zoneinfo import ZoneInfo
 
 from pydantic import BeforeValidator, Field, field_validator
 
@@ -37,6 +40,9 @@ KINDS: dict[Kind, str] = {
     "savings": "savings",
 }
 Pricing = Literal["on demand", "spot", "committed"]
+Source = Literal["ledger", "estimate", "export"]
+NODE_HOURS = "Hours"
+"""The unit of a charge whose quantity counts node-hours."""
 
 _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?")
 _Text = Annotated[str, BeforeValidator(lambda value: str(value) if type(value) is int else value)]
@@ -49,6 +55,12 @@ class BillingSettings(FrozenModel):
     """Cost allocation tags, such as `{team: search, cost_center: "4711"}`, applied to nodes, disks and pods in the
     cluster files and to every row of `coe report --focus`.
     """
+    split: Literal["queries", "work"] = "queries"
+    """How a classifier service's cost is divided among the teams. `queries` divides each day by that day's queries.
+    `work` charges each team for the model calls that it caused, and divides the rest by the whole month's work.
+    """
+    idle: Literal["shared", "separate"] = "shared"
+    """With `separate`, idle time stays on lines of its own, and is charged to no team."""
     usd_per_month: dict[Overhead, NotNegative] = Field(default_factory=dict)
     """Overrides for list prices; `disks` and `addresses` are per node, the others per cluster."""
     export_tags: dict[str, _Text] = Field(default_factory=dict)
@@ -87,7 +99,7 @@ class Charge:
     """On a line of savings: how much more a single model would have cost."""
     quantity: float = 1.0
     unit: str = "Units"
-    source: Literal["ledger", "estimate", "export"] = "ledger"
+    source: Source = "ledger"
     pricing: Pricing = "on demand"
     provider: str = ""
     account: str = ""
@@ -98,6 +110,8 @@ class Charge:
     tier: int | None = None
     """From 1."""
     model: str = ""
+    use: Literal["", "calls", "idle", "job"] = ""
+    """What it pays for: a service's model calls, its idle nodes, or a scoring job."""
 
     @property
     def costs(self) -> tuple[float, float, float]:
@@ -107,17 +121,93 @@ class Charge:
 
 
 @dataclass(frozen=True)
-class Statement:
-    """Charges, and notes on what they lack."""
+class BillingPeriod:
+    """The time that a statement covers, and its calendar.
+
+    Attributes:
+        month: A month such as ``2026-12``, or None for the whole history.
+        time_zone: The zone in which days and months begin. Its offset from UTC must be whole hours.
+    """
+
+    month: str | None = None
+    time_zone: str = "UTC"
+
+    @cached_property
+    def zone(self) -> tzinfo:
+        """The time zone as an object."""
+        return UTC if self.time_zone == "UTC" else ZoneInfo(self.time_zone)
+
+    @cached_property
+    def bounds(self) -> tuple[float, float]:
+        """The start and the end, in seconds since the epoch."""
+        return (-math.inf, math.inf) if self.month is None else month_period(self.month, self.zone)
+
+    def includes(self, at_s: float) -> bool:
+        """Return whether an instant lies in the period."""
+        return self.bounds[0] <= at_s < self.bounds[1]
+
+    def date_of(self, at_s: float) -> str:
+        """Return the date of an instant, such as ``2026-12-31``."""
+        return datetime.fromtimestamp(at_s, self.zone).date().isoformat()
+
+    def month_of(self, at_s: float) -> str:
+        """Return the month of an instant, such as ``2026-12``."""
+        return self.date_of(at_s)[:7]
+
+    def day_of(self, at_s: float) -> tuple[float, float]:
+        """Return the start and the end of an instant's day, which has 23 or 25 hours if the clocks change."""
+        midnight = datetime.fromtimestamp(at_s, self.zone).replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
+        return midnight.timestamp(), (midnight + timedelta(days=1)).timestamp()
+
+
+@dataclass(frozen=True)
+class Export:
+    """A project's rows in a cloud's billing export.
+
+    Attributes:
+        charges: The rows within `period`, without duplicates.
+        period: The month in the time zone of the cloud's invoice.
+        notes: What was left out or allocated.
+    """
 
     charges: tuple[Charge, ...]
+    period: BillingPeriod
     notes: tuple[str, ...] = ()
 
 
-def month_period(month: str) -> tuple[float, float]:
-    """Start and end of a month in UTC, such as ``2026-12``. Raises `InvalidInput` for another text."""
+@dataclass(frozen=True)
+class NodeHours:
+    """The node-hours of one instance type, by the sources that have them."""
+
+    machine: str
+    in_both: float
+    only_in_ledger: float
+    only_in_export: float
+
+
+@dataclass(frozen=True)
+class Statement:
+    """Charges, and notes on what they lack.
+
+    Attributes:
+        charges: The lines, which add up to the total.
+        notes: Gaps, estimates and differences, in words.
+        period: The time that it covers.
+        reconciliation: The comparison with a billing export; None without an export.
+        daily_charges: The costs by day if `charges` are monthly, as a gateway's are; otherwise None.
+    """
+
+    charges: tuple[Charge, ...]
+    notes: tuple[str, ...] = ()
+    period: BillingPeriod = BillingPeriod()
+    reconciliation: tuple[NodeHours, ...] | None = None
+    daily_charges: tuple[Charge, ...] | None = None
+
+
+def month_period(month: str, zone: tzinfo = UTC) -> tuple[float, float]:
+    """Start and end of a month such as ``2026-12``. Raises `InvalidInput` for another text."""
     try:
-        first = datetime.strptime(month, "%Y-%m").replace(tzinfo=UTC)
+        first = datetime.strptime(month, "%Y-%m").replace(tzinfo=zone)
         return first.timestamp(), (first + timedelta(days=32)).replace(day=1).timestamp()
     except (ValueError, OverflowError):
         raise InvalidInput(Problem("--month", "must be a year and a month", month, "write it like 2026-12")) from None

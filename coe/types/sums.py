@@ -22,6 +22,7 @@ LEAST, MOST = 1e-5, 1e4
 
 Period = tuple[float, float]
 """Start and end, in seconds since the Unix epoch."""
+ALL_TIME: Period = (-math.inf, math.inf)
 K = TypeVar("K")
 
 

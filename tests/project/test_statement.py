@@ -10,6 +10,7 @@ import gzip
 import io
 import json
 import re
+from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -27,7 +28,8 @@ from coe.ledger import Ledger
 from coe.project.opening import kind_of
 from coe.project.statement import statement
 from coe.report.views.focus import focus_csv
-from coe.report.views.text import render_statement, render_text
+from coe.report.views.statement import render_statement
+from coe.report.views.text import render_text
 from coe.types.billing import Charge, Statement
 from coe.types.records import Answer, NodeSpan
 from tests.gateway.gateway_case import ledger
@@ -67,7 +69,7 @@ def test_aws_commitments_and_spot_count_as_paid_and_later_hours_as_planned(tmp_p
     assert usd(found, kind="machines", source="ledger") == pytest.approx(4.68)
     assert usd(found, kind="addresses", source="estimate") == pytest.approx(0.015)
     assert usd(found, kind="control_plane", source="estimate") == pytest.approx(0.4)
-    assert "$4.68 is billed at the plan's prices" in " ".join(render_statement(found).split())
+    assert "1 node-hours of p4d.24xlarge ($3.60) are only in the ledger" in " ".join(render_statement(found).split())
     large = {"model": "large", "kind": "machines", "end_s": START_S + 7200}
     assert usd(found, **large) == pytest.approx(usd(statement(kind_of(own)), **large) * 2.0 / 3.6)
 
@@ -136,18 +138,22 @@ def test_a_focus_export_needs_its_tag_and_its_exchange_rate(tmp_path: Path) -> N
 def test_export_gets_a_note_for_a_missing_hour_and_an_error_for_a_missing_cost(tmp_path: Path) -> None:
     own, path, rows = project(tmp_path), tmp_path / "cur.csv", aws_rows()
     path.write_text(as_csv(rows[1:]))
-    (note,) = (note for note in statement(kind_of(own), exports=[path]).notes if "every node is tagged" in note)
-    assert note.startswith("g4dn.xlarge costs $2.16 before discounts in the export, but $2.88 in the ledger.")
+    notes = statement(kind_of(own), exports=[path]).notes
+    assert any(note.startswith("2 node-hours of g4dn.xlarge ($1.44) are only in the ledger") for note in notes)
     path.write_text(as_csv([{**rows[0], "lineItem/UnblendedCost": ""}]))
     with pytest.raises(InvalidInput, match="cur.csv:2: lineItem/UnblendedCost"):
         statement(kind_of(own), exports=[path])
 
 
-def test_two_versions_of_a_month_are_rejected(tmp_path: Path) -> None:
+def test_two_versions_of_a_month_count_once(tmp_path: Path) -> None:
     for version in ("20261201T050000Z", "20261201T130000Z"):
         aws_export(tmp_path / "cur" / version, "csv.gz")
-    with pytest.raises(InvalidInput, match="would be counted twice"):
-        statement(kind_of(project(tmp_path)), exports=[tmp_path / "cur"])
+    kind = kind_of(project(tmp_path))
+
+    both = statement(kind, exports=[tmp_path / "cur"])
+
+    assert usd(both) == pytest.approx(usd(statement(kind, exports=[tmp_path / "cur" / version])))
+    assert any("They are counted once" in note for note in both.notes)
 
 
 def test_damaged_export_is_read_or_rejected(tmp_path: Path) -> None:
@@ -221,6 +227,40 @@ def test_a_gateways_focus_adds_up_to_its_ledger_by_team_and_model(
     assert run(["report", str(tmp_path), "--json"]) == 0
     total = json.loads(capsys.readouterr().out)["months"][0]["total"]
     assert sum(float(row["x_SavedCost"] or 0) for row in rows) == pytest.approx(total["alone"][0] - total["usd"])
+
+
+def test_each_providers_rows_add_up_to_its_invoice(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    gateway_project(tmp_path)
+    hosts = {"a": "one.example", "b": "two.example", "dear": "two.example", "judge": "three.example"}
+    models = ", ".join(f"{name}: {{openai: gpt-4o, at: 'https://{host}/v1'}}" for name, host in hosts.items())
+    (tmp_path / "coe.yaml").write_text(f"models: {{{models}}}\nroutes: {{gpt-4o: {{ask: [a, b], else: dear}}}}\n")
+
+    invoices: dict[str, float] = defaultdict(float)
+    for line in ledger(tmp_path / ".coe/gateway/ledger"):
+        if line[0] == "B":
+            invoices[hosts[line[2]]] += line[9]
+
+    rows = focus(capsys, tmp_path)
+    stated: dict[str, float] = defaultdict(float)
+    for row in rows:
+        if not row["x_SavedCost"]:
+            stated[row["InvoiceIssuerName"]] += float(row["BilledCost"])
+
+    assert stated == pytest.approx(invoices)
+    assert {row["x_Model"] for row in rows if "comparisons" in row["ChargeDescription"]} >= {"a", "b"}
+
+
+def test_fees_of_a_model_that_was_removed_have_an_unknown_issuer(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    gateway_project(tmp_path)
+    path = tmp_path / "coe.yaml"
+    path.write_text(path.read_text().replace(", judge: {openai: gpt-4o}", ""))
+
+    rows = focus(capsys, tmp_path)
+
+    assert {row["InvoiceIssuerName"] for row in rows if row["x_Model"] == "judge"} == {"Unknown"}
+    assert any("fees is unknown" in note for note in statement(kind_of(coe.open(tmp_path))).notes)
 
 
 def test_a_teams_name_stays_text_in_a_spreadsheet() -> None:

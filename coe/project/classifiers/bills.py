@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from coe.cost.machines import is_part_of_here
 from coe.errors import PROJECT, Command, InvalidInput, Problem
-from coe.ledger import LedgerReader, plans_in
+from coe.ledger import LedgerReader
 from coe.ledger.part import PLAN
-from coe.ledger.reading import refuse_if_unwritten
+from coe.ledger.reading import readers_by_plan, refuse_if_unwritten, unwritten_notes
 from coe.project.classifiers.serve.deployed_project import DeployedProject
 from coe.project.classifiers.serve.local_plan import is_local
 from coe.project.ledgers import fetch_from_store
@@ -21,12 +22,14 @@ from coe.report.money import dollars
 from coe.report.pricing.bill import Bill
 from coe.report.pricing.cloud_lines import cloud_lines
 from coe.report.pricing.timeline import is_autoscaled
+from coe.report.replay import memory_s
 from coe.report.summarise import gather, summarised
 from coe.report.sums.ledger_totals import LedgerTotals
 from coe.report.types import CloudLine, Report
 from coe.storage import files
 from coe.types import Plan
 from coe.types.records import Bench
+from coe.types.sums import HOUR_S, Period
 
 if TYPE_CHECKING:
     from coe.project.classifiers.project import ClassifierProject
@@ -120,6 +123,28 @@ def served_plans(project: ClassifierProject) -> list[ServedPlan]:
     """
     collect(project)
     return _plans_with_records(project)
+
+
+def served_plans_in(project: ClassifierProject, period: Period) -> tuple[list[ServedPlan], list[str]]:
+    """Collect the ledgers for a statement, whose readers skip the files that cannot concern its period.
+
+    Returns:
+        Every plan that has records, and notes on the records of any plan that could not be written.
+
+    Raises:
+        InvalidInput: A ledger's plan is missing.
+    """
+    collect(project)
+    folder = project.cache.path(LEDGER)
+    fetch_from_store(project, folder)
+
+    served = []
+    for plan, ledger in _with_plans(project, readers_by_plan(folder)):
+        # An autoscaled baseline's fleet depends on the load before the period.
+        lookback_s = HOUR_S + (0.0 if plan.month is None else memory_s(plan.month.scaling))
+        ledger.limit_sums_to((period[0] - lookback_s, period[1]))
+        served.append(ServedPlan(plan, ledger))
+    return served, unwritten_notes(folder)
 
 
 def is_estimate(plan: Plan) -> bool:
@@ -242,11 +267,13 @@ def _plans_with_records(project: ClassifierProject) -> list[ServedPlan]:
     """Fetch the ledgers from the project's store, and return every plan that has records."""
     folder = project.cache.path(LEDGER)
     fetch_from_store(project, folder)
+    return _with_plans(project, readers_by_plan(folder))
 
+
+def _with_plans(project: ClassifierProject, ledgers: Sequence[LedgerReader]) -> list[ServedPlan]:
     served = []
-    for fingerprint in sorted(plans_in(folder)):
-        plan_path = _find_plan_file(project, folder, fingerprint)
-        ledger = LedgerReader(folder, fingerprint)
+    for ledger in ledgers:
+        plan_path = _find_plan_file(project, project.cache.path(LEDGER), ledger.plan_fingerprint)
         if ledger.has_records:  # a plan that has just been deployed has none
             served.append(ServedPlan(files.read(plan_path, Plan), ledger))
     return served
@@ -254,7 +281,8 @@ def _plans_with_records(project: ClassifierProject) -> list[ServedPlan]:
 
 def _find_plan_file(project: ClassifierProject, ledger_folder: Path, fingerprint: str) -> Path:
     """Find a plan among the project's past plans, or else beside its ledger."""
-    for path in (project.cache.path(f"{PAST}/{fingerprint}.yaml"), *ledger_folder.rglob(fingerprint + PLAN)):
+    likely = [project.cache.path(f"{PAST}/{fingerprint}.yaml"), ledger_folder / (fingerprint + PLAN)]
+    for path in chain(likely, ledger_folder.rglob(fingerprint + PLAN)):
         if path.exists():
             return path
 

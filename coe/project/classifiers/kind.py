@@ -6,7 +6,7 @@ Methods import what they need when they are called, so that opening a project st
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import asdict, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -37,8 +37,7 @@ if TYPE_CHECKING:
     from coe.project.running import RunningService
     from coe.report.types import Report
     from coe.simulator.trial import Trial
-    from coe.types.billing import Charge, Statement
-    from coe.types.sums import Period
+    from coe.types.billing import BillingPeriod, Export, Statement
 
 LONG_SIMULATION_S = 60.0
 """If a simulation is expected to take longer than this, the progress message says how long."""
@@ -244,10 +243,10 @@ class Classifiers(ProjectKind):
 
         return report(self.results)
 
-    def charges(self, paid: Sequence[Charge], within: Period) -> Statement:
+    def charges(self, export: Export | None, period: BillingPeriod) -> Statement:
         from coe.project.classifiers.charges import charges_of
 
-        return charges_of(self.results, paid, within)
+        return charges_of(self.results, export, period)
 
 
 def _next_step(check: Check) -> str:

@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
+from coe.cost.charges import total_usd
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.gateway.accounting import retention
-from coe.gateway.accounting.charges import gateway_charges, with_export
-from coe.gateway.config import OPENAI
+from coe.gateway.accounting.charges import daily_charges, gateway_charges, hourly_rent
 from coe.gateway.replication.store import store_of
 from coe.gateway.routes.money import is_of
 from coe.gateway.routes.report import RoutesReport, routes_report, sections
 from coe.project.gateway.config import STATE
-from coe.project.ledgers import gateway_ledger, in_period
+from coe.project.ledgers import gateway_ledger, providers_of
 from coe.project.served_entries import hosted_prices
-from coe.report.pricing.charges import by_period, periods_of
+from coe.report import formatting
+from coe.report.pricing.as_paid import as_paid
 from coe.report.views.text import in_text
-from coe.types.billing import Charge, Statement
+from coe.types.billing import BillingPeriod, Charge, Export, Statement
 from coe.types.records import NodeSpan
-from coe.types.sums import CallSums, Period
+from coe.types.sums import CallSums
 from coe.web.clock import now_s
 
 if TYPE_CHECKING:
@@ -53,30 +54,64 @@ def in_words(found: RoutesReport) -> str:
     return in_text(found.sentences, sections(found))
 
 
-def charges_of(project: ProjectFolder, paid: Sequence[Charge], within: Period) -> Statement:
-    """The charges in a period. paid: the cloud's own charges, which replace list prices."""
-    folder, settings = project.cache.path(STATE), project.file.service
-    ledger, notes, _ = gateway_ledger(project, folder / "ledger")
-    entries = {name: entry for name, entry in project.file.models.items() if isinstance(entry, dict)}
-    providers = {name: _host(entry.get("at") or OPENAI) for name, entry in entries.items() if "openai" in entry}
-    charges = list(gateway_charges(list(retention.states_in(folder).values()), ledger, providers))
-    spans = [each for each in ledger if isinstance(each, NodeSpan)]
-    charges += with_export(by_period(paid, periods_of((), paid)), [s for s in spans if s.node_type not in providers])
-    if paid and (others := sorted({span.node_type for span in spans} & providers.keys())):
+def charges_of(project: ProjectFolder, export: Export | None, period: BillingPeriod) -> Statement:
+    """Return the charges in a period. The routes' lines are monthly, and their months are always in UTC.
+
+    Args:
+        project: The gateway's project.
+        export: A cloud's billing export, whose amounts replace the rent of the servers that `coe` runs.
+        period: The period that the statement covers.
+    """
+    folder = project.cache.path(STATE)
+    in_utc = BillingPeriod(period.month)
+    both_periods = min(in_utc.bounds[0], period.bounds[0]), max(in_utc.bounds[1], period.bounds[1])
+    ledger, notes, _ = gateway_ledger(project, folder / "ledger", both_periods)
+
+    providers = providers_of(project.file)
+    states = list(retention.states_in(folder).values())
+    charges = [charge for charge in gateway_charges(states, ledger, providers) if in_utc.includes(charge.start_s)]
+    notes = (*notes, *_gap_notes(project, ledger, charges, in_utc))
+
+    if export is None:
+        return Statement(tuple(charges), notes, period, daily_charges=tuple(daily_charges(ledger, in_utc)))
+
+    rent = [entry for entry in ledger if isinstance(entry, NodeSpan) and entry.node_type not in providers]
+    others = [entry for entry in ledger if not isinstance(entry, NodeSpan) or entry.node_type in providers]
+    if hosted := sorted({entry.node_type for entry in others if isinstance(entry, NodeSpan)}):
         notes += (
-            f"{', '.join(others)}: billed at the price in coe.yaml. If the export includes these nodes, they are "
+            f"{', '.join(hosted)}: billed at the price in coe.yaml. If the export includes these nodes, they are "
             "counted twice.",
         )
-    calls = (each for each in ledger if isinstance(each, CallSums) and within[0] <= each.start_s < within[1])
-    if unpriced := sum(each.unpriced for each in calls):
-        notes += (f"{unpriced:,} calls are not listed because their price is unknown.",)
+
+    # The teams are charged at the plan's prices, so that rent is taken back, and listed again as it was paid.
+    paid = as_paid(daily_charges(rent, period), hourly_rent(rent, period), export, period)
+    name = "rent at the plan's prices, replaced by the reconciled rent"
+    taken_back = [replace(day, description=name, usd=-day.usd) for day in daily_charges(rent, in_utc)]
+
+    return replace(
+        paid,
+        charges=(*charges, *taken_back, *paid.charges),
+        notes=(*paid.notes, *notes),
+        daily_charges=(*daily_charges(others, in_utc), *paid.charges),
+    )
+
+
+def _gap_notes(
+    project: ProjectFolder, ledger: Sequence[CallSums | NodeSpan], charges: Sequence[Charge], period: BillingPeriod
+) -> Iterator[str]:
+    calls = (entry for entry in ledger if isinstance(entry, CallSums) and period.includes(entry.start_s))
+    if unpriced := sum(entry.unpriced for entry in calls):
+        yield f"{unpriced:,} calls are not listed because their price is unknown."
+
+    if unknown := [charge for charge in charges if charge.kind == "fees" and not charge.provider]:
+        yield (
+            f"The provider of {formatting.usd(total_usd(unknown))} in fees is unknown: their models are no longer in "
+            "coe.yaml, or their calls are not in this ledger."
+        )
+
+    settings = project.file.service
     if settings.redis is not None and settings.ledger.parquet is None:
-        notes += (ON_OTHER_MACHINES,)
-    return Statement(in_period(charges, within), notes)
-
-
-def _host(addresses: str | Sequence[str]) -> str:
-    return urlsplit(addresses if isinstance(addresses, str) else addresses[0]).hostname or ""
+        yield ON_OTHER_MACHINES
 
 
 def forget(project: ProjectFolder, client: str) -> None:

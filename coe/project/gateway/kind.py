@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -29,8 +29,7 @@ if TYPE_CHECKING:
     from coe.project.folder import Notify
     from coe.project.gateway.check import GatewayCheck, Savings
     from coe.project.running import RunningService
-    from coe.types.billing import Charge, Statement
-    from coe.types.sums import Period
+    from coe.types.billing import BillingPeriod, Export, Statement
 
 
 class Gateway(ProjectKind):
@@ -134,10 +133,10 @@ class Gateway(ProjectKind):
 
         return report(self.project)
 
-    def charges(self, paid: Sequence[Charge], within: Period) -> Statement:
+    def charges(self, export: Export | None, period: BillingPeriod) -> Statement:
         from coe.project.gateway.bills import charges_of
 
-        return charges_of(self.project, paid, within)
+        return charges_of(self.project, export, period)
 
 
 def refuse_options(**given: object) -> None:

@@ -14,8 +14,7 @@ from datetime import UTC, datetime
 
 import numpy as np
 
-from coe.report import formatting
-from coe.types.billing import KINDS, Charge, Kind, cost_tags, month_period
+from coe.types.billing import KINDS, BillingPeriod, Charge, Kind, cost_tags, month_period
 
 _PROVIDERS = {"aws": "AWS", "gcp": "Google Cloud", "azure": "Microsoft", "": "Internal"}
 _AI = "AI and Machine Learning"
@@ -32,20 +31,26 @@ _CATEGORIES: dict[Kind, tuple[str, str]] = {
 }
 
 
-def focus_csv(project: str, tags: Mapping[str, str], charges: Iterable[Charge]) -> str:
+def focus_csv(project: str, tags: Mapping[str, str], charges: Iterable[Charge], time_zone: str = "UTC") -> str:
     """Return CSV with a row for each charge. The user's tag `team` applies to the charges that have no team."""
+    calendar = BillingPeriod(time_zone=time_zone)
     text = io.StringIO()
-    names = _row(project, tags, Charge(start_s=0, end_s=0, kind="other", description="", usd=0))
+    names = _row(project, tags, Charge(start_s=0, end_s=0, kind="other", description="", usd=0), calendar)
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(names)
-    writer.writerows(map(_cell, _row(project, tags, charge).values()) for charge in charges)
+    writer.writerows(map(_cell, _row(project, tags, charge, calendar).values()) for charge in charges)
     return text.getvalue()
 
 
-def _row(project: str, tags: Mapping[str, str], charge: Charge) -> dict[str, str | float | None]:
+def _row(
+    project: str, tags: Mapping[str, str], charge: Charge, calendar: BillingPeriod
+) -> dict[str, str | float | None]:
     effective, billed, listed = charge.costs
-    month = month_period(formatting.day(charge.start_s)[:7])
+    month = month_period(calendar.month_of((charge.start_s + charge.end_s) / 2), calendar.zone)
     provider = _PROVIDERS.get(charge.provider, charge.provider)
+    if charge.kind == "fees" and not charge.provider:
+        provider = "Unknown"
+
     is_usage = charge.kind != "savings" and min(effective, listed, charge.quantity) >= 0
     quantity, unit = (float(charge.quantity), charge.unit) if is_usage else (None, None)
     team = charge.team or next((value for key, value in tags.items() if key.lower() == "team"), "")

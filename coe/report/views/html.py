@@ -124,23 +124,22 @@ def _each_card(report: Report) -> Iterator[str]:
     """The cards for the price and for its benefits."""
     if report.month is not None:
         per_1k = formatting.usd(report.cost("allocation").usd_per_1k)
-        yield _card("monthly cost", dollars(report.month.usd), f"{per_1k} per 1,000 queries", "")
+        yield card("monthly cost", dollars(report.month.usd), f"{per_1k} per 1,000 queries", "")
     tone = {p.name: {True: "good", False: "bad", None: ""}[p.kept] for p in report.promises}
     cascade = next((a for a in report.accuracy if a.role == "cascade"), None)
     for promise in report.promises:
         if cascade is not None and promise.name in ("accuracy", "differs"):
             share = formatting.percent(cascade.accuracy if promise.name == "accuracy" else 1 - cascade.accuracy, 2)
-            yield _card(promise.name, share, f"target: {promise.promised}", tone[promise.name])
+            yield card(promise.name, share, f"target: {promise.promised}", tone[promise.name])
     latency = report.latency
     if latency is not None:
         share = f"{100 * latency.quantile:.4g}%"
         value = "never" if latency.observed_s is None else formatting.seconds(latency.observed_s)
-        yield _card(
-            f"{share} answered within", value, f"SLO: {formatting.seconds(latency.promised_s)}", tone["latency"]
-        )
+        yield card(f"{share} answered within", value, f"SLO: {formatting.seconds(latency.promised_s)}", tone["latency"])
 
 
-def _card(label: str, value: str, detail: str, tone: str) -> str:
+def card(label: str, value: str, detail: str, tone: str) -> str:
+    """Return a key figure for the top of a page."""
     return (
         f'<div class="card {tone}"><div class=label>{escape(label)}</div>'
         f"<div class=value>{escape(value)}</div><div class=detail>{escape(detail)}</div></div>"

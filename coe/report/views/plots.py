@@ -27,6 +27,7 @@ CSS = """
 .key i{display:inline-block;width:10px;height:10px;border-radius:2px;margin-right:6px}
 .curve{display:block;width:100%;height:150px;border-bottom:1px solid var(--line);overflow:visible}
 .waterfall{display:block;width:100%;font-size:13.5px;fill:var(--ink)}
+.days{display:block;width:calc(100% - 56px);margin-left:56px;overflow:visible;font-size:11.5px;fill:var(--soft)}
 .ends{display:flex;justify-content:space-between;color:var(--soft);font-size:12.5px}
 @media (max-width:700px){.bar{grid:"of worth" "track track"/1fr auto}}
 @media print{.track i,.track b,.track u,.key i{print-color-adjust:exact;-webkit-print-color-adjust:exact}}

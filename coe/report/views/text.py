@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from operator import attrgetter
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
 
 from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.precision import BUCKETED
-from coe.report.pricing.charges import grouped
 from coe.report.types import Report
 from coe.report.views.sections import Section, Table, TableRow, cascade, sections, traffic
-from coe.types.billing import KINDS, Charge, Statement
 
 WIDTH = 80
 """Columns of a terminal."""
@@ -54,33 +50,6 @@ def render_history(bills: Sequence[Report]) -> str:
     table = Table(("since", "answers", "cost", "cascade"), "lrrl", (*rows, total))
     said = tuple(dict.fromkeys([*notes, *bases, *unknown]))
     return in_text([], [Section("history", "All deployed plans", table, said)])
-
-
-def render_statement(statement: Statement) -> str:
-    """A statement as plain text: its sum, and its dollars by kind, by model and by team."""
-    spent = sorted((c for c in statement.charges if c.kind != "savings"), key=lambda c: list(KINDS).index(c.kind))
-    time = formatting.span(min(c.start_s for c in statement.charges), max(c.end_s for c in statement.charges))
-    head = [f"{formatting.usd(sum(c.usd for c in spent))} in total, {time}."]
-    if saved := [c.saved_usd for c in statement.charges if c.saved_usd is not None]:
-        verb = "saved" if sum(saved) >= 0 else "lost"
-        head.append(
-            f"About {formatting.usd(abs(sum(saved)))} {verb} compared with a single model, at the plan's prices."
-        )
-    kinds = grouped(spent, lambda c: (f"machines, {c.pricing}" if c.kind == "machines" else KINDS[c.kind], c.source))
-    parts = [Section("kinds", "By category", _sums(("item", "source"), kinds))]
-    for name in ("model", "team", "region"):
-        if len(groups := grouped(spent, attrgetter(name))) > 1:
-            parts.append(
-                Section(name, f"By {name}", _sums((name,), {(k or "(shared)",): v for k, v in groups.items()}))
-            )
-    return in_text(head, [*parts, *([Section("notes", "Notes", sentences=statement.notes)] if statement.notes else [])])
-
-
-def _sums(titles: tuple[str, ...], groups: Mapping[Any, Sequence[Charge]]) -> Table:
-    """A row for each group of charges. groups: the row's first cells -> its charges."""
-    listed, paid = (formatting.usd_column([sum(c.costs[n] for c in own) for own in groups.values()]) for n in (2, 0))
-    rows = tuple(TableRow((*cells, *usd)) for cells, *usd in zip(groups, listed, paid, strict=True))
-    return Table((*titles, "before discounts", "cost"), "l" * len(titles) + "rr", rows)
 
 
 def in_text(head: Sequence[str], parts: Iterable[Section]) -> str:

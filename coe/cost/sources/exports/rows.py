@@ -1,4 +1,4 @@
-"""The rows of a cloud's export as a stream, since a month can be gigabytes: CSV or JSON Lines, plain or packed, and Parquet."""
+"""Streams the rows of a billing export: CSV or JSON, plain or compressed, and Parquet. A month can be gigabytes."""
 
 from __future__ import annotations
 
@@ -20,24 +20,17 @@ from typing import IO, Any
 
 import orjson
 
+from coe.cost.sources.spreadsheets import MAX_LINES_ABOVE, SAMPLE_ROWS, decimal_separator, is_total, parse_number, plain
 from coe.data.csv_parser import SEPARATORS
 from coe.data.times import parse_timestamp
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.storage.compression import file_names, open_decompressed
 
 AS_DELIVERED = "use the file exactly as the cloud provider exported it"
-LINES_ABOVE = 20
-"""Lines that may stand above the names of the columns."""
 EARLIEST_S = datetime(2006, 1, 1, tzinfo=UTC).timestamp()
 LATEST_S = datetime(2200, 1, 1, tzinfo=UTC).timestamp()
 _EMPTY = (None, "", "NULL", "null")
 _parse_repeated_time = lru_cache(maxsize=4096)(parse_timestamp)
-
-
-@lru_cache(maxsize=4096)
-def plain(name: str) -> str:
-    """A name in small letters and digits alone: ``lineItem/UsageType`` and ``line_item_usage_type`` are the same column."""
-    return re.sub(r"[\W_]", "", name.lower())
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +40,8 @@ class Row:
     where: str
     columns: Mapping[str, int]
     cells: Sequence[Any]
+    decimal: str | None = "."
+    """The file's decimal separator, if its numbers show it."""
 
     def value(self, *names: str) -> Any:
         """The value as the file has it; None where there is none."""
@@ -69,11 +64,13 @@ class Row:
     def as_number(self, name: str, value: Any) -> float:
         """A value of this row as a number."""
         try:
-            if math.isfinite(number := float(value)):
-                return number
+            number = parse_number(value, self.decimal) if isinstance(value, str) else float(value)
         except (TypeError, ValueError):
-            pass
-        raise self.refusal(name, "must be a number such as 1234.56", value)
+            number = math.nan
+
+        if not math.isfinite(number):
+            raise self.refusal(name, "must be a number such as 1234.56", value)
+        return number
 
     def time_s(self, name: str) -> float:
         """An instant; one without a zone is in UTC, as in all exports."""
@@ -94,13 +91,22 @@ class Row:
             pass
         raise self.refusal(name, "must be a list or mapping in JSON", value)
 
+    def records(self, name: str) -> list[dict[str, Any]]:
+        """A list of records, with their fields' names in lowercase."""
+        value = self.nested(name)
+        if not all(isinstance(record, dict) for record in value):
+            raise self.refusal(name, "must be a list of records", value)
+        return [{str(field).lower(): cell for field, cell in record.items()} for record in value]
+
     def pairs(self, name: str) -> list[tuple[str, str]]:
         """Keys and values of a mapping, of Parquet's list of pairs, or of BigQuery's list of records."""
         value = self.nested(name)
         try:
-            entries = value.items() if isinstance(value, dict) else value
-            pairs = ((each["key"], each.get("value")) if isinstance(each, dict) else each for each in entries)
-            return [(str(key), str(text)) for key, text in pairs]
+            if isinstance(value, dict):
+                value = value.items()
+            elif value and isinstance(value[0], dict):
+                value = [(record["key"], record.get("value")) for record in self.records(name)]
+            return [(str(key), str(text)) for key, text in value]
         except (KeyError, TypeError, ValueError):
             raise self.refusal(name, "must be key-value pairs", value) from None
 
@@ -111,7 +117,7 @@ class Row:
 
 
 def rows_in(path: Path, is_header: Callable[[Collection[str]], bool]) -> Iterator[Row]:
-    """The rows of a file, whose kind is told by its content. is_header: True for the `plain` names of a known export."""
+    """Yield the rows of a file of any format. `is_header` recognizes the `plain` column names of an export."""
     try:
         with path.open("rb") as file:
             begins = file.peek(4)[:4]
@@ -132,7 +138,7 @@ def _text(where: str, file: Any, is_header: Callable[[Collection[str]], bool]) -
     file = io.BufferedReader(file)  # not every decompressor can peek
     encoding = "utf-16" if file.peek(2)[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) else "utf-8-sig"
     with io.TextIOWrapper(file, encoding, errors="replace", newline="") as text:
-        first = list(islice(text, LINES_ABOVE))
+        first = list(islice(text, MAX_LINES_ABOVE))
         begins = "".join(first).lstrip()[:1]
         if begins == "[":
             for number, record in enumerate(orjson.loads("".join(first) + text.read())):
@@ -150,12 +156,19 @@ def _csv(where: str, first: list[str], rest: IO[str], is_header: Callable[[Colle
     reader = csv.reader(chain(first[above:], rest), delimiter=max(SEPARATORS, key=first[above].count), strict=True)
     header = next(reader)
     columns = {plain(name): number for number, name in enumerate(header)}
-    for cells in reader:
-        if any(map(str.strip, cells)) and cells != header:
-            place = f"{where}:{above + reader.line_num}"
-            if len(cells) < len(header) or any(cells[len(header) :]):
-                raise InvalidInput(Problem(place, f"must have {len(header)} cells", str(len(cells)), AS_DELIVERED))
-            yield Row(place, columns, cells)
+
+    records = ((above + reader.line_num, cells) for cells in reader if any(map(str.strip, cells)))
+    sample = list(islice(records, SAMPLE_ROWS))
+    decimal = decimal_separator(cells for _, cells in sample)
+
+    for line, cells in chain(sample, records):
+        if cells == header or is_total(cells):
+            continue
+
+        place = f"{where}:{line}"
+        if len(cells) < len(header) or any(cells[len(header) :]):
+            raise InvalidInput(Problem(place, f"must have {len(header)} cells", str(len(cells)), AS_DELIVERED))
+        yield Row(place, columns, cells, decimal)
 
 
 def _parquet(path: Path) -> Iterator[Row]:
@@ -172,7 +185,7 @@ def _parquet(path: Path) -> Iterator[Row]:
 
 
 def _flat(where: str, record: Any) -> Row:
-    """A row in which the fields of a nested record are columns, too, as ``sku.description``. record: also as JSON."""
+    """Convert a record, or its JSON, to a row. Nested fields become columns too, such as ``sku.description``."""
     if isinstance(record, str):
         with suppress(orjson.JSONDecodeError):
             record = orjson.loads(record)

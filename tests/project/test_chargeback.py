@@ -1,0 +1,77 @@
+"""The split of a service's cost among the teams."""
+
+import pytest
+
+from coe.cli.main import run
+from coe.project.file import read_project
+from coe.report.views.statement import render_statement
+from tests.project.month_case import november, serve, usd
+
+THREE_DAYS = range(72)
+
+
+def quiet_weekend(hour):
+    """A team works for one day, and a probe runs throughout. Every query costs the same."""
+    return {"probe": (1, 0.001)} | ({"search": (97, 0.097)} if hour < 24 else {})
+
+
+def test_by_default_each_day_is_split_by_its_queries_and_a_note_proposes_the_work(tmp_path):
+    serve(tmp_path, THREE_DAYS, traffic=quiet_weekend)
+
+    result = november(tmp_path)
+
+    assert usd(result, team="probe") == pytest.approx(usd(result) * (2 + 1 / 98) / 3)
+    assert any("probe pays" in note and "{split: work}" in note for note in result.notes)
+
+
+def test_by_work_a_probe_pays_its_share_of_the_month(tmp_path):
+    serve(tmp_path, THREE_DAYS, traffic=quiet_weekend)
+
+    result = november(tmp_path, billing="split: work")
+
+    assert usd(result) == pytest.approx(usd(november(tmp_path)))
+    assert usd(result, team="probe") == pytest.approx(0.03 * usd(result))
+    assert usd(result, team="search") == pytest.approx(0.97 * usd(result))
+
+
+def test_a_team_whose_queries_escalate_pays_more(tmp_path):
+    serve(tmp_path, range(24), traffic=lambda _: {"easy": (10, 0.01), "hard": (10, 0.09)})
+
+    by_queries = november(tmp_path)
+    by_work = november(tmp_path, billing="split: work")
+
+    assert usd(by_queries, team="hard") == pytest.approx(usd(by_queries, team="easy"))
+    assert usd(by_work, team="hard") == pytest.approx(9 * usd(by_work, team="easy"))
+    assert usd(by_work, team="hard", use="calls") == pytest.approx(24 * 0.09)
+
+
+def test_idle_time_can_stay_on_its_own_line(tmp_path):
+    serve(tmp_path, THREE_DAYS, traffic=quiet_weekend)
+
+    result = november(tmp_path, billing="split: work, idle: separate")
+
+    idle_usd = 72 * (0.72 + 3.6) - 2.4
+    assert usd(result, team="") == usd(result, use="idle") == pytest.approx(idle_usd)
+    assert usd(result, team="probe") == pytest.approx(0.03 * (usd(result) - idle_usd))
+    assert f"(idle) ${idle_usd:,.2f}" in " ".join(render_statement(result).split())
+
+
+def test_queries_without_a_recorded_cost_count_as_average_ones(tmp_path):
+    """Ledgers up to release 0.6.0 have only each team's queries."""
+    serve(tmp_path, range(12), traffic=lambda _: {"old": (20, None)})
+    serve(tmp_path, range(12, 24), traffic=lambda _: {"easy": (10, 0.01), "hard": (10, 0.09)})
+
+    result = november(tmp_path, billing="split: work")
+
+    shares = [usd(result, team=team) / usd(result) for team in ("old", "easy", "hard")]
+    assert shares == pytest.approx([0.5, 0.05, 0.45])
+    assert "240 of the teams' queries have no recorded cost, and count as average ones." in result.notes
+
+
+def test_coe_init_proposes_the_split_by_work(tmp_path):
+    (tmp_path / "small.onnx").write_bytes(b"\x08\x07")
+    (tmp_path / "test.csv").write_text("x,label\n1,a\n2,b\n")
+
+    assert run(["init", str(tmp_path)]) == 0
+
+    assert read_project(tmp_path).service.billing.split == "work"
