@@ -34,6 +34,8 @@ from coe.types.records import BatchRun
 
 SLOW_CALL_MARGIN = 0.1
 """The fraction of the latency SLO by which a call may exceed its planned time before its placement counts as slow."""
+LARGE_CALL_SLOS = 4
+"""The multiple of the SLO for which a call with large images may explain the timeouts of other calls."""
 
 
 @dataclass(slots=True, eq=False)
@@ -117,6 +119,8 @@ class TierCaller:
         }
         self._slow_deployments: set[str] = set()
         """Deployments whose latest call took much longer than planned."""
+        self._large_calls: set[_Call] = set()
+        """The calls with large images that have not ended, even if they have timed out."""
 
     def rebalance(self) -> None:
         """Divide each member's calls among its ready replicas."""
@@ -240,6 +244,8 @@ class TierCaller:
         task = context.tasks.start(context.call(placement, attempt.items))
         task.add_done_callback(partial(self._on_call_end, call))
         call.task = task
+        if batch.has_large_images:
+            self._large_calls.add(call)
         if attempt.due_s < start_s + self._slo_s:
             call.withdrawal_timer = batch.loop.call_later(attempt.due_s - start_s, context.withdraw, task)
 
@@ -275,16 +281,21 @@ class TierCaller:
             self._context.withdraw(call.task)
 
         # One client's large image must not take a replica out of service for the others.
-        if not batch.has_large_images:
+        if not self._has_recent_large_call(call.placement):
             breaker = self._pickers[call.attempt.member].breakers[call.placement_index]
             breaker.on_timeout(self._context.clock(), call.start_s)
             self._context.on_call_failure(call.placement.deployment, LateReply("no reply within the latency SLO"))
 
         self._deliver_or_retry(call.attempt, None)
 
+    def _has_recent_large_call(self, placement: Placement) -> bool:
+        since_s = self._context.clock() - LARGE_CALL_SLOS * self._slo_s
+        return any(call.placement is placement and call.start_s > since_s for call in self._large_calls)
+
     def _on_call_end(self, call: _Call, task: asyncio.Future[MemberReply]) -> None:
         """Bill a finished call, and pass on its votes unless it has timed out."""
         attempt = call.attempt
+        self._large_calls.discard(call)
         if call.timeout_timer is not None:
             call.timeout_timer.cancel()
         if call.withdrawal_timer is not None:

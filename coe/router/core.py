@@ -164,6 +164,7 @@ class RouterCore:
         for query, time_s in zip(queries, times_s, strict=True):
             query.decoding_s = time_s
             query.request_decoding_s = request_s
+            query.request_items = len(queries)
 
         try:
             self.tiers[0].large_images.check_admission(queries, self._context.clock())

@@ -9,6 +9,9 @@ counts the time that each file's header suggests:
 - Requests with less work go first, so one client's large request delays no smaller one of another client.
 - If a batch times out all the same, the limit drops to half of its work for a while.
 
+A *bulk request*, whose images are ordinary but take longer than the SLO together, waits in the first tier's queue too.
+The limits on decoding time do not apply to it.
+
 This module is pure: the current time is an argument.
 """
 
@@ -43,22 +46,33 @@ class LargeImageQueue:
         capacity: The tier's replicas.
         slo_s: The time within which a query that reaches the tier should be answered.
         threads: The number of images that a replica decodes at once.
+        takes_bulk: Whether the queue also takes bulk requests.
 
     Attributes:
         waiting: The queries, in the order in which they will be sent.
     """
 
-    def __init__(self, capacity: TierCapacity, slo_s: float, threads: int) -> None:
+    def __init__(self, capacity: TierCapacity, slo_s: float, threads: int, *, takes_bulk: bool) -> None:
         self.waiting: list[Query] = []
         self._capacity = capacity
         self._slo_s = slo_s
         self._threads = threads
+        self._takes_bulk = takes_bulk
         self._max_request_s = max(MIN_REQUEST_S, REQUEST_SLOS * slo_s)
 
         self._batches_in_flight = 0
         self._next_turn_s = -math.inf
         self._lower_limit_s = math.inf
         self._lower_limit_ends_s = -math.inf
+
+    def takes(self, query: Query) -> bool:
+        """Return whether a query belongs in this queue."""
+        return self.is_large(query) or self._is_bulk(query)
+
+    def _is_bulk(self, query: Query) -> bool:
+        capacity = self._capacity
+        has_several_batches = query.request_items > capacity.batch_size * capacity.saturating_batches
+        return self._takes_bulk and has_several_batches and query.request_items > capacity.planned_per_s * self._slo_s
 
     def is_large(self, query: Query) -> bool:
         """Return whether a query takes far longer than planned, and a batch or a request of such would delay others."""
@@ -78,9 +92,19 @@ class LargeImageQueue:
             Overloaded: Other requests are ahead of it for longer than the SLO, or such images have just timed out.
         """
         large = [query for query in queries if self.is_large(query)]
-        if not large:
+        if large:
+            self._check_work(queries, large, now_s)
+            ahead = [query for query in self.waiting if query.request_decoding_s <= large[0].request_decoding_s]
+        elif queries and self._is_bulk(queries[0]):
+            ahead = self.waiting
+        else:
             return
 
+        wait_s = max(self._duration_s(ahead), len(ahead) / self._capacity.planned_per_s)
+        if wait_s > self._slo_s:
+            raise Overloaded(retry_after_s=wait_s - self._slo_s)
+
+    def _check_work(self, queries: Sequence[Query], large: Sequence[Query], now_s: float) -> None:
         longest = max(large, key=attrgetter("decoding_s"))
         if longest.decoding_s > self._slo_s:
             rule = f"must be decoded within the latency SLO of {self._slo_s:g} s"
@@ -94,10 +118,6 @@ class LargeImageQueue:
 
         if longest.decoding_s > self._limit_s(now_s):
             raise Overloaded(retry_after_s=self._lower_limit_ends_s - now_s)
-
-        ahead = [query for query in self.waiting if query.request_decoding_s <= longest.request_decoding_s]
-        if (excess_s := self._duration_s(ahead) - self._slo_s) > 0:
-            raise Overloaded(retry_after_s=excess_s)
 
     def put(self, query: Query) -> None:
         """Add a query behind those of requests with no more work."""
@@ -113,8 +133,12 @@ class LargeImageQueue:
         limit_s = self._limit_s(now_s)
 
         def has_expired(query: Query) -> bool:
+            if query.result.done() or query.deadline_s <= now_s:
+                return True
+
             deadline_s = min(query.deadline_s, query.arrival_s + self._max_request_s)
-            return now_s + query.decoding_s > deadline_s or query.decoding_s > limit_s or query.result.done()
+            is_too_long = now_s + query.decoding_s > deadline_s or query.decoding_s > limit_s
+            return is_too_long and self.is_large(query)
 
         expired = [query for query in self.waiting if has_expired(query)]
         if expired:
@@ -129,7 +153,7 @@ class LargeImageQueue:
 
         batch: list[Query] = []
         for query in self.waiting[: self._capacity.batch_size]:
-            work_s += query.decoding_s
+            work_s += query.decoding_s if self.is_large(query) else 0.0
             payload_bytes += item_bytes(query.item)
             if batch and (work_s > max_work_s or payload_bytes > max_bytes):
                 break
@@ -144,7 +168,7 @@ class LargeImageQueue:
         self._batches_in_flight -= 1
         self._next_turn_s = now_s + (now_s - start_s)
 
-        if has_timed_out:
+        if has_timed_out and any(map(self.is_large, batch)):
             self._lower_limit_s = sum(query.decoding_s for query in batch) / 2
             self._lower_limit_ends_s = now_s + LOWER_LIMIT_S
 

@@ -238,6 +238,8 @@ class Query:
     """For an image file, the estimated time that one thread needs to decode it."""
     request_decoding_s: float = 0.0
     """The same for all files of its request."""
+    request_items: int = 1
+    """The number of those files."""
 
 
 class Answers(list["Answer | Unanswered"]):

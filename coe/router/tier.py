@@ -118,7 +118,7 @@ class TierQueue:
         self.queries_in_flight = 0
         deployments = [placement.deployment for own in tier_placements.values() for placement in own]
         threads = max(context.decoding_threads.get(deployment, 1) for deployment in deployments)
-        self.large_images = LargeImageQueue(self._capacity, self.slo_s, threads)
+        self.large_images = LargeImageQueue(self._capacity, self.slo_s, threads, takes_bulk=number == 0)
         """The queries that are limited by their work. `waiting` and `queries_in_flight` do not include them."""
         self._arrival_gaps = ArrivalGaps(context.wait_s)
         self._running: asyncio.Future[None] | None = None
@@ -181,7 +181,7 @@ class TierQueue:
             self.waiting.extend(queries)
         else:
             for query in queries:
-                if self.large_images.is_large(query):
+                if self.large_images.takes(query):
                     self.large_images.put(query)
                 else:
                     self.waiting.append(query)
@@ -281,7 +281,8 @@ class TierQueue:
             if large.waiting:
                 queries = large.pop_batch(now_s, self._context.batch_bytes)
                 self._take_slot(queries)
-                self._start_voting(queries, partial(self._on_large_images_end, now_s), has_large_images=True)
+                on_end = partial(self._on_large_images_end, now_s)
+                self._start_voting(queries, on_end, has_large_images=any(map(large.is_large, queries)))
 
     def _on_large_images_end(self, start_s: float, batch: PendingBatch, _error: Exception | None) -> None:
         """Release the slot of a batch of large images. Its time says nothing about the tier's throughput."""

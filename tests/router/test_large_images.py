@@ -18,6 +18,7 @@ from tests.core_case import Service, placement, running
 SLO_S = 1.0
 CASCADE = Cascade(tiers=(Tier(members=("large",)),))
 SMALL_S = 0.0001
+REPLICA = placement("large", batch_size=16).model_copy(update={"full_batch_s": 0.032})
 
 
 class OneReplica(Service):
@@ -31,7 +32,7 @@ class OneReplica(Service):
         self._withdrawn: set[object] = set()
 
         options = {"decoding_s": lambda item: float(item[1]), "withdraw": self._withdrawn.add} | options
-        self.core = self.core_of(CASCADE, [placement("large", batch_size=16)], SLO_S, **options)
+        self.core = self.core_of(CASCADE, [REPLICA], SLO_S, **options)
 
     async def call(self, where: Placement, batch: np.ndarray) -> MemberReply:
         async with self._replica:
@@ -83,6 +84,35 @@ def test_a_heavy_request_is_answered_without_starving_another_client(request_s, 
     assert set(service.during(talk())) == {Answer}
 
 
+def test_a_bulk_request_of_ordinary_images_delays_only_other_bulk_requests():
+    service = OneReplica()
+    item_s = REPLICA.full_s / 16
+    count = round(3 * SLO_S / item_s)
+
+    async def talk():
+        bulk = await service.start(*count * [item_s])
+        answers, latency_s = await service.send(item_s)
+        assert answers == [Answer]
+        assert latency_s < 0.1 * SLO_S
+
+        with pytest.raises(Overloaded):
+            await service.send(*count * [item_s])
+        return (await bulk)[0]
+
+    assert service.during(talk()) == count * [Answer]
+
+
+def test_a_query_behind_an_overrunning_image_is_retried_and_answered():
+    service = OneReplica(slowdown=2)
+
+    async def talk():
+        await service.start(0.8)
+        return await service.send(SMALL_S)
+
+    assert service.during(talk())[0] == [Answer]
+    assert not service.failures
+
+
 def test_large_images_get_their_turn_under_a_steady_load():
     service = OneReplica()
 
@@ -113,7 +143,7 @@ def test_admission_counts_work_and_not_queries():
 
 
 def test_images_of_the_planned_size_are_batched_as_usual():
-    service = OneReplica(slowdown=0, decoding_threads={placement("large").deployment: 64})
+    service = OneReplica(slowdown=0, decoding_threads={REPLICA.deployment: 64})
 
     service.during(service.send(*16 * [0.05]))
 
