@@ -2,6 +2,7 @@
 
     python -m docs.recordings copy NAME      copy a recorded project into the current folder
     python -m docs.recordings simulate       write a new ledger for the classifier project in the current folder
+    python -m docs.recordings export         write cur.csv, an incomplete billing export for the recorded service
 
 The projects are in `tests/recordings`, whose README says where each one comes from.
 """
@@ -25,6 +26,19 @@ def copy_recording(name: str) -> None:
     """Copy a recorded project into the current folder."""
     shutil.copy(RECORDINGS / name / "coe.yaml", "coe.yaml")
     shutil.copytree(RECORDINGS / name / "dot-coe", ".coe")
+
+
+def write_export() -> None:
+    """Write the rows of a Cost and Usage Report for the recorded service's two hours, with a gap and a surplus."""
+    columns = "UsageStartDate UsageEndDate LineItemType UsageType UsageAmount UnblendedCost CurrencyCode"
+    usage = [(8, "c7i.large", 1, 0.08925), (9, "c7i.large", 1, 0.08925), (9, "m6i.large", 1, 0.096)]
+    usage.append((8, "g4dn.xlarge", 1.5, 0.526))
+
+    lines = [",".join(f"lineItem/{name}" for name in columns.split()) + ",resourceTags/user:coe_project"]
+    for hour, instance_type, hours, usd_per_hour in usage:
+        period = f"2026-12-01T{hour:02}:00:00Z,2026-12-01T{hour + 1:02}:00:00Z"
+        lines.append(f"{period},Usage,BoxUsage:{instance_type},{hours},{hours * usd_per_hour},USD,shop")
+    Path("cur.csv").write_text("\n".join(lines) + "\n")
 
 
 def simulate_ledger() -> None:
@@ -66,10 +80,13 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("copy").add_argument("name")
     commands.add_parser("simulate")
+    commands.add_parser("export")
     arguments = parser.parse_args()
 
     if arguments.command == "copy":
         copy_recording(arguments.name)
+    elif arguments.command == "export":
+        write_export()
     else:
         simulate_ledger()
 

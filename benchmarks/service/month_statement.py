@@ -10,6 +10,7 @@ Python's start and the imports, and its memory is the peak of Python's allocatio
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import subprocess
 import sys
@@ -87,6 +88,7 @@ def run_command(folder: Path) -> tuple[float, float]:
 def run_statement(folder: Path) -> tuple[float, float]:
     """Return the CPU seconds and the peak allocation of the statement alone."""
     compute = partial(statement, kind_of(coe.open(folder)), month=MONTH)
+    gc.collect()  # otherwise a full collection falls into some runs only
     start_s = time.process_time()
     compute()
     seconds = time.process_time() - start_s

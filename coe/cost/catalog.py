@@ -111,6 +111,12 @@ def bundled_catalog() -> Catalog:
     return Catalog()
 
 
+def catalog_like(offers: Iterable[Offer]) -> Catalog:
+    """Return the bundled catalog with the discounts that some offers have."""
+    discounts = {_cloud(offer): discount for offer in offers if (discount := discount_of(offer))}
+    return Catalog(discounts=discounts) if discounts else bundled_catalog()
+
+
 def find_listed(name: str) -> Offer | None:
     """Return the offer in the bundled price list with this name, in any spelling. The cloud may be omitted."""
     return bundled_catalog().find(name)

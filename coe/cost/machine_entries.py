@@ -106,7 +106,9 @@ def regional_price_remedy(offer: Offer, region: object) -> str:
     """Return how to get an instance type's price in a region. It proposes no number, because regions differ widely."""
     entry = flow_yaml({name_of(offer): {"usd_per_hour": "PRICE", "region": region}})
     cloud = (offer.provider or "").lower()
-    command = f"coe import prices skypilot vms.csv --provider {cloud} --region {region} --date YYYY-MM-DD"
+    command = (
+        f"coe import prices skypilot vms.csv --provider {cloud} --region {region} --date YYYY-MM-DD --skip-unusable"
+    )
     return (
         f"write `{entry}` with its hourly price there, or import that region's price list with `{command}` and add "
         "`prices: prices.yaml`"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from coe.cost import own_machines
-from coe.cost.catalog import Catalog, bundled_catalog
+from coe.cost.catalog import Catalog, bundled_catalog, catalog_like
 from coe.cost.local_machine import is_part_of_here
 from coe.cost.machine_entries import (
     HERE,
@@ -24,7 +24,7 @@ def with_cpu_nodes(prices: Prices, count: int = 1, catalog: Catalog | None = Non
     Args:
         prices: The listed instance types. Those of ``here`` and ``laptop`` are returned unchanged.
         count: The number of nodes that the type's quota must allow.
-        catalog: The list prices; the bundled ones by default.
+        catalog: The list prices; by default the bundled ones, with the discounts of `prices`.
 
     Raises:
         InvalidInput: If a region needs such a type, and the price list has none there.
@@ -32,7 +32,7 @@ def with_cpu_nodes(prices: Prices, count: int = 1, catalog: Catalog | None = Non
     if any(is_part_of_here(offer) or offer.market == "simulated" for offer in prices.offers):
         return prices
 
-    offers = add_router_types(prices.offers, count, catalog or bundled_catalog(), can_share=False)
+    offers = add_router_types(prices.offers, count, catalog or catalog_like(prices.offers), can_share=False)
     return prices.model_copy(update={"offers": offers})
 
 
@@ -85,7 +85,8 @@ def _cheapest_cpu_type(listed: Sequence[Offer], excluded: Collection[str], catal
         and catalog.is_candidate(offer)
     ]
 
-    return min(suitable, key=lambda offer: (offer.provider != provider, offer not in regional, offer.usd_per_hour))
+    regional_ids = set(map(id, regional))
+    return min(suitable, key=lambda o: (o.provider != provider, id(o) not in regional_ids, o.usd_per_hour))
 
 
 def _with_router(found: Sequence[Offer], routers: int, catalog: Catalog) -> tuple[Offer, ...]:

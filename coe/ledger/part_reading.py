@@ -24,6 +24,8 @@ REMARKS = b'["D"', b'["L"'
 """The beginnings of lines that may stand before the records: deleted files, lost records."""
 BLOCK = 2**15
 """Bytes of a file that are in memory at once."""
+HEADER_BLOCK = 2**9
+"""The same, if only its first lines are needed."""
 
 
 @dataclass
@@ -87,7 +89,7 @@ def _renewed(record: Record) -> Record:
 
 def opened(path: Path) -> PartReader | None:
     """A reader of the file at `path`; None where the writer was killed before it had written the header."""
-    _, line, is_whole = next(_numbered(path))
+    _, line, is_whole = next(_numbered(path, HEADER_BLOCK))
     if not is_whole:
         return None
     header = _parsed(path, 1, line)
@@ -130,7 +132,7 @@ def plan_in(path: Path) -> str | None:
 
 def deleted_by(path: Path) -> Iterator[Deleted]:
     """The deletions recorded in a file. They were made when it began, so its records need not be read."""
-    lines = _numbered(path)
+    lines = _numbered(path, HEADER_BLOCK)
     next(lines)  # the header, which a killed writer may not have finished
 
     for number, line, is_whole in lines:
@@ -141,10 +143,10 @@ def deleted_by(path: Path) -> Iterator[Deleted]:
             yield entry
 
 
-def _numbered(path: Path) -> Iterator[tuple[int, bytes, bool]]:
+def _numbered(path: Path, block_bytes: int = BLOCK) -> Iterator[tuple[int, bytes, bool]]:
     """Number (from 1), text and True for each whole line; last the rest after it, which was cut off, and False."""
     number, rest = 0, b""
-    for block in _blocks(path):
+    for block in _blocks(path, block_bytes):
         *whole, rest = (rest + block).split(b"\n")
         for line in whole:
             number += 1
@@ -152,10 +154,10 @@ def _numbered(path: Path) -> Iterator[tuple[int, bytes, bool]]:
     yield number + 1, rest, False
 
 
-def _blocks(path: Path) -> Iterator[bytes]:
+def _blocks(path: Path, block_bytes: int) -> Iterator[bytes]:
     """The bytes of a file, decompressed if need be."""
     with path.open("rb") as file:
-        packed = iter(partial(file.read, BLOCK), b"")
+        packed = iter(partial(file.read, block_bytes), b"")
         yield from _unpacked(path, packed) if path.suffix == ".gz" else packed
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import accumulate, chain, pairwise
+from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -193,20 +194,27 @@ class LedgerReader:
         return chain((calls for hour in sums.hours for calls in hour.calls.values()), sums.spans)
 
     def _relevant_ledgers(self) -> list[StoredLedger]:
-        """Leave out the ledgers that began long after the period, except one that may bill or bridge a gap in it."""
-        latest_s = self._period[1] + DAY_S
+        """Leave out the ledgers before and after the period, except those that bound a gap or may bill one."""
+        start_s, end_s = self._period
+        latest_s = end_s + DAY_S
+        skipped: list[StoredLedger] = []
+
+        # Of each cluster's closed ledgers before the period, the last one shows that no earlier gap is still open.
+        ends_s = [(ledger.end_if_before(start_s), ledger) for ledger in self._ledgers]
+        earlier = sorted(((at_s, ledger) for at_s, ledger in ends_s if at_s is not None), key=itemgetter(0))
+        last_by_cluster = {ledger.cluster: ledger for _, ledger in earlier}
+        skipped += [ledger for _, ledger in earlier if ledger is not last_by_cluster[ledger.cluster]]
+
+        # The first router after the period may continue a cluster whose router was killed.
         clusters = {ledger.cluster for ledger in self._every if ledger.header.started_s <= latest_s}
+        later = [ledger for ledger in self._ledgers if ledger.header.started_s > latest_s]
+        for number, ledger in enumerate(sorted(later, key=lambda ledger: ledger.header.started_s)):
+            if number and ledger.cluster not in clusters:
+                skipped.append(ledger)
+            clusters.discard(ledger.cluster)
 
-        successors: dict[str, StoredLedger] = {}
-        for ledger in sorted(self._ledgers, key=lambda ledger: ledger.header.started_s):
-            if ledger.header.started_s > latest_s and (ledger.cluster in clusters or not successors):
-                successors.setdefault(ledger.cluster, ledger)
-
-        return [
-            ledger
-            for ledger in self._ledgers
-            if ledger.header.started_s <= latest_s or successors.get(ledger.cluster) is ledger
-        ]
+        skipped_ids = set(map(id, skipped))
+        return [ledger for ledger in self._ledgers if id(ledger) not in skipped_ids]
 
     def _passing(self, *, keeps_order: bool) -> Iterator[Record]:
         readings = [Reading(parts=list(ledger.parts())) for ledger in self._ledgers]
@@ -291,7 +299,7 @@ class LedgerReader:
 
     def _relevant_markers(self) -> list[Unwritten]:
         """Return the markers of this plan's ledgers, and those of ledgers without a line, which no report has."""
-        markers = _current_markers(self._folder, self._every)
+        markers = _current_markers(self._listing.markers, self._every)
         if self._is_alone:
             return [marker for marker in markers if marker.ledger == self._ledgers[0].name]
         return [marker for marker in markers if marker.plan == plan_prefix(self.plan_fingerprint) or not marker.line]
@@ -306,11 +314,12 @@ def readers_by_plan(folder: Path) -> list[LedgerReader]:
 
 def unwritten_notes(folder: Path) -> list[str]:
     """Describe the records that the ledgers in a folder could not write, whatever their plan."""
-    if not read_markers(folder):
+    markers = read_markers(folder)
+    if not markers:
         return []
 
     ledgers = ledgers_of(files_at(folder), folder, skips_others=True)
-    return [_describe_unwritten(marker) for marker in _current_markers(folder, ledgers)]
+    return [_describe_unwritten(marker) for marker in _current_markers(markers, ledgers)]
 
 
 def refuse_if_unwritten(folder: Path) -> None:
@@ -319,11 +328,11 @@ def refuse_if_unwritten(folder: Path) -> None:
         raise Unavailable(f"{folder}: {' '.join(notes)}")
 
 
-def _current_markers(folder: Path, ledgers: Sequence[StoredLedger]) -> list[Unwritten]:
+def _current_markers(markers: Sequence[Unwritten], ledgers: Sequence[StoredLedger]) -> list[Unwritten]:
     """Return the markers whose ledger has not been written to since."""
     return [
         marker
-        for marker in read_markers(folder)
+        for marker in markers
         if all(ledger.count_lines() <= marker.line for ledger in ledgers if ledger.name == marker.ledger)
     ]
 

@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import cache, cached_property
+from functools import cached_property
 from itertools import islice
 from pathlib import Path
 
@@ -17,7 +17,8 @@ from coe.ledger.lines import LostRecords
 from coe.ledger.part import ENDINGS, SUMS, is_ledger, ledger_of, number_of, sums_path
 from coe.ledger.part_reading import PartReader, deleted_by, first_line, opened
 from coe.ledger.summing import Tally
-from coe.ledger.sums_file import Position, SumsFile, read_sums
+from coe.ledger.sums_file import Outline, Position, SumsFile, read_outline, read_sums
+from coe.ledger.unwritten import Unwritten, read_markers
 from coe.types.sums import ALL_TIME, Period
 
 FROM_STORE = "from-store"
@@ -84,6 +85,7 @@ class StoredLedger:
     header: PartReader
     lines: dict[int, Path] = field(default_factory=dict)
     sums: dict[int, Path] = field(default_factory=dict)
+    _outlines: dict[int, Outline | None] = field(default_factory=dict, init=False, repr=False)
 
     def parts(self, first: int = 0, last: float = math.inf) -> Iterator[PartReader]:
         """Readers of its files of lines, from one number to another."""
@@ -127,45 +129,61 @@ class StoredLedger:
     def _summed_around(self, period: Period) -> Reading | None:
         """Read the sums from the last file before a period to the first after it; None if one of them is unusable."""
         start_s, end_s = period
-        last_number = max(self.sums, default=0)
-
-        @cache
-        def stored(number: int) -> SumsFile | None:
-            return read_sums(self.sums[number]) if number in self.sums else None
-
-        def reaches_period(number: int) -> bool:
-            content = stored(number)
-            return content is None or content.last_s is None or content.last_s >= start_s
-
-        if self.header.started_s >= start_s:
-            first_number = 1
-        elif not reaches_period(last_number):
-            first_number = last_number
-        else:
-            first_number = max(1, bisect_left(range(1, last_number + 1), True, key=reaches_period))
+        first_number = self._last_number_before(start_s)
+        last_number = max(self.sums, default=1)
 
         reading = Reading()
         is_past_period = self.header.started_s > end_s
-        for number in range(first_number, max(1, last_number) + 1):
-            content = stored(number)
+        for number in range(first_number, last_number + 1):
+            if (outline := self._outline(number)) is None:
+                return None
+
+            # Of a file before the period, only the node time matters.
+            is_before = outline.last_s < start_s
+            content = outline.content if is_before and outline.content.spans else read_sums(self.sums[number])
             if content is None:
                 return None
 
-            if number > first_number or number == 1:
+            if is_before:
+                reading.first_part = content.reached.part
+            else:
                 reading.missing_records += max(0, content.records_before - reading.reached.records)
             reading.add(content)
 
             # Records are written when they end, so one more file may hold calls and node time of the period.
             if is_past_period and number < last_number:
                 reading.last_part = content.reached.part
-                break
-            is_past_period = content.last_s is not None and content.last_s > end_s
+                return reading
+            is_past_period = end_s < outline.last_s < math.inf
 
-        if first_number > 1 and (first := stored(first_number)) is not None:
-            reading.first_part = first.reached.part
-        if not reading.is_cut_short:
-            self._add_lines(reading)
+        self._add_lines(reading)
         return reading
+
+    def end_if_before(self, at_s: float) -> float | None:
+        """Return the time of its last record if its sums show that it was closed before an instant, and else None."""
+        outline = self._outline(max(self.sums)) if self.sums and self.header.started_s < at_s else None
+        if outline is None or not (outline.content.reached.is_closed and outline.content.spans):
+            return None
+        return outline.last_s if outline.last_s < at_s else None
+
+    def _last_number_before(self, at_s: float) -> int:
+        """Return the number of the last file of sums that ends before an instant, or 1 if there is none."""
+
+        def reaches(number: int) -> bool:
+            outline = self._outline(number)
+            return outline is None or outline.last_s >= at_s
+
+        last_number = max(self.sums, default=1)
+        if self.header.started_s >= at_s:
+            return 1
+        if not reaches(last_number):
+            return last_number
+        return max(1, bisect_left(range(1, last_number + 1), True, key=reaches))
+
+    def _outline(self, number: int) -> Outline | None:
+        if number not in self._outlines:
+            self._outlines[number] = read_outline(self.sums[number]) if number in self.sums else None
+        return self._outlines[number]
 
     def _summed_whole(self) -> Reading:
         reading = Reading()
@@ -234,6 +252,11 @@ class Listing:
     def ledgers(self) -> list[StoredLedger]:
         """The ledgers of all plans. Raises `InvalidInput` for files that do not begin as a ledger does."""
         return ledgers_of(self.files, self.folder)
+
+    @cached_property
+    def markers(self) -> list[Unwritten]:
+        """The latest marker of each ledger that could not be written."""
+        return read_markers(self.folder)
 
     @cached_property
     def deleted(self) -> set[str]:

@@ -6,12 +6,15 @@ leaves every line either in the sums or behind them, where a reader finds it.
 
 from __future__ import annotations
 
+import math
 import os
+import re
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import orjson
 from pydantic import TypeAdapter, ValidationError
@@ -25,6 +28,7 @@ from coe.types.sums import HourSums, Work, add_counts, add_work
 
 HOURS = 6
 """Hours in a file before the next is begun: few files a month, and little to write again."""
+_LAST_TIME = re.compile(rb'"last_s":(\d+(?:\.\d+)?)')
 
 
 @dataclass(frozen=True)
@@ -54,11 +58,6 @@ class SumsFile:
         """True where further records belong into the next file."""
         return len(self.hours) > HOURS
 
-    @property
-    def last_s(self) -> float | None:
-        """The time of its latest record; None if it has no records."""
-        return max([*(hour.last_s for hour in self.hours), *(span.end_s for span in self.spans)], default=None)
-
     def save(self, path: Path, header: str) -> None:
         """Write the file. Raises `OSError`, and then leaves it as it was."""
         options = orjson.OPT_NON_STR_KEYS | orjson.OPT_SERIALIZE_NUMPY | orjson.OPT_APPEND_NEWLINE
@@ -71,6 +70,27 @@ def read_sums(path: Path) -> SumsFile | None:
         return _parser()(path.read_bytes().partition(b"\n")[2])
     except ValidationError:
         return None
+
+
+class Outline(NamedTuple):
+    """A file of sums without its hours, and the time of its latest record, which is infinite if there is none."""
+
+    content: SumsFile
+    last_s: float
+
+
+def read_outline(path: Path) -> Outline | None:
+    """Read a file without parsing its hours, which take most of the time. Return None if it is damaged."""
+    text = path.read_bytes().partition(b"\n")[2]
+    before, _, rest = text.partition(b'"hours":')
+    hours, spans_key, after = rest.rpartition(b'"spans":')
+    try:
+        content = _parser()(before + spans_key + after)
+    except ValidationError:
+        return None
+
+    times_s = [*map(float, _LAST_TIME.findall(hours)), *(span.end_s for span in content.spans)]
+    return Outline(content, max(times_s, default=math.inf))
 
 
 @cache

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from coe.cost.hosted import ADDRESSES
 from coe.errors import Unavailable
-from coe.gateway.config import OPENAI
 from coe.ledger.archive import Store
 from coe.ledger.reading import readers_by_plan, unwritten_notes
 from coe.ledger.stored import FROM_STORE
@@ -59,8 +59,8 @@ def providers_of(file: ProjectFile) -> dict[str, str]:
     """Return the host that bills each hosted model of `coe.yaml`."""
     providers = {}
     for name, entry in file.models.items():
-        if isinstance(entry, dict) and "openai" in entry:
-            addresses = entry.get("at") or entry.get("base_url") or OPENAI
+        if isinstance(entry, dict) and (seller := next((key for key in entry if key in ADDRESSES), None)):
+            addresses = entry.get("at") or ADDRESSES[seller]
             first = addresses if isinstance(addresses, str) else addresses[0]
             providers[name] = urlsplit(first).hostname or ""
     return providers

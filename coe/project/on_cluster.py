@@ -123,8 +123,12 @@ def _describe(project: ProjectFolder, plan: Plan | None, url: str = "", notes: t
 def _from_this_machine(project: ProjectFolder) -> None:
     """Copy the ledger that a router left in this user's home."""
     target = project.cache.path(LEDGER)
+    originals = sorted(Path(remote_ledger(project)).expanduser().glob("[!.]*"))
+    if not originals:
+        return
+
     known = plans_in(target)
-    for path in sorted(Path(remote_ledger(project)).expanduser().glob("[!.]*")):
+    for path in originals:
         copy = target / path.name
         if path.suffix == UNWRITTEN:  # Only its name matters, and a running router renames it.
             project.cache.make_folder()

@@ -37,6 +37,16 @@ def test_the_prices_stay_the_same(tmp_path, text):
     assert read(tmp_path, text) == {"gpu-one": (1.006, 16), "gpu-one-spot": (0.35, 16), "big-one": (12.5, 1024)}
 
 
+def test_a_spreadsheets_booleans_are_read(tmp_path):
+    path = tmp_path / "lambda.csv"
+    header = "instance_name,location,price,cpu,memory,gpu_count,gpu_name,gpu_memory,spot"
+    path.write_text(f"{header}\none,us,0.5,4,16,0,,,FALSE\none,us,0.2,4,16,0,,,TRUE\n")
+
+    prices, _ = import_prices("gpuhunt", [path], PriceOptions(day="2026-11-20", providers=("lambda",)))
+
+    assert {offer.market: offer.usd_per_hour for offer in prices.offers} == {"on_demand": 0.5, "spot": 0.2}
+
+
 def test_a_comma_that_could_separate_thousands_is_rejected(tmp_path):
     with pytest.raises(InvalidInput, match="vms.csv:2: Price: must use a decimal point.*'1,006'"):
         read(tmp_path, HEADER + 'gpu-one,L4,1,4,16,"1,006",,west\n')

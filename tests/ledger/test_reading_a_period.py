@@ -10,7 +10,9 @@ from tests.project.month_case import at_s, serve
 def folder(tmp_path_factory):
     project = tmp_path_factory.mktemp("project")
     serve(project, range(150), gpus=lambda hour: 1 + hour % 3, closes=False)
-    serve(project, range(200, 230))
+    serve(project, range(200, 210))
+    serve(project, range(215, 222))
+    serve(project, range(222, 230))
     serve(project, range(240, 250), closes=False)
     serve(project, range(300, 400), cluster="two", gpus=lambda hour: 1 + hour % 2)
     return project / ".coe/ledger"

@@ -6,6 +6,7 @@ import yaml
 import coe
 from coe.cli.main import run
 from coe.cost.catalog import Catalog, find_listed
+from coe.cost.machines import with_cpu_nodes
 from coe.errors import InvalidInput
 from coe.project.file import read_project
 from coe.project.offers import offers_of
@@ -120,6 +121,14 @@ def test_a_discount_lowers_list_prices_but_not_your_own(frankfurt):
 
     assert [offer.usd_per_hour for offer in found] == [0.88, 0.05, find_listed("gcp/e2-standard-2").usd_per_hour]
     assert found[0].source.endswith("less a discount of 12%")
+
+
+def test_a_type_that_is_added_for_the_routers_has_the_discount_too(frankfurt):
+    listed = Prices(offers=offers(frankfurt, "aws/g6.xlarge", "{discount: 50%}"))
+
+    _, added = with_cpu_nodes(listed).offers
+
+    assert added.usd_per_hour == pytest.approx(0.5 * find_listed(f"aws/{added.node_type}").usd_per_hour)
 
 
 @pytest.mark.parametrize(

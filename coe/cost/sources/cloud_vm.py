@@ -50,6 +50,9 @@ def _add(reading: PriceReading, line: PriceRow, options: PriceOptions) -> None:
             reading.unusable.append(Problem(f"{line.where}: as_of", "must be a day, YYYY-MM-DD", f"'{day}'", remedy))
             return
         day = options.date(line.path)
+        note = f"rows whose as_of is not written as YYYY-MM-DD are dated {day}"
+        if note not in reading.notes:
+            reading.notes.append(note)
     name, memory_each = cpu_name(instance), 0.0
     if gpu:
         found = accelerators.find(gpu, each)

@@ -33,11 +33,11 @@ def _add(reading: PriceReading, line: PriceRow, provider: str, day: str, asked: 
     usd = line.number("price", above=True)
     vcpus, memory = line.number("cpu", above=True), line.number("memory", above=True)
     count = line.number("gpu_count")
-    spot, instance = line.text("spot"), line.text("instance_name")
+    spot, instance = line.text("spot").capitalize(), line.text("instance_name")
     if not instance:
         line.complain("instance_name", "is missing")
     if spot not in ("True", "False"):
-        line.complain("spot", "must be True or False", f"'{spot}'")
+        line.complain("spot", "must be True or False", f"'{line.text('spot')}'")
     gpu_memory = line.optional("gpu_memory", above=True)
     if not instance or any(math.isnan(x) for x in (usd, vcpus, memory, count)):
         return

@@ -16,7 +16,7 @@ _WITH_DECIMAL = {
     ".": re.compile(r"[+-]?([1-9]\d{0,2}(,\d{3})+|\d*)(\.\d*)?([eE][+-]?\d+)?"),
     ",": re.compile(r"[+-]?([1-9]\d{0,2}(\.\d{3})+|\d+)(,\d+)?([eE][+-]?\d+)?"),
 }
-_TOTAL = re.compile(r"((grand |sub-?)?totals?|sum|summe|gesamt(summe|ergebnis)?)\s*:?", re.IGNORECASE)
+_TOTAL = re.compile(r"((grand |sub-?)?totals?( .*)?|sum|summe|gesamt(summe|ergebnis)?)\s*:?", re.IGNORECASE)
 
 
 @lru_cache(maxsize=4096)

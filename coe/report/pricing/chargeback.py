@@ -121,7 +121,9 @@ def _added(parts: Sequence[Weights]) -> Weights:
 
 
 def _divide(line: Charge, weights: Weights) -> list[Charge]:
-    return [replace(scaled(line, share), team=team) for team, share in _times(weights, 1.0).items()] or [line]
+    _, billed_usd, list_usd = line.costs
+    whole = replace(line, billed_usd=billed_usd, list_usd=list_usd)
+    return [replace(scaled(whole, share), team=team) for team, share in _times(weights, 1.0).items()] or [line]
 
 
 def _usd_by_team(charges: Sequence[Charge]) -> Weights:

@@ -22,19 +22,21 @@ ROUNDING = 1e-9
 
 def render_statement(statement: Statement) -> str:
     """Return the total and the costs by category, model and team as plain text."""
-    return in_text(_headline(statement), [*_breakdowns(statement), *_reconciliation(statement), *_notes(statement)])
+    total = f"{formatting.usd(total_usd(statement.charges))} in total, {_time(statement)}."
+    return in_text(
+        [total, *_saving(statement)], [*_breakdowns(statement), *_reconciliation(statement), *_notes(statement)]
+    )
 
 
 def statement_page(project: str, statement: Statement) -> str:
     """Return a self-contained page, which adds a table and a plot by day to the text."""
-    total, *details = _headline(statement)
     days = days_of(statement)
-    sections = [_by_day(statement, days), *_reconciliation(statement), *_breakdowns(statement), *_notes(statement)]
+    sections = [_by_day(statement, days), *_reconciliation(statement), *_notes(statement), *_breakdowns(statement)]
 
     return page(
         f"{project}, {statement.period.month}" if statement.period.month else project,
-        total,
-        " ".join(details),
+        f"{formatting.usd(total_usd(statement.charges))} in total",
+        " ".join([f"{_time(statement)}.", *_saving(statement)]),
         sections,
         "--json and --focus list the same charges line by line",
         cards=f"<div class=cards>{''.join(_cards(statement))}</div>\n",
@@ -73,20 +75,20 @@ def reconciliation_notes(statement: Statement) -> Iterator[str]:
         )
 
 
-def _headline(statement: Statement) -> list[str]:
+def _time(statement: Statement) -> str:
     charges = statement.charges
-    usd = total_usd(charges)
-    time = formatting.span(min(charge.start_s for charge in charges), max(charge.end_s for charge in charges))
-    sentences = [f"{formatting.usd(usd)} in total, {time}."]
+    return formatting.span(min(charge.start_s for charge in charges), max(charge.end_s for charge in charges))
 
+
+def _saving(statement: Statement) -> list[str]:
     saved_usd = _saved_usd(statement)
     if saved_usd is None:
-        return sentences
-    if abs(saved_usd) <= ROUNDING * usd:
-        return [*sentences, "A single model would have cost the same, at the plan's prices."]
+        return []
+    if abs(saved_usd) <= ROUNDING * total_usd(statement.charges):
+        return ["A single model would have cost the same, at the plan's prices."]
 
     amount = f"{formatting.usd(abs(saved_usd))} {'saved' if saved_usd > 0 else 'lost'}"
-    return [*sentences, f"About {amount} compared with a single model, at the plan's prices."]
+    return [f"About {amount} compared with a single model, at the plan's prices."]
 
 
 def _saved_usd(statement: Statement) -> float | None:

@@ -254,9 +254,9 @@ def _fits_nowhere(model: OwnModel, offers: Sequence[Offer], where: str) -> Probl
     if fitting := next(((o, gpus) for o in (*offers, *listed) for gpus in sizes if _fits(model, o, gpus)), None):
         offer, gpus = fitting
         how = "" if gpus == stated else f" with gpus: {gpus}" + " and --tensor-parallel-size {gpus}" * (gpus > 1)
-        remedies.append(
-            f"{name_of(offer).lstrip('/')} ({offer.accelerator}, ${offer.usd_per_hour:.2f} per hour) would fit{how}"
-        )
+        is_elsewhere = any(o.provider == offer.provider and o.region != offer.region for o in offers)
+        price = "" if is_elsewhere and offer not in offers else f", ${offer.usd_per_hour:.2f} per hour"
+        remedies.append(f"{name_of(offer).lstrip('/')} ({offer.accelerator}{price}) would fit{how}")
     return Problem(
         where,
         rule,

@@ -39,6 +39,9 @@ _AWS_COMMITTED = {
     "DiscountedUsage": ("reservation/NetEffectiveCost", "reservation/EffectiveCost"),
 }
 _AWS_AMORTISED = ("SavingsPlanRecurringFee", "SavingsPlanUpfrontFee", "RIFee")
+_AWS_LINE_TYPES = {
+    plain(name): name for name in ("Usage", "Fee", "SavingsPlanNegation", *_AWS_COMMITTED, *_AWS_AMORTISED)
+}
 _TIME_UNIT = re.compile(r"(\d+)? ?(hours?|hrs?|h|seconds?)", re.IGNORECASE)
 _GOOGLE_VCPU_ROW = re.compile(r"\bCore\b.* running in", re.IGNORECASE)
 _GOOGLE_SHARED_VCPUS = {"e2-micro": 0.25, "e2-small": 0.5, "e2-medium": 1.0}
@@ -56,6 +59,7 @@ class Format(NamedTuple):
 
 def _aws(row: Row) -> Charge:
     line, usage = row.text("lineItem/LineItemType"), row.text("lineItem/UsageType")
+    line = _AWS_LINE_TYPES.get(plain(line), line)
     is_usage = line in ("Usage", *_AWS_COMMITTED)
     if not line:
         raise row.refusal("lineItem/LineItemType", "must state whether a commitment covers the row", None)
