@@ -135,6 +135,11 @@ class Promise(FrozenModel):
     """Plan enough capacity to lose any one node. Losing the Ray head node also requires `service.redis`."""
     spot: Annotated[float, Field(ge=0, le=1)] = 0.0
     """Share of the load that may run on spot instances."""
+    target_utilization: Share = 0.6
+    """The highest share of a replica's or router's throughput that the peak load may use, such as 80%. A higher target
+    rents fewer nodes, but leaves less room for bursts and wrong timings. With autoscaling, the replicas' target is
+    `service.scaling.target_utilization`.
+    """
 
     _varying_load: LoadSettings | None = PrivateAttr(default=None)
 
@@ -192,6 +197,7 @@ class Promise(FrozenModel):
             is_label_free=self.differs is not None,
             max_class_loss=max_class_loss,
             delta=round(1 - self.confidence, 12),
+            target_utilisation=self.target_utilization,
             on_demand_floor=1 - self.spot,
             survive_node_loss=self.survive_node_loss,
             router_replicas=2 if self.survive_node_loss else 1,
