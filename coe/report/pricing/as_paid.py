@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from coe.cost.charges import grouped, hour_of, merged, parts_of, scaled, summed, total_usd
-from coe.report.findings.differences import difference_notes, node_hours_by_type
+from coe.report.pricing.differences import difference_notes, node_hours_by_type
 from coe.report.pricing.reconciliation import Entry, reconcile
 from coe.types.billing import BillingPeriod, Charge, Export, Source, Statement
 

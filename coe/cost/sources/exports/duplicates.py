@@ -96,25 +96,50 @@ class _Delivery:
         return earlier_hours > 0 and earlier_hours + hours > period_hours + ROUNDING_HOURS
 
 
+class _Index:
+    """The rows that have been counted, by hour and resource."""
+
+    def __init__(self) -> None:
+        self._rows: dict[float, dict[str, list[ExportRow]]] = {}
+
+    def add(self, rows: Iterable[ExportRow]) -> None:
+        for row in rows:
+            for hour in parts_of(row.charge, hour_of):
+                self._rows.setdefault(hour.start_s, {}).setdefault(row.resource, []).append(row)
+
+    def compare(self, row: ExportRow) -> Iterator[tuple[ExportRow, bool]]:
+        """Yield a row, or its hours if they differ, each with whether it has been counted already."""
+        hours = parts_of(row.charge, hour_of) if self._rows else []
+        repeats = [self._has(row, hour.start_s) for hour in hours]
+
+        if all(repeats) or not any(repeats):
+            yield row, any(repeats)
+        else:
+            yield from zip((row._replace(charge=hour) for hour in hours), repeats, strict=True)
+
+    def _has(self, row: ExportRow, start_s: float) -> bool:
+        by_resource = self._rows.get(start_s, {})
+        resources = (row.resource, "") if row.resource else by_resource
+        return any(_is_same(row, other) for resource in resources for other in by_resource.get(resource, ()))
+
+
 def without_duplicates(rows_by_file: dict[Path, list[ExportRow]]) -> tuple[list[ExportRow], list[str]]:
     """Return the rows that count, and a note for each delivery that repeats some."""
     deliveries = sorted(_deliveries(rows_by_file), key=_Delivery.rank, reverse=True)
     counted: list[ExportRow] = []
-    counted_by_hour: dict[float, list[ExportRow]] = defaultdict(list)
+    index = _Index()
     notes = []
 
     for delivery in deliveries:
         new: list[ExportRow] = []
         repeated = list(delivery.repeated)
         for row in delivery.rows:
-            for part, is_repeat in _compare(row, counted_by_hour):
+            for part, is_repeat in index.compare(row):
                 (repeated if is_repeat else new).append(part)
 
         counted += new
         if delivery is not deliveries[-1]:
-            for row in new:
-                for hour in parts_of(row.charge, hour_of):
-                    counted_by_hour[hour.start_s].append(row)
+            index.add(new)
 
         if repeated:
             notes.append(_describe(delivery, repeated))
@@ -135,22 +160,8 @@ def _deliveries(rows_by_file: dict[Path, list[ExportRow]]) -> list[_Delivery]:
     return deliveries
 
 
-def _compare(row: ExportRow, counted_by_hour: dict[float, list[ExportRow]]) -> Iterator[tuple[ExportRow, bool]]:
-    """Yield a row, or its hours if they differ, each with whether a better delivery has it already."""
-    parts = parts_of(row.charge, hour_of) if counted_by_hour else []
-    repeats = [any(_is_same(row, other) for other in counted_by_hour.get(part.start_s, ())) for part in parts]
-
-    if all(repeats) or not any(repeats):
-        yield row, any(repeats)
-    else:
-        yield from ((row._replace(charge=part), is_repeat) for part, is_repeat in zip(parts, repeats, strict=True))
-
-
 def _is_same(row: ExportRow, other: ExportRow) -> bool:
-    """Return whether nothing tells apart two rows of the same hour from different deliveries."""
-    if row.resource and other.resource and row.resource != other.resource:
-        return False
-
+    """Return whether nothing tells apart two deliveries' rows for the same hour and resource."""
     first = row.charge
     second = other.charge
     for name in ("provider", "account", "region", "machine"):
