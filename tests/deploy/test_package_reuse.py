@@ -72,3 +72,12 @@ def test_a_digest_follows_the_models_own_files(tmp_path):
     assert changed_by({sample_file(model): "rows", MARKER: "a plan", "README.md": ""}) == set()
     assert changed_by({f"{model}.pt": "2"}) == {NAMES[-1]}
     assert changed_by({"imported_by_a_pickle.py": ""}) == set(in_project)
+
+
+def test_the_readiness_rule_reaches_the_router_and_restarts_no_model():
+    before = built(serve_config(PLAN, ledger_dir=None))
+    after = built(serve_config(PLAN, ledger_dir=None, readiness="all_tiers"))
+
+    [router] = [deployment for deployment in after.deployments if deployment.name == "router"]
+    assert router.init_args[-1] == "all_tiers"
+    assert restarted(before, after) == {"router"}

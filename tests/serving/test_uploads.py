@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import io
 import threading
@@ -16,13 +17,15 @@ from PIL import Image
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import TooMuchWork
 from coe.serving import wire
+from coe.serving.active_plan import ActivePlan
 from coe.serving.http import image_items
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import TooLarge
 from coe.serving.http.uploads import form_files
+from coe.simulator.virtual_clock import run_virtually
 from coe.types import Access
 from coe.web.cross_origin import web_page_rejection
-from tests.serving.web_case import Served, planned, served
+from tests.serving.web_case import FakeRouter, Served, planned, served
 
 MAX_ITEMS = 12
 FORM_TYPE = "multipart/form-data; boundary=part"
@@ -194,3 +197,29 @@ def test_files_travel_unchanged_and_without_padding() -> None:
     _, batch = wire.taken(sent) or ({}, None)
     assert batch is not None
     assert batch[:, 0].tolist() == files
+
+
+@pytest.mark.parametrize(("kind", "preprocessing"), [("PNG", "standard"), ("JPEG", "standard"), ("JPEG", "fast")])
+def test_a_router_admits_a_parsed_file_by_its_decoding_time(kind: str, preprocessing: str) -> None:
+    plan = planned(is_picture=True)
+    members = tuple(member.model_copy(update={"preprocessing": preprocessing}) for member in plan.pool.members)
+    pool = plan.pool.model_copy(update={"members": members})
+    placements = tuple(placement.model_copy(update={"full_batch_s": 0.001}) for placement in plan.placements)
+    workload = plan.workload.model_copy(update={"latency_s": 0.01})
+    plan = plan.model_copy(update={"pool": pool, "placements": placements, "workload": workload})
+
+    file = io.BytesIO()
+    Image.new("L", (2000, 2000)).save(file, kind)
+    items = {"a": image_items.PictureReader().item("body", file.getvalue())}
+
+    async def is_admitted() -> bool:
+        active = ActivePlan(plan, None, FakeRouter(plan).call, "router", clock=asyncio.get_running_loop().time)
+        try:
+            await active.predict(items, 1.0)
+        except TooMuchWork:
+            return False
+        finally:
+            await active.close()
+        return True
+
+    assert run_virtually(is_admitted()) == (preprocessing == "fast")
