@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from coe.project.project import Project
     from coe.project.project import open_project as open
     from coe.report.money import monthly
-    from coe.simulator.planning import plan
+    from coe.scheduler.api import plan
     from coe.simulator.trial import simulate
     from coe.storage.files import read_any as read
     from coe.storage.files import write
@@ -79,7 +79,7 @@ _HOME = {
     "machines": "coe.cost.machines:offers",
     "monthly": "coe.report.money",
     "open": "coe.project.project:open_project",
-    "plan": "coe.simulator.planning",
+    "plan": "coe.scheduler.api",
     "predict": "coe.members.predict",
     "predictions": "coe.members.predict",
     "read": "coe.storage.files:read_any",

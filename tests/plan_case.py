@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coe.planner.optimize import place
+from coe.scheduler.fleet import place
 from coe.types import Cascade, Plan, Pool, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
 from tests import factories

@@ -6,7 +6,7 @@ import numpy as np
 
 from coe.members.base import BatchReply, Runner
 from coe.members.preprocessing import Step, apply_steps
-from coe.planner.optimize import place
+from coe.scheduler.fleet import place
 from coe.types import BatchTiming, Member, Prices, Profiles
 from tests import factories
 

@@ -27,7 +27,7 @@ from coe.planner.candidates import PlanningInputs
 from coe.project.load.curve import read_load
 from coe.project.load.settings import LoadSettings
 from coe.report.views.month import node_ranges
-from coe.simulator.month_planning import cheapest_placement, plan_month
+from coe.scheduler.month import cheapest_placement, plan_month
 from coe.types import Cascade, Scaling
 from coe.types.loads import LoadCurve, Month
 

@@ -18,7 +18,7 @@ from benchmarks.planning.hardware import as_served, hardware
 from coe.cascade.search import search
 from coe.cascade.space import Space
 from coe.planner.candidates import PlanningInputs
-from coe.simulator.judge import SimulationJudge
+from coe.scheduler.acceptance import SimulationJudge
 from coe.types import Cascade, Front, FrontPoint, Member, Pool, Prices, Tier, Workload
 from coe.types.variants import Precision
 from coe.types.workloads import Payload

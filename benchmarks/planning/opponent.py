@@ -23,7 +23,7 @@ from benchmarks.figures import publish
 from benchmarks.planning.small_projects import TABLE, SmallProject, small_project
 from coe.cli.console import quiet_solver
 from coe.cost.capacity import service_s
-from coe.simulator.judge import SimulationJudge
+from coe.scheduler.acceptance import SimulationJudge
 from coe.types import Offer, Placement, Plan
 
 MARGIN = 0.05

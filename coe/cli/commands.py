@@ -344,7 +344,7 @@ def plan(
       coe plan --write cluster
       coe plan --measure 10.0.0.5:6379
     """
-    from coe.planner.what_if import parse_changes
+    from coe.scheduler.what_if import parse_changes
 
     changes = parse_changes([*(what_if or ()), *(word for word in words or () if "=" in word)])
     folders = [word for word in words or () if "=" not in word]

@@ -41,8 +41,8 @@ from coe.deploy.package_reuse import package_digests
 from coe.deploy.wheel import WHEEL, write_wheel
 from coe.errors import InvalidInput, Problem
 from coe.members.code import check_unchanged
-from coe.planner.diff import reasons_to_redeploy
 from coe.router.audits import AuditSampler
+from coe.scheduler.diff import reasons_to_redeploy
 from coe.serving.http.v2.messages import SERVICER
 from coe.serving.readiness import ReadinessRule
 from coe.serving.scaling_policy import ROUTER

@@ -1,4 +1,4 @@
-"""What the planner needs from the simulator, which it cannot import. `coe.simulator.judge` implements it."""
+"""What the planner needs from the simulator, which it cannot import. `coe.scheduler.acceptance` implements it."""
 
 from __future__ import annotations
 

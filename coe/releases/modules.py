@@ -38,6 +38,7 @@ MODULES = {
     **{f"coe.members.{name}_runner": f"coe.members.runners.{name}_runner" for name in _LIBRARIES},
     "coe.placement": "coe.planner",
     "coe.placement.judge": "coe.planner.check",
+    **{f"coe.planner.{name}": f"coe.scheduler.{name}" for name in ("baseline", "diff", "sensitivity", "what_if")},
     "coe.plugins": "coe.utils.plugins",
     "coe.prices": "coe.cost",
     "coe.profiler": "coe.members",
@@ -57,6 +58,7 @@ MODULES = {
     "coe.serving.gateway": "coe.gateway",
     "coe.serving.http.v2_messages": "coe.serving.http.v2.messages",
     "coe.serving.ready": "coe.deploy.service",
+    "coe.simulator.planning": "coe.scheduler.api",
     "coe.table": "coe.types.tables",
 }
 """Module of an earlier release -> its place today, also of the modules in it."""

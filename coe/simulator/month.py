@@ -1,7 +1,7 @@
 """A month of a plan under a load curve: its nodes, its dollars, and the requests that exceed its capacity.
 
 `coe.report.replay` has the autoscaler's delays. This module applies them to each deployment and instance type, in steps
-of half a minute, so a month takes milliseconds. `coe.simulator.headroom` adds queueing.
+of half a minute, so a month takes milliseconds. `coe.scheduler.headroom` adds queueing.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ import numpy as np
 from coe.deploy import local_cluster
 from coe.deploy.connection import connect
 from coe.deploy.local_cluster import ClusterState
-from coe.planner.optimize import place
+from coe.scheduler.fleet import place
 from coe.storage import files
 from coe.types import (
     BatchTiming,

@@ -10,18 +10,18 @@ import coe
 from benchmarks.planning import opponent
 from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, TABLE, SmallProject, small_project
 from coe.cost.capacity import on_node, service_s
-from coe.planner.baseline import single_model_cascade
 from coe.planner.batch_sizes import interpolate_profile, with_shared_batch_sizes
 from coe.planner.branch_and_bound import solve
 from coe.planner.candidates import PlanningInputs, build_candidate
 from coe.planner.check import check, price
 from coe.planner.pins import Pin
 from coe.planner.wider_search import solve_widely
+from coe.scheduler.acceptance import SimulationJudge
+from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.floors import with_simulated_floor
+from coe.scheduler.month import plan_month
 from coe.simulator.arrivals import poisson, stream
-from coe.simulator.floors import with_simulated_floor
-from coe.simulator.judge import SimulationJudge
 from coe.simulator.month import price_month
-from coe.simulator.month_planning import plan_month
 from coe.simulator.router_run import run_routers
 from coe.types import BatchTiming, Prices, Profiles, Scaling
 from coe.types.loads import LoadCurve

@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 
 from coe.errors import InvalidInput
-from coe.planner.diff import diff, format_diff
-from coe.planner.optimize import place
-from coe.planner.what_if import apply_changes, parse_changes
+from coe.scheduler.diff import diff, format_diff
+from coe.scheduler.fleet import place
+from coe.scheduler.what_if import apply_changes, parse_changes
 from coe.types import Cascade, LoadPoint, Tier
 from coe.types.plans import break_even
 from tests import factories, plan_case

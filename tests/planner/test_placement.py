@@ -12,12 +12,12 @@ from coe.cascade.evaluate import evaluate, route
 from coe.cost.model import HOURS_PER_MONTH, total_usd
 from coe.errors import Infeasible, InvalidInput, Stale, Unavailable
 from coe.planner import branch_and_bound
-from coe.planner.baseline import single_model_cascade
 from coe.planner.check import check
-from coe.planner.optimize import place
 from coe.planner.problem import PlacementProblem, Solution, build_problem
 from coe.project.classifiers.check.result import Check
 from coe.report.money import monthly
+from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.fleet import place
 from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Tier
 from coe.types.cascades import ReferenceComparison
 from tests import factories

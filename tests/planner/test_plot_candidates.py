@@ -6,7 +6,7 @@ import pytest
 
 from coe.cascade.certify import certify
 from coe.cascade.search import search
-from coe.planner.plot_candidates import MAX_CASCADES, candidates_to_plot
+from coe.scheduler.plot_candidates import MAX_CASCADES, candidates_to_plot
 from coe.types import Plan
 from tests import factories, report_case
 

@@ -26,11 +26,11 @@ from coe.project.classifiers.serve.local_plan import on_this_machine
 from coe.project.entries import Places
 from coe.report.summarise import summarise
 from coe.router.scaling import replica_bounds
+from coe.scheduler.month import plan_month
+from coe.scheduler.standbys import with_standbys
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import records_of, run_compiled
-from coe.simulator.month_planning import plan_month
 from coe.simulator.router_run import run_routers
-from coe.simulator.standbys import with_standbys
 from coe.types import Cascade, Plan, Prices, Profiles, Scaling, Tier
 from coe.types.loads import LoadCurve
 from coe.types.records import Answer

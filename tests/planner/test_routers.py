@@ -10,8 +10,8 @@ import pytest
 
 from coe.cost.capacity import RouterTime, routers_needed
 from coe.errors import Infeasible
-from coe.planner.diff import reasons_to_redeploy
 from coe.planner.packing import pack_nodes
+from coe.scheduler.diff import reasons_to_redeploy
 from coe.simulator.compiled_run import run_compiled
 from coe.types import Cascade, Plan, Prices, Profiles, Tier
 from coe.types.load_limits import load_limits

@@ -10,12 +10,12 @@ from coe.cascade.evaluate import evaluate
 from coe.errors import Infeasible
 from coe.planner.branch_and_bound import solve
 from coe.planner.check import check
-from coe.planner.diff import diff, reasons_to_redeploy
 from coe.planner.packing import pack_nodes
 from coe.planner.problem import build_problem
 from coe.planner.routers import router_cores, router_vcpus
-from coe.planner.what_if import apply_changes
-from coe.project.classifiers.stages.router_nodes import with_added_router_nodes
+from coe.scheduler.diff import diff, reasons_to_redeploy
+from coe.scheduler.router_nodes import with_added_router_nodes
+from coe.scheduler.what_if import apply_changes
 from coe.types import Prices
 from tests import factories
 from tests.planner.shared_nodes_case import SINGLE_MODEL, cpu, make_plan, make_profiles

@@ -241,7 +241,7 @@ def test_plan_passes_its_options_to_the_planner(command, monkeypatch):
         calls.append(options)
         return coe.read("plan.yaml")
 
-    monkeypatch.setattr("coe.simulator.planning.plan", record_call)
+    monkeypatch.setattr("coe.scheduler.api.plan", record_call)
 
     command(f"{PLAN} -o new.yaml")
     command(f"{PLAN} --dispatch either --no-reasons --no-simulate --time-limit 5000 -o new.yaml")

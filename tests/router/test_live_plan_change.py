@@ -9,7 +9,7 @@ import pytest
 from coe.deploy.build import live_config, serve_config
 from coe.errors import InvalidInput
 from coe.ledger import read_ledger, write_ledger
-from coe.planner.diff import reasons_to_redeploy
+from coe.scheduler.diff import reasons_to_redeploy
 from coe.types import Plan
 from tests.plan_case import planned
 

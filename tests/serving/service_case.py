@@ -9,7 +9,7 @@ from pathlib import Path
 from benchmarks.service.serving import plan_of
 from coe.deploy.build import serve_config
 from coe.ledger import read_ledger
-from coe.planner.optimize import place
+from coe.scheduler.fleet import place
 from coe.types import Cascade, Fleet, Member, Plan, Pool, Scaling, Tier
 from coe.types.records import Answer, Record
 from coe.types.tables import PredictionTable

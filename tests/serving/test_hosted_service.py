@@ -16,9 +16,9 @@ from coe.cost.tokens import calls_usd
 from coe.data.dataset import DataSet
 from coe.deploy.build import serve_config
 from coe.ledger import read_ledger
-from coe.planner.optimize import place
 from coe.project.classifiers.serve.load_test import drive
 from coe.report.summarise import summarise
+from coe.scheduler.fleet import place
 from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, ApiPrice, Fleet, Member, Plan, Pool, Profiles
 from coe.types.records import Answer, BatchRun

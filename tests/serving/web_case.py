@@ -13,10 +13,10 @@ from typing import Any
 
 import numpy as np
 
-from coe.planner.optimize import place
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import AnswersCallback, CostTracker, MemberReply, Unanswered, holds_files
+from coe.scheduler.fleet import place
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application

@@ -5,16 +5,16 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from coe.planner.baseline import single_model_cascade
 from coe.planner.candidates import PlanningInputs
 from coe.report.money import monthly, side_by_side, single_usd_per_hour_at
 from coe.report.views.month import month_lines
 from coe.router.scaling import work_per_query_s
+from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.headroom import choose_headroom
+from coe.scheduler.month import plan_month
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
-from coe.simulator.headroom import choose_headroom
 from coe.simulator.month import price_month, replay_load
-from coe.simulator.month_planning import plan_month
 from coe.types import CostLine, Prices, Scaling, Scenario
 from coe.types.loads import LoadCurve
 from tests import factories, hosted_case

@@ -17,12 +17,13 @@ from coe.errors import Infeasible, InvalidInput, Unavailable
 from coe.planner.candidates import TargetUtilizations
 from coe.project.traces import read_trace
 from coe.report.summarise import summarise
-from coe.simulator import planning, verify
+from coe.scheduler import api as planning
+from coe.scheduler.api import plan, verified
+from coe.simulator import verify
 from coe.simulator.arrivals import gamma, poisson, replay, stream, summary
 from coe.simulator.compiled_run import records_of, run_compiled
 from coe.simulator.figures import interval
 from coe.simulator.observed import observed
-from coe.simulator.planning import plan, verified
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.trial import simulate as simulation
 from coe.simulator.verify import Verdict, judged, tightened, verdict

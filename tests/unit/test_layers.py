@@ -32,6 +32,7 @@ IMPORTS = {
     "report": "errors types cost cascade planner router",
     "gateway.routes": "errors utils types llm data cost cascade report",
     "simulator": "errors utils types cost cascade planner router report",
+    "scheduler": "errors types cost cascade planner router report simulator",
     "servers.planning": "errors types storage cost planner report simulator",
     "methods": "errors utils types storage cost cascade",
     "members": "errors utils types storage llm data cost",
@@ -45,10 +46,10 @@ IMPORTS = {
     "deploy": "errors utils types storage web ledger cost planner router report methods members profiling scoring "
     "cluster servers serving",
     "project": "errors utils types storage llm data web ledger cost cascade planner router report gateway.routes simulator "
-    "servers.planning methods members students profiling scoring cluster servers serving gateway deploy",
+    "scheduler servers.planning methods members students profiling scoring cluster servers serving gateway deploy",
     "classifier": "errors types storage data cost cascade members students profiling project",
     "cli": "errors utils types releases storage data web ledger cost cascade planner router report gateway.routes "
-    "simulator servers.planning methods members profiling serving gateway deploy project",
+    "simulator scheduler servers.planning methods members profiling serving gateway deploy project",
     "serve": "errors serving deploy project cli",
     "__main__": "cli",
 }
@@ -64,6 +65,7 @@ PURE = (
     "report",
     "gateway.routes",
     "simulator",
+    "scheduler",
     "servers.planning",
 )
 """Functions of their arguments: no disk, no clock, no Ray, no torch."""

@@ -43,8 +43,8 @@ def diff(
     max_increase: Annotated[str | None, typer.Option("--fail-if-cost-increases", metavar="P%")] = None,
 ) -> None:
     """Compare two plans. Superseded by coe plan --against OLD."""
-    from coe.planner.diff import diff as compare_plans
-    from coe.planner.diff import format_diff
+    from coe.scheduler.diff import diff as compare_plans
+    from coe.scheduler.diff import format_diff
 
     allowed = math.inf if max_increase is None else _parse_increase(max_increase)
     changes = compare_plans(files.read(before, Plan), files.read(after, Plan), (str(before), str(after)))

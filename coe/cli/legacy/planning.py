@@ -52,8 +52,8 @@ def plan(
     ] = None,
 ) -> None:
     """Find the cheapest placement. Superseded by coe plan in a folder with a coe.yaml."""
-    from coe.planner.diff import diff, format_diff
-    from coe.simulator.planning import plan as find_plan
+    from coe.scheduler.api import plan as find_plan
+    from coe.scheduler.diff import diff, format_diff
 
     if rates is not None:
         refuse_gears()
@@ -98,7 +98,7 @@ def plan(
 
 def _apply_what_if(settings: list[str], prices: Prices, workload: Workload) -> tuple[Prices, Workload]:
     """Return the prices and the workload after the changes of `--what-if`."""
-    from coe.planner.what_if import apply_changes, parse_changes
+    from coe.scheduler.what_if import apply_changes, parse_changes
 
     changes = {key.removeprefix("price."): value for key, value in parse_changes(settings).items()}
 

@@ -273,7 +273,7 @@ def _arrival_times(options: SimulateOptions, plan: Plan) -> FloatArray:
 
 def _plan_diff(before: Plan, after: Plan, names: tuple[str, str], max_increase: float | None) -> Output:
     """Compare two plans. The output is a failure if the cost per query rose by more than `max_increase`."""
-    from coe.planner.diff import diff, format_diff
+    from coe.scheduler.diff import diff, format_diff
 
     changes = diff(before, after, names)
 

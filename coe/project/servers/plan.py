@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from coe.cost import machines
 from coe.errors import InvalidInput, Problem
-from coe.planner.what_if import apply_changes
 from coe.project.cache import digest
 from coe.project.file import FILE, Promise
 from coe.project.folder import ProjectFolder, announce
@@ -21,6 +20,7 @@ from coe.project.quantities import in_numbers
 from coe.project.served_entries import served_model
 from coe.project.servers.traffic import expected_traffic
 from coe.project.traffic import Traffic
+from coe.scheduler.what_if import apply_changes
 from coe.servers.command import Command
 from coe.servers.planning.engine_settings import ServerCommand, ray_llm_words, read_command
 from coe.servers.planning.model_files import size_of

@@ -12,12 +12,12 @@ from coe.cascade.evaluate import route
 from coe.cost.estimate import CoreTimes, gpu_of
 from coe.errors import Infeasible, InvalidInput
 from coe.members.base import BatchReply
-from coe.planner.baseline import single_model_cascade
 from coe.planner.pins import Pins
 from coe.profiling.estimate import profiles_on
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.report.money import dollars, monthly
-from coe.simulator.planning import plan as cheapest_plan
+from coe.scheduler.api import plan as cheapest_plan
+from coe.scheduler.baseline import single_model_cascade
 from coe.types import Cascade, Member, Plan, Pool, Prices, Profiles
 from coe.types.tables import PredictionTable
 

@@ -7,12 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coe.errors import Command, Infeasible
-from coe.planner.baseline import single_model_cascade
 from coe.planner.candidates import PlanningInputs
-from coe.planner.optimize import SPLIT
 from coe.planner.pins import Pins
-from coe.planner.plot_candidates import candidates_to_plot
-from coe.planner.what_if import apply_changes
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.stages.cascades import Cascades
@@ -21,7 +17,6 @@ from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.classifiers.stages.pricing import PROFILES_FILE, Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.classifiers.stages.requirements import Requirements
-from coe.project.classifiers.stages.router_nodes import with_added_router_nodes
 from coe.project.classifiers.stages.timings import Timings
 from coe.project.folder import ProjectFolder, location
 from coe.project.kind import Load, WhatIf
@@ -29,11 +24,16 @@ from coe.project.offers import is_cluster
 from coe.project.quantities import in_numbers
 from coe.report.money import EXPLICIT_CASCADE, against_cheapest_single, dollars, monthly
 from coe.router.scaling import node_bounds
-from coe.simulator.floors import can_choose_floor
-from coe.simulator.judge import SimulationJudge
-from coe.simulator.month_planning import plan_month
-from coe.simulator.planning import plan as cheapest_plan
-from coe.simulator.standbys import with_standbys
+from coe.scheduler.acceptance import SimulationJudge
+from coe.scheduler.api import plan as cheapest_plan
+from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.fleet import SPLIT
+from coe.scheduler.floors import can_choose_floor
+from coe.scheduler.month import plan_month
+from coe.scheduler.plot_candidates import candidates_to_plot
+from coe.scheduler.router_nodes import with_added_router_nodes
+from coe.scheduler.standbys import with_standbys
+from coe.scheduler.what_if import apply_changes
 from coe.storage import files
 from coe.types import Cascade, Plan, Prices, Profiles, Scaling, Workload
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, LoadCurve

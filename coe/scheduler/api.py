@@ -12,11 +12,11 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 
 from coe.errors import Infeasible, Unavailable
-from coe.planner import optimize
 from coe.planner.branch_and_bound import RemainingTime
 from coe.planner.candidates import TargetUtilizations
 from coe.planner.pins import Pins
-from coe.simulator.judge import SimulationJudge
+from coe.scheduler import fleet as optimize
+from coe.scheduler.acceptance import SimulationJudge
 from coe.simulator.verify import Verdict, judged, tightened
 from coe.types import Cascade, Plan, Pool, Prices, Profiles, Tier, Workload
 from coe.types.tables import PredictionTable

@@ -12,13 +12,13 @@ from dataclasses import replace
 from typing import Literal
 
 from coe.errors import Unavailable
-from coe.planner.baseline import cheapest_single_model
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime
 from coe.planner.candidates import PlacedCandidate, PlanningInputs
 from coe.planner.check import fees_usd_per_hour
 from coe.planner.pins import Pin
 from coe.planner.problem import has_profile
-from coe.planner.simulation_search import place_cascade
+from coe.scheduler.baseline import cheapest_single_model
+from coe.scheduler.fleet_search import place_cascade
 from coe.types.plan_parts import SavingStep
 from coe.types.pool import QUANTIZED_STUDENT, QUANTIZED_STUDENTS
 from coe.types.variants import is_variant_of

@@ -9,13 +9,13 @@ from functools import partial
 from typing import NamedTuple
 
 from coe.errors import CoeError, Unavailable
-from coe.planner.baseline import Baselines
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, solve
 from coe.planner.candidates import PlacedCandidate, PlanningInputs
 from coe.planner.check import price
 from coe.planner.pins import without_replica_counts
 from coe.planner.problem import PlacementProblem
-from coe.planner.simulation_search import place_cascade
+from coe.scheduler.baseline import Baselines
+from coe.scheduler.fleet_search import place_cascade
 from coe.types import LoadPoint, Sensitivity
 
 TIME_LIMIT_S = 10.0

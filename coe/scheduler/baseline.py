@@ -15,7 +15,7 @@ from coe.planner.check import fees_usd_per_hour
 from coe.planner.hosted import hosted_model_names
 from coe.planner.packing import model_nodes
 from coe.planner.problem import can_run
-from coe.planner.simulation_search import place_cascade
+from coe.scheduler.fleet_search import place_cascade
 from coe.types import Baseline, Cascade, Tier
 from coe.types.plan_parts import alone_in_words
 from coe.types.pool import STUDENT

@@ -19,7 +19,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coe.errors import Unavailable
-from coe.planner.arrangement import Arrangement, FixedFleet
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, lower_bound_usd_per_hour
 from coe.planner.candidates import Candidate, PlacedCandidate, PlanningInputs, build_candidate, place_candidate
 from coe.planner.check import crowding, latency_faults
@@ -27,6 +26,7 @@ from coe.planner.columns import Column
 from coe.planner.judge import Judge, Screening, Slowdowns
 from coe.planner.plan_builder import build_bare_plan
 from coe.planner.problem import PlacementProblem
+from coe.scheduler.arrangement import Arrangement, FixedFleet
 from coe.types import Cascade, Plan
 
 _MAX_FLEETS = 12

@@ -1,4 +1,4 @@
-"""Judges the plans that the analytic latency bound rejects, for `coe.planner.simulation_search`.
+"""Judges the plans that the analytic latency bound rejects, for `coe.scheduler.fleet_search`.
 
 The bound takes every estimated timing at the slow end of its error. To keep that margin, a plan must meet its SLO
 twice: as planned, and with all batches that slow. The second run has a load that is lower by the same factor, because

@@ -19,10 +19,10 @@ import numpy as np
 
 from coe.report.money import SAME
 from coe.router import scaling as policy
+from coe.scheduler.floors import can_choose_floor, with_floor_for_load
 from coe.simulator import verify
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
-from coe.simulator.floors import can_choose_floor, with_floor_for_load
 from coe.simulator.month import Replay, fleet_capacity_per_s, replay_load, resize, resize_for_peak
 from coe.types import FloatArray, Plan, Profiles, Scaling
 from coe.types.loads import Headroom, LoadCurve

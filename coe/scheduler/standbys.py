@@ -26,8 +26,8 @@ from coe.router.scaling import (
     target_utilization,
     uses_standbys,
 )
-from coe.simulator.floors import with_simulated_floor
-from coe.simulator.judge import SimulationJudge
+from coe.scheduler.acceptance import SimulationJudge
+from coe.scheduler.floors import with_simulated_floor
 from coe.simulator.network import profile_of
 from coe.simulator.verify import beyond_compiled
 from coe.types import Offer, Placement, Plan, Scaling

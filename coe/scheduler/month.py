@@ -19,20 +19,20 @@ import numpy as np
 from coe.cascade.class_probabilities import scales_for_workload
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, node_lines
 from coe.errors import Infeasible
-from coe.planner.baseline import single_model_cascade
 from coe.planner.candidates import PlacedCandidate, PlanningInputs, TargetUtilizations, build_candidate, place_candidate
 from coe.planner.hosted import hosted_model_names
 from coe.planner.pins import Pin, Pins, without_replica_counts
 from coe.planner.plan_builder import build_bare_plan
 from coe.planner.problem import can_run
-from coe.planner.simulation_search import cheapest_by_simulation
 from coe.report.money import SAME, timing_error_factors
 from coe.router.scaling import replica_bounds
-from coe.simulator.floors import can_choose_floor, with_floor_for_load, with_full_floor, with_simulated_floor
-from coe.simulator.headroom import can_choose_headroom, choose_headroom, evaluate_headroom
-from coe.simulator.judge import SimulationJudge
+from coe.scheduler.acceptance import SimulationJudge
+from coe.scheduler.api import verified
+from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.fleet_search import cheapest_by_simulation
+from coe.scheduler.floors import can_choose_floor, with_floor_for_load, with_full_floor, with_simulated_floor
+from coe.scheduler.headroom import can_choose_headroom, choose_headroom, evaluate_headroom
 from coe.simulator.month import Replay, price_month, rent_steps, replay_load, resize_for_peak
-from coe.simulator.planning import verified
 from coe.simulator.verify import judged
 from coe.types import Baseline, Cascade, FloatArray, Plan, Scaling, Workload
 from coe.types.loads import Headroom, LoadCurve, Month, MonthSeries

@@ -2,7 +2,7 @@
 
     prices, workload = apply_changes({"load": 400, "aws/g4dn.xlarge": 0.10}, prices, workload)
 
-Plan with the inputs before and after, and compare the plans with `coe.planner.diff.diff`.
+Plan with the inputs before and after, and compare the plans with `coe.scheduler.diff.diff`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 
 from coe.cascade.certificates import verify_certificate
 from coe.errors import Infeasible, InvalidInput, Problem, Unavailable
-from coe.planner.baseline import build_baseline, choose_baselines, engine_of, single_model_cascade
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, lower_bound_usd_per_hour
 from coe.planner.candidates import (
     Candidate,
@@ -24,10 +23,11 @@ from coe.planner.conflicts import explain_infeasibility, explain_unplaceable_mem
 from coe.planner.judge import Judge
 from coe.planner.pins import Pins
 from coe.planner.plan_builder import build_plan
-from coe.planner.saving_steps import saving_steps
-from coe.planner.sensitivity import cost_at_other_loads, sensitivities
-from coe.planner.simulation_search import cheapest_by_simulation
 from coe.planner.wider_search import interval_relaxation
+from coe.scheduler.baseline import build_baseline, choose_baselines, engine_of, single_model_cascade
+from coe.scheduler.fleet_search import cheapest_by_simulation
+from coe.scheduler.saving_steps import saving_steps
+from coe.scheduler.sensitivity import cost_at_other_loads, sensitivities
 from coe.types import Cascade, Certificate, Plan, Pool, Prices, Profiles, SolverReport, Workload
 from coe.types.plan_parts import SavingStep
 from coe.types.tables import PredictionTable
