@@ -1,10 +1,12 @@
 """Try to beat the planner with a plain search that knows nothing of its integer program or its latency bound.
 
-    python -m benchmarks.planning.opponent [--projects 100] [--first-seed 1000] [--json OUT]
+    python -m benchmarks.planning.opponent [--projects 200] [--first-seed 5000] [--json OUT]
 
 For each seeded project, the opponent enumerates the largest fleets that cost over 5% less than the plan. On each, it
-draws devices, shares and batch sizes at random, packs the replicas that the target utilization requires, and spends the
-spare room on more replicas. Only the simulator judges the result, with the planner's margin for estimated timings.
+draws a cascade, devices, shares and batch sizes at random, packs the replicas that the target utilization requires, and
+spends the spare room on more replicas. Only the simulator judges the result, with the planner's margin for estimated
+timings. Half of the projects have an SLO within twice the fastest possible. If `coe` finds no plan, the opponent may
+spend `BUDGET_WITHOUT_PLAN`.
 
 As a control, the opponent also gets a budget of the plan's own cost. A weak search would rarely match it.
 """
@@ -17,19 +19,26 @@ import math
 import random
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from benchmarks.figures import publish
-from benchmarks.planning.small_projects import TABLE, SmallProject, small_project
+from benchmarks.planning.small_projects import SmallProject, contested_project
 from coe.cli.console import quiet_solver
-from coe.cost.capacity import service_s
-from coe.scheduler.acceptance import SimulationJudge
-from coe.types import Offer, Placement, Plan
+from coe.cost.capacity import routers_needed, service_s
+from coe.planner.plan_builder import build_plan
+from coe.scheduler.acceptance import Judge
+from coe.scheduler.fleet import cheapest_fleet
+from coe.types import Cascade, Offer, Placement, Plan
 
 MARGIN = 0.05
 DRAWS = 1500
 SIMULATIONS = 60
 """The most layouts that are drawn, and simulated, for one fleet."""
+
+BUDGET_WITHOUT_PLAN = 30.0
+"""In dollars per hour."""
+MAX_FLEETS = 40
+"""If more fleets are within the budget, this many are drawn, besides those of a single instance type."""
 
 Fleet = dict[Offer, int]
 
@@ -46,44 +55,71 @@ class Room:
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--projects", type=int, default=100)
-    parser.add_argument("--first-seed", type=int, default=1000)
+    parser.add_argument("--projects", type=int, default=200)
+    parser.add_argument("--first-seed", type=int, default=5000)
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
     counts: Counter[str] = Counter({"projects": args.projects, "no plan": 0, "opponent wins": 0})
     for seed in range(args.first_seed, args.first_seed + args.projects):
-        project = small_project(seed)
+        project = contested_project(seed)
         with quiet_solver():
-            plan = project.plan()
-        if plan is None:
-            counts["no plan"] += 1
-            continue
+            best = cheapest_fleet(project.request).best
 
-        usd_per_hour = plan.cost.usd_per_hour_allocation
-        cheaper = search(project, plan, (1 - MARGIN) * usd_per_hour)
-        counts["sized by simulation"] += bool(plan.backlog_s)
+        usd_per_hour = math.inf if best is None else best.usd_per_hour
+        cheaper = search(project, BUDGET_WITHOUT_PLAN if best is None else (1 - MARGIN) * usd_per_hour)
+        counts["no plan"] += best is None
         counts["opponent wins"] += cheaper is not None
-        counts["control: matches"] += (cheaper or search(project, plan, usd_per_hour + 1e-6)) is not None
+        if best is not None:
+            counts["sized by simulation"] += bool(best.acceptance.backlog_s)
+            counts["control: matches"] += (cheaper or search(project, usd_per_hour + 1e-6)) is not None
+
         if cheaper is not None:
             fleet, rival = cheaper
-            print(f"seed {seed}: ${usd_per_hour:.3f} {describe(plan)}\n  against ${rent(fleet):.3f} {describe(rival)}")
+            ours = "no plan" if best is None else f"${usd_per_hour:.3f} {describe(build_plan(best, project.request))}"
+            print(f"seed {seed}: {ours}\n  against ${rent(fleet):.3f} {describe(rival)}")
     publish("opponent", [counts], args.json)
 
 
-def search(project: SmallProject, template: Plan, usd_per_hour: float) -> tuple[Fleet, Plan] | None:
-    """Return a fleet within a budget and a plan on it that the simulator accepts. `template` supplies the cascade."""
+def search(project: SmallProject, usd_per_hour: float) -> tuple[Fleet, Plan] | None:
+    """Return a fleet within a budget, and a plan on it that the simulator accepts."""
     rng = random.Random(0)
-    judge = SimulationJudge(TABLE.split("certification"))
-    error_factor = project.profiles.profiles[0].error_factor or 1.0
+    judge = Judge(project.request)
+    templates = [template_plan(project, cascade) for cascade in project.request.cascades]
 
-    for fleet in largest_fleets(project.prices.offers, usd_per_hour):
-        layouts = filter(None, (draw_layout(project, template, fleet, rng) for _ in range(DRAWS)))
-        for placements in itertools.islice(layouts, SIMULATIONS):
-            plan = template.model_copy(update={"placements": placements, "offers": project.prices.offers})
-            if judge.accept(plan, project.profiles, {p.deployment: error_factor for p in placements}):
+    fleets = list(largest_fleets(project.prices.offers, usd_per_hour))
+    if len(fleets) > MAX_FLEETS:
+        fleets = [fleet for fleet in fleets if len(fleet) == 1] + rng.sample(fleets, MAX_FLEETS)
+
+    for fleet in fleets:
+        draws = ((plan, draw_layout(project, plan, fleet, rng)) for plan in rng.choices(templates, k=DRAWS))
+        for template, placements in itertools.islice((draw for draw in draws if draw[1]), SIMULATIONS):
+            plan = template.model_copy(update={"placements": placements})
+            if is_fast_enough(plan, judge):
                 return fleet, plan
     return None
+
+
+def template_plan(project: SmallProject, cascade: Cascade) -> Plan:
+    """Return a plan with a cascade's reach and routers, whose placements are to be replaced."""
+    request = replace(project.request.for_cascades(cascade).with_workload(latency_s=1e6), is_simulated=False)
+    plan = build_plan(cheapest_fleet(request).best, request)
+    return plan.model_copy(update={"workload": project.workload, "offers": project.prices.offers})
+
+
+def is_fast_enough(plan: Plan, judge: Judge) -> bool:
+    """Return whether the simulator accepts a plan whose routers are within the target utilization."""
+    workload = plan.workload
+    sizes = {placement.member: placement.batch_size for placement in plan.placements}
+    loads = [(workload.rate_per_s * plan.stats.calls[member], size) for member, size in sizes.items()]
+    if routers_needed(workload, loads) > plan.router.replicas:
+        return False
+
+    # Most draws fail for one query alone, which needs no simulation.
+    slowdowns = judge.error_factors(plan)
+    if any(p.traffic > 0.1 and p.batch_s(1) * slowdowns[p.deployment] > workload.latency_s for p in plan.placements):
+        return False
+    return judge.test(plan, slowdowns) is not None
 
 
 def largest_fleets(offers: tuple[Offer, ...], usd_per_hour: float) -> Iterator[Fleet]:
@@ -103,7 +139,7 @@ def draw_layout(
     largest = project.profiles.profiles[0].timings[-1].batch_size
     placements = []
 
-    for tier in project.cascade.tiers:
+    for tier in template.cascade.tiers:
         batch_size = rng.choice([largest, rng.randint(1, largest), rng.randint(1, min(8, largest))])
         for member in tier.members:
             load_per_s = project.workload.rate_per_s * template.stats.calls[member]
@@ -149,7 +185,8 @@ def draw_member(
             batch_size=batch_size,
             traffic=1,
             expected_batch=1,
-            expected_busy_s=batch_s / batch_size,
+            expected_busy_s=service_s(profile, 1) / share,
+            full_batch_s=batch_s,
             utilisation=0,
         )
         throughput[placement] = replicas * batch_size / batch_s

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import math
+from dataclasses import dataclass, replace
 
 import numpy as np
 
 import coe
 from coe.errors import Infeasible
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.request import SPLIT, PlanRequest, single_model_cascade
 from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Tier, Workload
 from tests import factories
 
@@ -20,16 +23,29 @@ TABLE = factories.table()
 
 @dataclass(frozen=True)
 class SmallProject:
-    """A cascade of two tiers, with profiles on all of `CPU_TYPES` and `GPU_TYPES`."""
+    """A cascade of two tiers, with profiles on the vCPUs of every AWS type, and on the GPUs of `GPU_SPEEDS`."""
 
     cascade: Cascade
     profiles: Profiles
     prices: Prices
     workload: Workload
+    alternatives: tuple[Cascade, ...] = ()
+    """Other cascades that may be chosen."""
+
+    @property
+    def request(self) -> PlanRequest:
+        """The request for the project's cheapest plan, without a baseline."""
+        inputs = (factories.pool(), TABLE.split(SPLIT), self.profiles, self.prices, self.workload)
+        return PlanRequest(*inputs, cascades=(self.cascade, *self.alternatives)).for_price_only()
+
+    def rent_usd_per_hour(self) -> float:
+        """Return the rent of the cheapest fleet that `coe` finds; infinite if it finds none."""
+        best = cheapest_fleet(self.request).best
+        return math.inf if best is None else best.usd_per_hour
 
     def plan(self) -> Plan | None:
         """Return the plan of `coe`, or None if it finds none."""
-        inputs = (self.cascade, TABLE, factories.pool(), self.profiles, self.prices, self.workload)
+        inputs = (self.request.cascades, TABLE, factories.pool(), self.profiles, self.prices, self.workload)
         try:
             return coe.plan(*inputs, uncertified=True, reasons=False)
         except Infeasible:
@@ -49,7 +65,7 @@ def small_project(seed: int) -> SmallProject:
 
     sizes = TIMED_SIZES[rng.integers(len(TIMED_SIZES))]
     error_factor = 2.0 if rng.random() < 0.5 else None
-    cpus = [offer.cpu_side.accelerator for offer in coe.machines([*CPU_TYPES, *GPU_TYPES]).offers]
+    cpus = [offer.cpu_side.accelerator for offer in coe.machines(["aws"]).offers]
 
     def line(member: str, device: str, call_s: float, item_s: float) -> Profile:
         seconds = {size: call_s + size * item_s for size in sizes}
@@ -73,3 +89,21 @@ def small_project(seed: int) -> SmallProject:
     latency_s = 0.02 + (error_factor or 1.0) * (call_s + item_s) * log_uniform(2, 12)
     workload = factories.workload(rate_per_s=log_uniform(50, 1200), latency_s=latency_s, max_accuracy_loss=0.001)
     return SmallProject(cascade, Profiles(profiles=tuple(profiles)), coe.machines(gpu_types + cpu_types), workload)
+
+
+def contested_project(seed: int) -> SmallProject:
+    """Return a small project with a choice of cascades. With an odd seed, its SLO is within twice the fastest one."""
+    project = small_project(seed)
+    rng = np.random.default_rng([seed, 1])
+
+    first, last = project.cascade.tiers
+    other_first = Tier(members=first.members[-1:], rule="score", threshold=float(rng.uniform(0.6, 0.9)))
+    project = replace(project, alternatives=(Cascade(tiers=(other_first, last)), single_model_cascade("large")))
+    if seed % 2 == 0:
+        return project
+
+    # Nothing is faster than the large model alone, for one query on an idle replica.
+    profiles = filter(None, (project.profiles.find("large", offer.accelerator) for offer in project.prices.offers))
+    fastest_s = min(profile.timings[0].latency_p99_s + profile.hop_p99_s for profile in profiles)
+    workload = project.workload.model_copy(update={"latency_s": fastest_s * float(rng.uniform(1, 2))})
+    return replace(project, workload=workload)

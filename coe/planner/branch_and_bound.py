@@ -8,8 +8,8 @@ by branching:
 3. If the solution is within the SLO, it is optimal for its region, and replaces the incumbent if it is cheaper.
 4. Otherwise branch: split one tier's budget so that neither child contains that solution (`coe.planner.regions`).
 
-Every valid solution stays in some region, so the incumbent is optimal when the search stops. If time runs out first,
-the lowest bound of the open regions is reported with it.
+Every valid solution stays in some region, so the incumbent is optimal when the search stops. If it reaches
+`MAX_REGIONS` or a caller's time limit first, the lowest bound of the open regions is reported with it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ from coe.planner.problem import PlacementProblem, Solution
 from coe.planner.refinement import merge_replicas, minimize_usage, path_latencies_s
 from coe.planner.regions import Region, branch, min_tier_latency_s, root_region
 
-TIME_LIMIT_S = 60.0
+MAX_REGIONS = 400
+"""The number of regions after which a search that has a solution stops. A count gives every machine the same result."""
 
 USD_TOLERANCE = 1e-6
 """Two costs per hour are equal if they differ by less than this."""
@@ -50,7 +51,7 @@ RemainingTime = Callable[[], float]
 
 def solve(
     problem: PlacementProblem,
-    time_limit_s: float = TIME_LIMIT_S,
+    time_limit_s: float = math.inf,
     *,
     below_usd_per_hour: float = math.inf,
     remaining: RemainingTime | None = None,
@@ -99,7 +100,7 @@ def solve(
 
 def is_feasible(problem: PlacementProblem) -> bool:
     """Return whether the problem has a solution at any cost."""
-    first = _Search(problem, lambda: TIME_LIMIT_S, stop_at_first=True).run()
+    first = _Search(problem, lambda: math.inf, stop_at_first=True).run()
     if first is None:
         return False
 
@@ -117,6 +118,17 @@ def lower_bound_usd_per_hour(problem: PlacementProblem) -> float | None:
 
     program = Program(problem, region)
     return program.solve_relaxation(program.cost_objective())
+
+
+def integer_bound_usd_per_hour(problem: PlacementProblem) -> float:
+    """Return the cost of the root region's program, which is a lower bound. It is infinite if there is no solution."""
+    region = root_region(problem)
+    if region is None:
+        return math.inf
+
+    program = Program(problem, region)
+    solution = program.solve(program.cost_objective(), math.inf)
+    return math.inf if solution is None else solution.bound_usd_per_hour
 
 
 def least_latency_s(problem: PlacementProblem) -> float:
@@ -142,7 +154,7 @@ class _Search:
     """The state of one branch and bound.
 
     Attributes:
-        is_proved: Whether the search ended without reaching a time limit.
+        is_proved: Whether the search ended without reaching a limit.
         bound_usd_per_hour: After `run`, a lower bound on the cost of all solutions.
     """
 
@@ -173,7 +185,13 @@ class _Search:
             self._push(root, bound_usd_per_hour=0.0)
 
         with ThreadPoolExecutor(PARALLEL_REGIONS) as executor:
+            solved = 0
             while selected := self._pop_best_regions():
+                if solved >= MAX_REGIONS and self._incumbent is not None:
+                    self._reopen(selected)
+                    break
+
+                solved += len(selected)
                 futures = [executor.submit(self._solve_region, entry.region) for entry in selected]
                 try:
                     solutions = [future.result() for future in futures]
@@ -204,7 +222,7 @@ class _Search:
         return selected
 
     def _reopen(self, entries: list[_OpenRegion]) -> None:
-        """Put regions back after a timeout, so that their bounds count toward the final bound."""
+        """Put regions back when a limit is reached, so that their bounds count toward the final bound."""
         self.is_proved = False
         for entry in entries:
             heapq.heappush(self._queue, entry)

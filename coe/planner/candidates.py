@@ -7,6 +7,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from coe.cascade.evaluate import mistakes_usd, route, routing_stats, validate_cascade
 from coe.cost.capacity import routers_needed
@@ -20,18 +21,14 @@ from coe.planner.columns import Hosted
 from coe.planner.conflicts import explain_unplaceable_members, format_rounded_up
 from coe.planner.dominance import without_dominated_offers
 from coe.planner.hosted import hosted_member, hosted_model_names
-from coe.planner.judge import Acceptance, Judge
 from coe.planner.pins import Pins, pinned_elsewhere
 from coe.planner.problem import PlacementProblem, Solution, build_problem, can_run, clusters
 from coe.planner.regions import LATENCY_TOLERANCE_S
 from coe.planner.routers import router_choices, router_cores
 from coe.planner.sharing import Groups, sharing_choices, with_group_profiles, with_leads_only
 from coe.planner.wider_search import interval_relaxation, solve_widely
-from coe.types import BoolArray, Cascade, CascadeStats, Offer, Pool, PredictedCost, Prices, Profiles, Tier, Workload
+from coe.types import BoolArray, Cascade, CascadeStats, Offer, Pool, PredictedCost, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
-
-TargetUtilizations = Mapping[tuple[Tier, ...], float]
-"""Target utilizations that override the workload's, by the tiers of a cascade. 0 excludes the cascade."""
 
 _INFEASIBLE = "no placement meets the requirements"
 
@@ -45,24 +42,23 @@ class PlanningInputs:
     profiles: Profiles
     prices: Prices
     workload: Workload
-    utilizations: TargetUtilizations = field(default_factory=dict)
     pins: Pins = ()
-    baseline_profiles: Profiles | None = None
-    """The profiles of the models as their owner runs them, if coe serves some of them in a faster engine."""
-    judge: Judge | None = None
-    """The simulator, if it may accept placements that the analytic latency bound rejects."""
+    model_utilization: float | None = None
+    """Replaces the workload's target utilization for the models, but not for the routers."""
 
-    def within_budget(self, usd_per_hour: float) -> PlanningInputs:
-        """Return the inputs without the offers of which one node costs more than a known plan. That saves time."""
-        offers = tuple(offer for offer in self.prices.offers if offer.usd_per_hour <= usd_per_hour + USD_TOLERANCE)
-        return replace(self, prices=self.prices.model_copy(update={"offers": offers}))
 
-    def workload_of(self, cascade: Cascade) -> Workload:
-        """Return the workload with the target utilization that applies to this cascade."""
-        utilization = self.utilizations.get(cascade.tiers)
-        if utilization is None:
-            return self.workload
-        return self.workload.model_copy(update={"target_utilisation": utilization})
+class Acceptance(NamedTuple):
+    """The results of a placement that meets its SLO in the simulator.
+
+    Attributes:
+        latency_s: The worst latency at the SLO's quantile.
+        backlog_s: See `Plan.backlog_s`. It is empty if the placement is within the analytic latency bound.
+        summary: The result in words.
+    """
+
+    latency_s: float
+    backlog_s: tuple[float, ...]
+    summary: str
 
 
 @dataclass(frozen=True)
@@ -99,7 +95,7 @@ class PlacedCandidate(Candidate):
 
     solution: Solution
     acceptance: Acceptance | None = None
-    """The simulator's result, if it sized the solution. The analytic latency bound may then exceed the SLO."""
+    """The simulator's result, if the solution has been simulated."""
 
     @property
     def usd_per_hour(self) -> float:
@@ -123,11 +119,6 @@ class PlacedCandidate(Candidate):
     def rounded_total_usd_per_hour(self) -> float:
         """The total cost rounded to the solver's tolerance, so that equal costs compare as equal."""
         return round(self.total_usd_per_hour / USD_TOLERANCE) * USD_TOLERANCE
-
-    @property
-    def rank(self) -> tuple[float, float]:
-        """The sort key for candidates, best first: total cost, then usage cost."""
-        return self.rounded_total_usd_per_hour, self.cost.usd_per_hour_usage
 
     def describe_cost(self) -> str:
         """Return the allocation, usage and misclassification costs as a phrase."""
@@ -184,7 +175,9 @@ def _problems_with(
 
     profiles = with_group_profiles(inputs.profiles, groups)
     inputs = replace(inputs, profiles=with_shared_batch_sizes(leads, profiles, inputs.prices, inputs.pins))
-    workload = inputs.workload_of(cascade).model_copy(update={"router_replicas": _min_routers(stats, inputs)})
+    utilization = inputs.model_utilization or inputs.workload.target_utilisation
+    changes = {"router_replicas": _min_routers(stats, inputs), "target_utilisation": utilization}
+    workload = inputs.workload.model_copy(update=changes)
 
     return [
         replace(problem, shared=groups)
@@ -265,7 +258,7 @@ def _cluster_problems(
     prices = inputs.prices.model_copy(update={"offers": offers})
     problem = build_problem(cascade, stats, inputs.profiles, prices, workload, hosted, inputs.pins)
 
-    # A cascade's lower target utilization shortens the queues of its members. It does not apply to the routers.
+    # The routers keep the workload's own target utilization.
     router_load = inputs.workload.model_copy(update={"router_replicas": workload.router_replicas})
     choices = router_choices(problem.routers, router_load, sum(problem.demand_per_s.values()))
     for count, router_offers in choices.items():
@@ -279,60 +272,6 @@ def _with_routers(problem: PlacementProblem, routers: int, workload: Workload) -
 
 
 # --- Placing candidates ---
-
-
-def place_candidate(
-    candidate: Candidate, incumbent_usd_per_hour: float = math.inf, remaining: RemainingTime | None = None
-) -> PlacedCandidate | str:
-    """Find a candidate's cheapest placement over all clusters.
-
-    Args:
-        candidate: The candidate to place.
-        incumbent_usd_per_hour: The total cost of the best plan so far. More expensive placements are not searched.
-        remaining: Returns the seconds left.
-
-    Returns:
-        The placed candidate, or the reason why it has no placement that is as cheap as the incumbent.
-
-    Raises:
-        Unavailable: Time ran out before any placement was found.
-    """
-    if candidate.mistakes_usd_per_hour > incumbent_usd_per_hour + USD_TOLERANCE:
-        return f"its mistakes alone cost ${candidate.mistakes_usd_per_hour:.3f} per hour"
-    budget_usd_per_hour = incumbent_usd_per_hour - candidate.mistakes_usd_per_hour
-
-    # Shared replicas come first. Their problem is smaller, so its solution is a quick cutoff for the others. They also
-    # win at equal cost, because they leave more of the nodes free.
-    problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
-
-    placements: list[PlacedCandidate] = []
-    rejections: list[str] = []
-    open_bounds: list[float] = []
-    for problem in problems:
-        cutoff_usd_per_hour = min([budget_usd_per_hour, *(placed.usd_per_hour for placed in placements)])
-        try:
-            result = _place_in_cluster(replace(candidate, problem=problem), cutoff_usd_per_hour, remaining)
-        except Unavailable:
-            if not placements:
-                raise
-            open_bounds.append(lower_bound_usd_per_hour(interval_relaxation(problem)) or 0.0)
-            continue
-
-        if isinstance(result, str):
-            rejections.append(result)
-            continue
-        placements.append(result)
-        if not result.solution.proved:
-            open_bounds.append(result.solution.bound_usd_per_hour)
-
-    if not placements:
-        return rejections[0] if len(set(rejections)) == 1 else _describe_cutoff(budget_usd_per_hour)
-
-    best = min(placements, key=lambda placed: placed.rounded_total_usd_per_hour)
-    lowest_bound = min(open_bounds, default=math.inf)
-    if lowest_bound < best.usd_per_hour - USD_TOLERANCE:
-        return best.with_lower_bound(lowest_bound)
-    return best
 
 
 def infeasible_problem(candidate: Candidate) -> PlacementProblem:
@@ -353,16 +292,33 @@ def infeasible_problem(candidate: Candidate) -> PlacementProblem:
     return infeasible_problem(replace(candidate, problem=problem))
 
 
-def _place_in_cluster(
-    candidate: Candidate, cutoff_usd_per_hour: float, remaining: RemainingTime | None, *, may_add_routers: bool = True
+def place_candidate(
+    candidate: Candidate,
+    cutoff_usd_per_hour: float = math.inf,
+    remaining: RemainingTime | None = None,
+    *,
+    may_add_routers: bool = True,
 ) -> PlacedCandidate | str:
-    """Return the cheapest placement for `candidate.problem` up to the cutoff, or the reason why there is none."""
+    """Find the cheapest solution of `candidate.problem` within the analytic latency bound.
+
+    Args:
+        candidate: The candidate to place.
+        cutoff_usd_per_hour: The highest rent and fees of interest.
+        remaining: Returns the seconds left.
+        may_add_routers: Whether small batches may get the additional routers that they need.
+
+    Returns:
+        The placed candidate, or the reason why it has no placement up to the cutoff.
+
+    Raises:
+        Unavailable: Time ran out before any placement was found.
+    """
     problem = candidate.problem
     bound = lower_bound_usd_per_hour(interval_relaxation(problem))
     if bound is None:
-        return _describe_infeasibility(problem)
+        return describe_infeasibility(problem)
     if bound > cutoff_usd_per_hour + USD_TOLERANCE:
-        return f"costs at least ${bound:.3f} per hour"
+        return _describe_cutoff(cutoff_usd_per_hour)
 
     # Ties with the cutoff are allowed, because usage cost decides them.
     solved = solve_widely(problem, cutoff_usd_per_hour + 2 * USD_TOLERANCE, remaining)
@@ -385,7 +341,10 @@ def _place_in_cluster(
     # Larger batches win at equal cost, because they need fewer processes.
     with_more_routers = _place_with_more_routers(placed, routers, remaining)
     limit_usd_per_hour = math.inf if isinstance(with_more_routers, str) else with_more_routers.usd_per_hour
-    return _place_with_larger_batches(placed, limit_usd_per_hour, remaining) or with_more_routers
+    result = _place_with_larger_batches(placed, limit_usd_per_hour, remaining) or with_more_routers
+    if isinstance(result, PlacedCandidate) and result.usd_per_hour > cutoff_usd_per_hour + 2 * USD_TOLERANCE:
+        return _describe_cutoff(cutoff_usd_per_hour)
+    return result
 
 
 def routers_needed_for(placed: PlacedCandidate) -> int:
@@ -419,7 +378,7 @@ def _place_with_larger_batches(
     columns = tuple(c for c in problem.columns if c.tier != smallest.tier or c.batch_size > smallest.batch_size)
 
     restricted = replace(placed, problem=replace(problem, columns=columns))
-    result = _place_in_cluster(restricted, limit_usd_per_hour, remaining, may_add_routers=False)
+    result = place_candidate(restricted, limit_usd_per_hour, remaining, may_add_routers=False)
     if isinstance(result, str):
         return None
 
@@ -434,7 +393,7 @@ def _place_with_more_routers(
 ) -> PlacedCandidate | str:
     """Return the cheapest placement with this number of routers. If it costs more, `placed` gives its lower bound."""
     problem = _with_routers(placed.problem, routers, placed.workload)
-    result = _place_in_cluster(replace(placed, problem=problem), math.inf, remaining)
+    result = place_candidate(replace(placed, problem=problem), math.inf, remaining)
     if isinstance(result, str) or result.usd_per_hour <= placed.usd_per_hour + USD_TOLERANCE:
         return result
     return result.with_lower_bound(min(placed.solution.bound_usd_per_hour, result.solution.bound_usd_per_hour))
@@ -446,7 +405,7 @@ def _describe_cutoff(cutoff_usd_per_hour: float) -> str:
     return f"costs more than ${cutoff_usd_per_hour:.3f} per hour, or {_INFEASIBLE}"
 
 
-def _describe_infeasibility(problem: PlacementProblem) -> str:
+def describe_infeasibility(problem: PlacementProblem) -> str:
     """Return a quick reason, without solving: members that fit on no node, or an SLO that no replica can meet."""
     if problem.homeless:
         return explain_unplaceable_members([problem])

@@ -23,9 +23,6 @@ from coe.types.base import significant
 CONSTRAINTS = ("latency", "quota", "replicas", "floor", "survival", "rate")
 """The groups of constraints that a user can relax, in the order in which they are reported."""
 
-_PRICING_TIME_LIMIT_S = 10.0
-"""The time limit for each program that is solved to price a change."""
-
 _UNLIMITED_LATENCY_S = 1e6
 _NEGLIGIBLE_LOAD_PER_S = 1e-6
 _RENT_INSTANCES = "rented instances instead of this machine, such as `machines: [aws/c7i.xlarge]`"
@@ -202,7 +199,7 @@ def _propose_changes(problem: PlacementProblem, constraints: Sequence[str]) -> s
 def _describe_price(problem: PlacementProblem) -> str:
     """Return a clause with the monthly cost of the cheapest solution; empty if none is found in time."""
     try:
-        solution = solve(problem, _PRICING_TIME_LIMIT_S)
+        solution = solve(problem)
     except Unavailable:
         return ""
 

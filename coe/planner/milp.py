@@ -88,6 +88,8 @@ _INFEASIBLE = (2, 4)
 
 _UNDECIDED = "the solver neither found a plan nor proved that none exists"
 _MIN_TIME_S = 1e-3
+_MAX_NODES = 20_000
+"""The size of HiGHS's search tree at which it returns its best solution with a bound."""
 _IDLE_REPLICA_PENALTY_USD = 1e-6
 
 _Terms = Sequence[tuple[int, float]]
@@ -103,7 +105,7 @@ class MilpSolution:
         flows_per_s: Items per second by column number and class of queries.
         usd_per_hour: The objective value.
         bound_usd_per_hour: The dual bound: no solution in the region has a lower objective value.
-        proved: Whether the solver reached optimality within its time limit.
+        proved: Whether the solver reached optimality within its limits.
     """
 
     replicas: dict[int, int]
@@ -259,7 +261,7 @@ class Program:
             raise Unavailable(f"{_UNDECIDED}: no time left")
 
         # The branch and bound uses the other half of the allowed gap.
-        options = {"time_limit": time_limit_s, "mip_rel_gap": self._problem.gap / 2 or 1e-9}
+        options = {"time_limit": time_limit_s, "node_limit": _MAX_NODES, "mip_rel_gap": self._problem.gap / 2 or 1e-9}
         result = self._model.minimize(objective, options)
         if result.x is None:
             if result.status in _INFEASIBLE:

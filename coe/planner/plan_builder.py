@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
-from coe.cascade.class_probabilities import scales_for_workload
 from coe.cost.capacity import MAX_MODEL_THREADS, RouterTime, proxy_query_s, service_s, thread_speedup
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
 from coe.cost.network import bandwidth_bytes_per_s, router_traffic
@@ -17,10 +16,8 @@ from coe.planner.check import busy_device_s_per_s, busy_s_per_item, expected_bat
 from coe.planner.columns import Column
 from coe.planner.packing import model_nodes
 from coe.types import (
-    Baseline,
     Cascade,
     CostLine,
-    LoadPoint,
     Member,
     Offer,
     Placement,
@@ -29,31 +26,16 @@ from coe.types import (
     Prices,
     Profiles,
     RouterPlacement,
-    Sensitivity,
     SolverReport,
 )
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
-def build_plan(
-    best: PlacedCandidate,
-    inputs: PlanningInputs,
-    solver: SolverReport,
-    *,
-    name: str,
-    baseline: Baseline | None,
-    unproven: Baseline | None,
-    rejected: tuple[str, ...],
-    sensitivities: tuple[Sensitivity, ...],
-    loads: tuple[LoadPoint, ...],
-    input_hashes: Mapping[str, str],
-    python_path: str,
-    with_scales: bool = True,
-) -> Plan:
+def build_plan(best: PlacedCandidate, inputs: PlanningInputs, solver: SolverReport | None = None) -> Plan:
     """Build a self-contained plan, which includes its models, its offers and the source of every figure.
 
-    Fitting the probability scales is slow, and plans that are only priced do without them (`with_scales`).
+    It has no baseline, probability scales or explanations yet, and claims no optimality unless `solver` does.
     """
     router_offer = inputs.prices.offer(best.solution.router)
     router = _router_placement(best, router_offer)
@@ -64,12 +46,11 @@ def build_plan(
     fee_lines = _fee_lines(best)
 
     return Plan(
-        name=name,
+        name="plan",
         # The record of the rows that the cascade was chosen on is large, and the service does not need it.
         cascade=best.cascade.model_copy(update={"chosen_on": ()}),
         workload=inputs.workload.model_copy(update={"target_utilisation": best.problem.target_utilisation}),
         stats=best.stats,
-        scales=scales_for_workload(best.cascade, inputs.sample, inputs.workload) if with_scales else (),
         pool=inputs.pool.model_copy(update={"members": _members_with_fingerprints(best.cascade, inputs)}),
         placements=placements,
         router=router,
@@ -82,40 +63,17 @@ def build_plan(
         cost=best.cost,
         usage_lines=(*_usage_lines(best, placements), *fee_lines),
         allocation_lines=(*node_lines(nodes, router, router_offer), *fee_lines),
-        baseline=baseline,
-        unproven=unproven,
-        solver=solver,
-        python_path=python_path,
-        rejected=rejected,
-        sensitivities=sensitivities,
-        loads=loads,
+        solver=solver or SolverReport(status="gap", usd_per_hour=best.usd_per_hour, bound_usd_per_hour=0, candidates=1),
         profile_origins=_profile_origins(best, placements),
-        inputs=dict(input_hashes),
-    )
-
-
-def build_bare_plan(placed: PlacedCandidate, inputs: PlanningInputs) -> Plan:
-    """Build a plan to price or simulate, without a baseline, explanations or a claim of optimality."""
-    return build_plan(
-        placed,
-        inputs,
-        SolverReport(status="gap", usd_per_hour=placed.usd_per_hour, bound_usd_per_hour=0.0, candidates=1),
-        name="plan",
-        baseline=None,
-        unproven=None,
-        rejected=(),
-        sensitivities=(),
-        loads=(),
-        input_hashes={},
-        python_path="",
-        with_scales=False,
+        simulated=None if best.acceptance is None else best.acceptance.summary,
+        inputs={},
     )
 
 
 def _tier_latencies_s(placed: PlacedCandidate) -> tuple[float, ...]:
     """Return each tier's latency bound. A simulated latency is divided among the path's tiers in proportion to them."""
     bounds_s = tier_latencies_s(placed.problem, placed.solution)
-    if placed.acceptance is None:
+    if placed.acceptance is None or not placed.acceptance.backlog_s:
         return bounds_s
 
     path = placed.problem.path

@@ -130,6 +130,12 @@ class PlacementProblem:
                     node_types.add(offer.node_type)
         return frozenset(node_types)
 
+    def at_utilization(self, utilization: float) -> PlacementProblem:
+        """Return the problem with another target utilization for its replicas and links."""
+        factor = utilization / self.target_utilisation
+        links = {site: factor * items_per_s for site, items_per_s in self.link_items_per_s.items()}
+        return replace(self, target_utilisation=utilization, link_items_per_s=links)
+
     def members_of(self, tier: int) -> list[str]:
         """Return the members of a tier."""
         return [member for member in self.tier_of if self.tier_of[member] == tier]

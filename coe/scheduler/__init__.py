@@ -1,1 +1,34 @@
-"""The scheduler: from a request to a plan."""
+"""The scheduler: from a request to a plan. It decides, while `coe.planner` solves and `coe.simulator` runs.
+
+The entry point:
+
+    request       `PlanRequest`: everything that a plan is made from
+    schedule      `schedule`: the steps from a request to a plan
+    api           `coe.plan`, which validates its arguments and builds a request
+
+The cheapest fleet, for a cascade and for a single model alike:
+
+    fleet         `cheapest_fleet`: a best-first search over the cascades, between a lower bound and the solver's plan
+    fleet_search  the fleets between those two prices
+    layouts       the ways to divide one fleet's devices among the models
+    queueing      the latency estimate that ranks those layouts
+    tuning        their batch sizes
+    acceptance    the simulations that every plan must pass
+
+The other steps:
+
+    baseline      the single model that a plan is compared with
+    month         the layout with the cheapest autoscaled month; `headroom` and `floors` choose its reserves
+    monitoring    capacity for audits and shadow mode
+    standbys      each model's fallback on another instance type
+
+Explanations:
+
+    infeasibility       why there is no plan, and the nearest changes that allow one
+    sensitivity         what each constraint costs, and the cost at other loads
+    saving_steps        the sources of the saving
+    what_if, diff       changes to the inputs, and the differences between two plans
+    plot_candidates     the cascades in a plan's plot of cost and accuracy
+
+All functions are pure. Their effort is limited by counts, so every machine gets the same plan.
+"""

@@ -1,66 +1,106 @@
-"""Judges the plans that the analytic latency bound rejects, for `coe.scheduler.fleet_search`.
+"""The simulations that every plan must pass, whether it is a cascade's, the baseline's or a standby's.
 
-The bound takes every estimated timing at the slow end of its error. To keep that margin, a plan must meet its SLO
-twice: as planned, and with all batches that slow. The second run has a load that is lower by the same factor, because
-the margin on throughput is the target utilization.
+The analytic latency bound takes every estimated timing at the slow end of its error. To keep that margin, a plan beyond
+the bound must meet its SLO twice: as planned, and with all batches that slow. The second run has a load that is lower
+by the same factor, because the margin on throughput is the target utilization.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import replace
 
 import numpy as np
 
 from coe.cascade.evaluate import Routing, route
-from coe.planner.judge import Acceptance, Screening, Slowdowns
+from coe.planner.candidates import Acceptance, PlacedCandidate, PlanningInputs
+from coe.planner.check import crowding, latency_faults
+from coe.planner.plan_builder import build_plan
 from coe.simulator import compiled_engine, verify
 from coe.simulator.arrivals import stream
 from coe.simulator.compiled_run import service_jitter
 from coe.simulator.figures import placements_of
-from coe.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of
-from coe.types import Plan, Profiles, Tier
-from coe.types.tables import PredictionTable
+from coe.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of, profile_of
+from coe.types import Plan, Tier
 
-_MIN_SLOS = 20
-"""A short run lasts this many times the SLO, so that the queues reach their steady state."""
+Slowdowns = Mapping[str, float]
+"""By deployment, the factor by which its batches may take longer than planned. Empty if no margin is needed."""
+
+_MIN_BATCHES = 40
+"""A short run lasts as long as this many full batches, so that the queues reach their steady state."""
 _WARM_UP = 0.1
 _BACKLOG_QUANTILE = 0.9995
 _SEED = verify.RUNS
 """The search does not see the seeds of the full simulation, so it cannot fit a plan to them."""
 
 
-class SimulationJudge:
-    """Simulates plans on the compiled engine, with Poisson arrivals that replay the rows of a sample."""
+class Judge:
+    """Simulates plans with Poisson arrivals that replay the rows of the sample.
 
-    def __init__(self, sample: PredictionTable) -> None:
-        self._sample = sample
+    Attributes:
+        lowest_miss_s: The lowest latency of a placement that failed the full simulation; None if none did.
+    """
+
+    def __init__(self, inputs: PlanningInputs) -> None:
+        self._inputs = inputs
         self._routings: dict[tuple[Tier, ...], Routing] = {}
+        self._queries: dict[tuple[float, int], QueryLoad] = {}
+        self._screened_s: dict[Hashable, float] = {}
+        self._acceptances: dict[Hashable, Acceptance | None] = {}
+        self.lowest_miss_s: float | None = None
 
-    def screen(self, plan: Plan, profiles: Profiles, slowdowns: Slowdowns) -> Screening:
-        """Return the worse of two short runs: with the slowdowns, and as planned unless that one misses the SLO."""
-        results = []
-        for network, load in self._scenarios(plan, profiles, slowdowns):
-            results.append(_screen(plan, network, load))
-            if results[-1].latency_s > plan.workload.latency_s:
-                break
-        return max(results, key=lambda result: result.latency_s)
+    # --- The solver's and the search's placements ---
 
-    def accept(self, plan: Plan, profiles: Profiles, slowdowns: Slowdowns) -> Acceptance | None:
-        """Return a plan's results if it passes the short runs and the simulation that every plan must pass."""
-        screened_s = self.screen(plan, profiles, slowdowns).latency_s
+    def screen(self, placed: PlacedCandidate) -> float:
+        """Return a placement's latency in one short run, with the margin. This ranks it among similar ones."""
+        key = _performance_key(placed)
+        if key not in self._screened_s:
+            plan = build_plan(placed, self._inputs)
+            self._screened_s[key] = _latency_s(plan, *next(self._scenarios(plan, _slowdowns(placed, plan))))
+        return self._screened_s[key]
+
+    def accept(self, placed: PlacedCandidate) -> PlacedCandidate | None:
+        """Return a placement with its `acceptance` if it meets the SLO, and otherwise None."""
+        key = _performance_key(placed)
+        if key not in self._acceptances:
+            plan = build_plan(placed, self._inputs)
+            self._acceptances[key] = self.test(plan, _slowdowns(placed, plan))
+
+        acceptance = self._acceptances[key]
+        return None if acceptance is None else replace(placed, acceptance=acceptance)
+
+    # --- Plans ---
+
+    def test(self, plan: Plan, slowdowns: Slowdowns) -> Acceptance | None:
+        """Return a plan's results if it meets the SLO. A plan beyond the bound has the slowdown of each deployment."""
+        screened_s = self.latency_s(plan, slowdowns) if slowdowns else 0.0
         if screened_s > plan.workload.latency_s:
             return None
 
-        verdict = verify.judged(plan, profiles, self._sample)
+        verdict = verify.judged(plan, self._inputs.profiles, self._inputs.sample)
         if not verdict.kept:
+            self.lowest_miss_s = min(self.lowest_miss_s or math.inf, verdict.worst_s)
             return None
 
-        network, load = next(self._scenarios(plan, profiles, {}))
-        return Acceptance(max(screened_s, verdict.worst_s), _backlog_s(network, load))
+        backlog_s = _backlog_s(*next(self._scenarios(plan, {}))) if slowdowns else ()
+        return Acceptance(max(screened_s, verdict.worst_s), backlog_s, str(verdict))
 
-    def _scenarios(self, plan: Plan, profiles: Profiles, slowdowns: Slowdowns) -> Iterator[tuple[Network, QueryLoad]]:
-        network = network_of(plan, profiles)
+    def latency_s(self, plan: Plan, slowdowns: Slowdowns) -> float:
+        """Return the latency in the worse of two short runs: with the slowdowns, and as planned unless that misses."""
+        worst_s = 0.0
+        for network, load in self._scenarios(plan, slowdowns):
+            worst_s = max(worst_s, _latency_s(plan, network, load))
+            if worst_s > plan.workload.latency_s:
+                break
+        return worst_s
+
+    def error_factors(self, plan: Plan) -> Slowdowns:
+        """Return the slowdowns that the error of the timings alone could cause."""
+        return {p.deployment: profile_of(plan, p, self._inputs.profiles).error_factor or 1.0 for p in plan.placements}
+
+    def _scenarios(self, plan: Plan, slowdowns: Slowdowns) -> Iterator[tuple[Network, QueryLoad]]:
+        network = network_of(plan, self._inputs.profiles)
         load = self._load(plan)
 
         factors = np.array([slowdowns.get(placement.deployment, 1.0) for placement in placements_of(plan)])
@@ -72,32 +112,55 @@ class SimulationJudge:
         yield network, load
 
     def _load(self, plan: Plan) -> QueryLoad:
+        sample = self._inputs.sample
         tiers = plan.cascade.tiers
         if tiers not in self._routings:
-            self._routings[tiers] = route(plan.cascade, self._sample)
+            self._routings[tiers] = route(plan.cascade, sample)
+        routing = as_called(plan, self._routings[tiers])
 
-        workload = plan.workload
-        duration_s = min(verify.MIN_S, _MIN_SLOS * workload.latency_s)
-        queries = int(np.clip(duration_s * workload.rate_per_s, verify.QUERIES, verify.MAX_QUERIES))
-        arrival_s = stream(_SEED, "arrivals").exponential(1 / workload.rate_per_s, queries).cumsum()
-        return QueryLoad(
-            arrival_s, items_of(self._sample, queries, None, _SEED), as_called(plan, self._routings[tiers])
-        )
+        # Similar plans get the same queries, so that chance does not decide between them.
+        rate_per_s = plan.workload.rate_per_s
+        duration_s = min(verify.MIN_S, _MIN_BATCHES * max(placement.full_s for placement in plan.placements))
+        doublings = max(0, math.ceil(math.log2(duration_s * rate_per_s / verify.QUERIES)))
+        queries = min(verify.MAX_QUERIES, verify.QUERIES * 2**doublings)
+
+        if (rate_per_s, queries) not in self._queries:
+            arrival_s = stream(_SEED, "arrivals").exponential(1 / rate_per_s, queries).cumsum()
+            self._queries[rate_per_s, queries] = QueryLoad(arrival_s, items_of(sample, queries, None, _SEED), routing)
+        return replace(self._queries[rate_per_s, queries], routing=routing)
 
 
-def _screen(plan: Plan, network: Network, load: QueryLoad) -> Screening:
+def _slowdown_factors(placed: PlacedCandidate) -> list[float]:
+    """Return each deployment's slowdown, in the order of the columns; none if the latency bound has the margin."""
+    problem = placed.problem
+    if not latency_faults(problem, placed.solution):
+        return []
+
+    columns = sorted(placed.solution.replicas)
+    return [(problem.columns[c].profile.error_factor or 1.0) * crowding(problem, placed.solution, c) for c in columns]
+
+
+def _slowdowns(placed: PlacedCandidate, plan: Plan) -> Slowdowns:
+    deployments = (placement.deployment for placement in plan.placements)
+    return dict(zip(deployments, _slowdown_factors(placed), strict=False))
+
+
+def _performance_key(placed: PlacedCandidate) -> Hashable:
+    """Return what a simulation depends on. Instance types with the same devices share it."""
+    problem = placed.problem
+
+    deployments = []
+    for c, replicas in sorted(placed.solution.replicas.items()):
+        column = problem.columns[c]
+        speed = (column.batch_size, column.full_per_s, column.latency_s, column.min_latency_s)
+        deployments.append((column.member, replicas, placed.solution.flows_per_s[c], speed))
+    return placed.cascade.tiers, problem.router_replicas, tuple(deployments), tuple(_slowdown_factors(placed))
+
+
+def _latency_s(plan: Plan, network: Network, load: QueryLoad) -> float:
     first = int(_WARM_UP * len(load.arrival_s))
     totals = compiled_engine.run_totals(network, load, service_jitter(network, _SEED), float(load.arrival_s[first]))
-    latency_s = (totals.done_s - load.arrival_s)[first:]
-
-    # By placement: the wait in its tier's queue, and then at its replicas.
-    tiers = np.repeat(network.member_tier, np.diff(network.first_placement))
-    queued_s = (totals.waited_s / np.maximum(1, totals.entered))[tiers]
-    stay_s = queued_s + (totals.replica_wait_s + totals.service_s) / np.maximum(1, totals.items)
-
-    deployments = [placement.deployment for placement in placements_of(plan)]
-    quantile_s = float(np.quantile(latency_s, plan.workload.latency_quantile))
-    return Screening(quantile_s, dict(zip(deployments, stay_s.tolist(), strict=True)))
+    return float(np.quantile((totals.done_s - load.arrival_s)[first:], plan.workload.latency_quantile))
 
 
 def _backlog_s(network: Network, load: QueryLoad) -> tuple[float, ...]:

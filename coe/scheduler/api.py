@@ -1,31 +1,20 @@
-"""The cheapest plan for certified cascades that also keeps its latency promise in a simulation.
-
-    plan = plan([cascade], predictions, pool, profiles, prices, workload)
-
-The solver bounds latencies by formulas; only a simulation shows queues and bursts. If the plan misses its promise there, its
-cascade is placed again with a lower utilisation, until the cheapest plan keeps the promise. If none does, there is no plan.
-"""
+"""`coe.plan`: the scheduler for callers that have their own cascades, profiles and prices."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from coe.errors import Infeasible, Unavailable
+from coe.cascade.certificates import verify_certificate
+from coe.errors import InvalidInput, Problem
 from coe.planner.branch_and_bound import RemainingTime
-from coe.planner.candidates import TargetUtilizations
+from coe.planner.candidates import dispatch_variants
 from coe.planner.pins import Pins
-from coe.scheduler import fleet as optimize
-from coe.scheduler.acceptance import SimulationJudge
-from coe.simulator.verify import Verdict, judged, tightened
-from coe.types import Cascade, Plan, Pool, Prices, Profiles, Tier, Workload
+from coe.scheduler.request import SPLIT, PlanRequest
+from coe.scheduler.schedule import schedule
+from coe.types import Cascade, Certificate, Plan, Pool, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
 
-LOOSER = (1.1, 1.5)
-"""Latency promises to try where no plan keeps its own, as factors of the best that was observed."""
-
-PlanAt = Callable[[Workload, TargetUtilizations], Plan]
-"""The cheapest plan for a workload, with the target utilisations of those cascades that need a lower one."""
+_ROUNDING = 1e-12
 
 
 def plan(
@@ -49,9 +38,8 @@ def plan(
 ) -> Plan:
     """Find the cheapest cascade and placement that meet the workload's guarantee and latency SLO.
 
-    The solver bounds latency analytically, and a simulation then checks the effect of queueing and bursts. If a plan
-    misses the SLO in the simulation, its cascade is placed again at a lower target utilization. The simulation may also
-    accept a cheaper plan that the bound rejects.
+    The cost is rent plus fees plus misclassifications. At equal cost, the most accurate cascade wins. The plan and its
+    baseline must both meet the SLO in a simulation, which includes queueing and bursts.
 
     Args:
         cascades: One certified cascade, or several to choose from.
@@ -65,7 +53,7 @@ def plan(
         reasons: Whether to add a sensitivity analysis: the cost under looser constraints and at other loads.
         simulated: Whether to check the latency SLO by simulation.
         inputs: Hashes of the inputs, by name, to record in the plan.
-        python_path: The folder of the pool file, which must be importable where the models run. It is recorded in the plan.
+        python_path: The folder that must be importable where the models run, to record in the plan.
         progress: A callback that receives the number of candidates done and their total.
         remaining: A function that returns the seconds left for solving. If time runs out, the plan reports its
             optimality gap.
@@ -84,113 +72,88 @@ def plan(
 
     Examples:
         >>> project = coe.open(".")
-        >>> plan = coe.plan(
-        ...     project.cascades(), project.predictions(), project.pool, project.profiles(), project.prices, project.workload()
-        ... )
+        >>> models = (project.cascades(), project.predictions(), project.pool, project.profiles())
+        >>> plan = coe.plan(*models, project.prices, project.workload())
         >>> print(plan)
         first..., then large: $... per hour ...
     """
     candidates = [cascades] if isinstance(cascades, Cascade) else list(cascades)
-    sample = predictions.split(optimize.SPLIT)
-    judge = SimulationJudge(sample) if simulated else None
+    validate_members(pool, candidates, predictions, workload)
+    if not uncertified:
+        validate_certificates(candidates, predictions, workload)
 
-    def plan_at(asked: Workload, utilisations: TargetUtilizations) -> Plan:
-        return optimize.place(
-            pool,
-            candidates,
-            predictions,
-            profiles,
-            prices,
-            asked,
-            inputs=inputs or {},
-            uncertified=uncertified,
-            any_dispatch=any_dispatch,
-            reasons=reasons,
-            python_path=python_path,
-            progress=progress,
-            remaining=remaining,
-            utilizations=utilisations,
-            pins=pins,
-            baseline_profiles=baseline_profiles,
-            judge=judge,
+    if any_dispatch:
+        candidates = [variant for cascade in candidates for variant in dispatch_variants(cascade)]
+
+    request = PlanRequest(
+        pool,
+        predictions.split(SPLIT),
+        profiles,
+        prices,
+        workload,
+        pins,
+        cascades=tuple(candidates),
+        baseline_profiles=baseline_profiles,
+        is_simulated=simulated,
+        has_reasons=reasons,
+        fingerprints=inputs or {},
+        python_path=python_path,
+        progress=progress,
+        remaining=remaining,
+    )
+    return schedule(request)
+
+
+def validate_members(pool: Pool, cascades: Sequence[Cascade], table: PredictionTable, workload: Workload) -> None:
+    """Check that all members are in the pool and have predictions. The reference model needs only predictions."""
+    if not cascades:
+        raise InvalidInput(Problem("cascades", "at least one is needed"))
+
+    # Both lookups raise for a name that they do not have.
+    members = dict.fromkeys(member for cascade in cascades for member in cascade.members)
+    for member in members:
+        pool.member(member)
+    table.columns([*members, workload.reference])
+
+
+def validate_certificates(cascades: Sequence[Cascade], table: PredictionTable, workload: Workload) -> None:
+    """Check that each certificate covers the accuracy guarantee, and that together they stay within its delta."""
+    problems: list[Problem] = []
+    delta_by_test: dict[str, float] = {}
+    for number, cascade in enumerate(cascades):
+        certificate = verify_certificate(cascade, table)
+        problems += _certificate_problems(cascade, certificate, workload)
+
+        # Cascades that were certified in the same test share its fingerprint, and spend its delta only once.
+        test = "".join(certificate.looks.questions[-1:]) or str(number)
+        delta_by_test[test] = certificate.delta
+
+    total_delta = sum(delta_by_test.values())
+    if total_delta > workload.delta + _ROUNDING:
+        rule = (
+            f"to choose among {len(cascades)} cascades, the deltas of their certificates must sum to at most "
+            f"{workload.delta:g} (Bonferroni correction)"
         )
+        remedy = f"calibrate each with --delta {workload.delta / len(cascades):g}"
+        problems.append(Problem("certificates", rule, f"{total_delta:g}", remedy))
 
-    if not simulated:
-        return plan_at(workload, {})
-    return verified(plan_at, workload, profiles, sample)
-
-
-def verified(plan_at: PlanAt, workload: Workload, profiles: Profiles, sample: PredictionTable) -> Plan:
-    """The cheapest plan that keeps its latency promise in a simulation.
-
-    Where a plan misses it, the utilisation of its cascade alone is lowered, since others may keep the promise as they are. The
-    plan's field `simulated` has the result; its workload has the utilisation of its cascade. Raises `Infeasible` where no
-    utilisation is low enough, and `Unavailable` where time ran out before a plan was found.
-    """
-    found = _first_that_holds(plan_at, workload, profiles, sample)
-    if isinstance(found, Plan):
-        return found
-    missed = found.worst_s / workload.latency_s - 1
-    promise = f"{workload.latency_quantile:.0%} of answers within {workload.latency_s:g} s"
-    conflict = f"{promise}: in simulation, the best plan needs {found.worst_s:.3g} s ({missed:.0%} more)"
-    raise Infeasible([conflict], _looser_promise(plan_at, workload, profiles, sample, found.worst_s))
+    if problems:
+        raise InvalidInput(problems)
 
 
-def _first_that_holds(
-    plan_at: PlanAt, workload: Workload, profiles: Profiles, sample: PredictionTable
-) -> Plan | Verdict:
-    """A plan that keeps the promise, or else the verdict on the best one."""
-    best: Verdict | None = None
-    utilisations: dict[tuple[Tier, ...], float] = {}
-    while True:
-        try:
-            plan = plan_at(workload, utilisations)
-        except Infeasible:  # every cascade needs too low a utilisation
-            if best is None:
-                raise
-            return best
-        except Unavailable as error:
-            if best is None:
-                raise
-            near = f"the best plan so far takes {best.worst_s:.3g} s, but the SLO is {best.promised_s:g} s"
-            raise Unavailable(f"timed out before finding a plan that meets the latency SLO; {near}") from error
-        verdict, tiers = judged(plan, profiles, sample), plan.cascade.tiers
-        if verdict.kept or plan.backlog_s:  # such a plan has passed, and a lower utilization would not change it
-            usual = workload.target_utilisation
-            lowered = (
-                f"; target utilization lowered from {usual:.0%}" if tiers in utilisations and not plan.backlog_s else ""
-            )
-            return plan.model_copy(update={"simulated": f"{verdict}{lowered}"})
-        best = verdict if best is None or verdict.worst_s < best.worst_s else best
-        utilisations[tiers] = _lower_utilisation(plan)
+def _certificate_problems(cascade: Cascade, certificate: Certificate, workload: Workload) -> Iterator[Problem]:
+    """Yield each way in which a certificate is weaker than the workload's accuracy guarantee."""
+    where = f"cascade '{cascade.in_words}'"
+    if certificate.reference != workload.reference:
+        yield Problem(where, f"must be certified against {workload.reference}", certificate.reference)
 
+    if certificate.epsilon > workload.max_accuracy_loss + _ROUNDING:
+        rule = f"must be certified for a loss of at most {workload.max_accuracy_loss:.2%}"
+        yield Problem(where, rule, f"{certificate.epsilon:.2%}", "certify it for this workload")
 
-def _lower_utilisation(plan: Plan) -> float:
-    """The next target utilisation that changes the plan; 0 where it would be lower than makes sense."""
-    busiest = max(p.utilisation for p in plan.placements)
-    asked = tightened(plan.workload)
-    while asked is not None and asked.target_utilisation >= busiest:
-        asked = tightened(asked)
-    return 0.0 if asked is None else asked.target_utilisation
-
-
-def _looser_promise(
-    plan_at: PlanAt, workload: Workload, profiles: Profiles, sample: PredictionTable, worst_s: float
-) -> list[str]:
-    """A latency promise that a plan was found to keep; none where time ran out."""
-    for factor in LOOSER:
-        latency_s = _two_digits_up(factor * worst_s)
-        asked = workload.model_copy(update={"latency_s": latency_s})
-        try:
-            found = _first_that_holds(plan_at, asked, profiles, sample)
-        except (Infeasible, Unavailable):
-            return []
-        if isinstance(found, Plan):
-            usd = found.cost.usd_per_hour_allocation
-            return [f"a latency SLO of {latency_s:g} s instead of {workload.latency_s:g} s (${usd:.3f} per hour)"]
-    return []
-
-
-def _two_digits_up(value: float) -> float:
-    unit = 10.0 ** (math.floor(math.log10(value)) - 1)
-    return float(f"{math.ceil(value / unit - 1e-9) * unit:.3g}")
+    certified_loss = {guarantee.name: guarantee.epsilon for guarantee in certificate.classes}
+    for name, max_loss in (workload.max_class_loss or {}).items():
+        if certified_loss.get(name, 1.0) > max_loss + _ROUNDING:
+            rule = f"must be certified for a recall loss of at most {max_loss:.2%} on class '{name}'"
+            value = f"{certified_loss[name]:.2%}" if name in certified_loss else "no limit for this class"
+            yield Problem(where, rule, value, "search with max_class_loss, and certify")

@@ -1,30 +1,24 @@
-"""The baseline: the user's model that a plan is compared with, placed by the same solver at the same load."""
+"""The baseline: the user's model that a plan is compared with, on its own cheapest fleet for the same load."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Collection, Set
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from typing import Any
 
 from coe.cascade.counts import class_losses
 from coe.cascade.evaluate import collapsed_class
-from coe.errors import Unavailable
-from coe.planner.branch_and_bound import RemainingTime
-from coe.planner.candidates import PlacedCandidate, PlanningInputs
+from coe.planner.candidates import PlacedCandidate
 from coe.planner.check import fees_usd_per_hour
 from coe.planner.hosted import hosted_model_names
 from coe.planner.packing import model_nodes
 from coe.planner.problem import can_run
-from coe.scheduler.fleet_search import place_cascade
-from coe.types import Baseline, Cascade, Tier
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.request import PlanRequest, single_model_cascade
+from coe.types import Baseline, Tier
 from coe.types.plan_parts import alone_in_words
 from coe.types.pool import STUDENT
 from coe.types.variants import is_variant_of
-
-
-def single_model_cascade(member: str) -> Cascade:
-    """Return the cascade that consists of one model."""
-    return Cascade(tiers=(Tier(members=(member,)),))
 
 
 @dataclass(frozen=True)
@@ -33,53 +27,66 @@ class Baselines:
 
     Attributes:
         baseline: One of the user's models, in the engine that they run it in.
-        inputs: The inputs that `baseline` was placed with.
         cheapest: The same choice among all models as coe serves them, including students and variants.
         unproven: A model that costs no more than the plan, but is not certified.
     """
 
-    baseline: PlacedCandidate | None
-    inputs: PlanningInputs
-    cheapest: PlacedCandidate | None
-    unproven: PlacedCandidate | None
+    baseline: PlacedCandidate | None = None
+    cheapest: PlacedCandidate | None = None
+    unproven: PlacedCandidate | None = None
+
+    def plan_fields(self, best: PlacedCandidate, request: PlanRequest) -> dict[str, Any]:
+        """Return the fields of a plan that record these models."""
+        certified = {cascade.tiers for cascade in request.cascades if cascade.certificate is not None}
+        certified.add(single_model_cascade(request.workload.reference).tiers)
+
+        baseline = _record(best, self.baseline, certified, _engine_of(self.baseline, request))
+        cheapest = _record(best, self.cheapest, certified)
+        return {
+            "baseline": baseline,
+            "cheapest_single": None if cheapest == baseline else cheapest,
+            "unproven": _record(best, self.unproven, certified),
+        }
 
 
-def choose_baselines(best: PlacedCandidate, inputs: PlanningInputs, remaining: RemainingTime) -> Baselines:
+def choose_baselines(best: PlacedCandidate, request: PlanRequest) -> Baselines:
     """Choose the single models that a plan is compared with. Students and variants are never the baseline."""
-    all_models = inputs.sample.members
-    user_models = _user_models(inputs)
-    cheapest, unproven = _choose_among(all_models, best, inputs, remaining)
+    if not request.has_baseline:
+        return Baselines()
 
-    if inputs.baseline_profiles is not None:
-        as_run = replace(inputs, profiles=inputs.baseline_profiles)
-        baseline, _ = _choose_among(user_models, best, as_run, remaining)
+    all_models = request.sample.members
+    user_models = _user_models(request)
+    cheapest, unproven = _choose_among(all_models, best, request)
+
+    if request.baseline_profiles is not None:
+        baseline, _ = _choose_among(user_models, best, request.as_run_today())
         if baseline is not None:  # in the slower engine, the model may miss the SLO
-            return Baselines(baseline, as_run, cheapest, unproven)
+            return Baselines(baseline, cheapest, unproven)
 
     if len(user_models) == len(all_models):
-        return Baselines(cheapest, inputs, cheapest, unproven)
+        return Baselines(cheapest, cheapest, unproven)
 
-    baseline, _ = _choose_among(user_models, best, inputs, remaining)
-    return Baselines(baseline, inputs, cheapest, unproven)
+    baseline, _ = _choose_among(user_models, best, request)
+    return Baselines(baseline, cheapest, unproven)
 
 
-def _user_models(inputs: PlanningInputs) -> list[str]:
+def _user_models(request: PlanRequest) -> list[str]:
     """Return the models that coe has not built. A variant stands in only for an original that is too inaccurate."""
-    reference = inputs.workload.reference
-    names = inputs.sample.members
+    reference = request.workload.reference
+    names = request.sample.members
 
     def is_built(name: str) -> bool:
         is_variant = any(is_variant_of(name, other) for other in names if other != name)
         return is_variant or (name.startswith(STUDENT) and name != reference)
 
     models = [name for name in names if not is_built(name)]
-    if not any(_is_accurate_enough(name, inputs) for name in models):
+    if not any(_is_accurate_enough(name, request) for name in models):
         return [*models, reference]
     return models
 
 
 def _choose_among(
-    models: Collection[str], best: PlacedCandidate, inputs: PlanningInputs, remaining: RemainingTime
+    models: Collection[str], best: PlacedCandidate, request: PlanRequest
 ) -> tuple[PlacedCandidate | None, PlacedCandidate | None]:
     """Choose the model to compare with.
 
@@ -90,21 +97,18 @@ def _choose_among(
     Returns:
         The model to compare with, and the cheaper, uncertified model. Either is None if there is none.
     """
-    is_placed_alike = not inputs.pins and inputs.profiles is not inputs.baseline_profiles
-    inputs = replace(inputs, pins=())
-    reference_name = inputs.workload.reference
+    reference_name = request.workload.reference
 
-    cheapest = cheapest_single_model(inputs, remaining, among=models)
+    cheapest = cheapest_single_model(request, among=models)
     if cheapest is None or cheapest.cascade.members == (reference_name,):
         return cheapest, None
     if cheapest.rounded_total_usd_per_hour > best.rounded_total_usd_per_hour:
         return cheapest, None
 
-    if reference_name not in models or reference_name not in _eligible_models(inputs):
+    if reference_name not in models or reference_name not in _eligible_models(request):
         return cheapest, None
 
-    is_reference_placed = best.cascade.members == (reference_name,) and is_placed_alike
-    reference = best if is_reference_placed else _place_reference(inputs, remaining)
+    reference = cheapest_single_model(request, among=[reference_name])
     if reference is None:
         return cheapest, None
 
@@ -113,54 +117,30 @@ def _choose_among(
     return reference, cheapest
 
 
-def cheapest_single_model(
-    inputs: PlanningInputs, remaining: RemainingTime | None = None, among: Collection[str] | None = None
-) -> PlacedCandidate | None:
-    """Return the cheapest placement of a single model that meets the requirements, or None if there is none.
-
-    Args:
-        inputs: The inputs of the plan.
-        remaining: Returns the seconds left.
-        among: The models to consider; all by default.
-    """
-    best: PlacedCandidate | None = None
-    for member in _eligible_models(inputs):
-        if among is not None and member not in among:
-            continue
-
-        incumbent_usd_per_hour = math.inf if best is None else best.total_usd_per_hour
-        placed = place_cascade(single_model_cascade(member), inputs, incumbent_usd_per_hour, remaining)
-        if placed is not None and (best is None or placed.rank < best.rank):
-            best = placed
-    return best
+def cheapest_single_model(request: PlanRequest, among: Collection[str]) -> PlacedCandidate | None:
+    """Return the cheapest placement of one of these models that meets the requirements; None if there is none."""
+    models = [member for member in _eligible_models(request) if member in among]
+    return cheapest_fleet(request.for_single_models(*models)).best
 
 
-def _place_reference(inputs: PlanningInputs, remaining: RemainingTime) -> PlacedCandidate | None:
-    """Return the placement of the reference model alone, or None if there is none or time runs out."""
-    try:
-        return place_cascade(single_model_cascade(inputs.workload.reference), inputs, remaining=remaining)
-    except Unavailable:
-        return None
-
-
-def _eligible_models(inputs: PlanningInputs) -> list[str]:
+def _eligible_models(request: PlanRequest) -> list[str]:
     """Return the models that are accurate enough alone, and can run somewhere."""
-    offers = [offer for offer in inputs.prices.offers if offer.market != "serverless"]
-    hosted = hosted_model_names(inputs.pool, inputs.prices)
+    offers = [offer for offer in request.prices.offers if offer.market != "serverless"]
+    hosted = hosted_model_names(request.pool, request.prices)
     return [
         member
-        for member in inputs.sample.members
-        if _is_accurate_enough(member, inputs) and (member in hosted or can_run(member, inputs.profiles, offers))
+        for member in request.sample.members
+        if _is_accurate_enough(member, request) and (member in hosted or can_run(member, request.profiles, offers))
     ]
 
 
-def _is_accurate_enough(member: str, inputs: PlanningInputs) -> bool:
+def _is_accurate_enough(member: str, request: PlanRequest) -> bool:
     """Return whether a model's accuracy and per-class recall meet the guarantee on the sample.
 
     Point estimates suffice, without a certificate or a confidence margin, so the comparison favors single models.
     """
-    sample = inputs.sample
-    workload = inputs.workload
+    sample = request.sample
+    workload = request.workload
     answers = sample.answers[:, sample.members.index(member)]
     reference_answers = sample.answers[:, sample.members.index(workload.reference)]
 
@@ -176,21 +156,20 @@ def _is_accurate_enough(member: str, inputs: PlanningInputs) -> bool:
     return all(counts.losses - counts.gains <= counts.epsilon * counts.items for counts in per_class)
 
 
-def engine_of(baselines: Baselines, inputs: PlanningInputs) -> str:
+def _engine_of(single: PlacedCandidate | None, request: PlanRequest) -> str:
     """Return the engine that the baseline is priced in, if coe would serve it in a faster one on the same nodes."""
-    single = baselines.baseline
     if single is None:
         return ""
 
     for number in single.solution.replicas:
         column = single.problem.columns[number]
-        served = inputs.profiles.find(column.member, column.device.accelerator)
+        served = request.profiles.find(column.member, column.device.accelerator)
         if column.api is None and served is not None and served.engine != column.profile.engine:
             return column.profile.engine or ""
     return ""
 
 
-def build_baseline(
+def _record(
     best: PlacedCandidate, single: PlacedCandidate | None, certified: Set[tuple[Tier, ...]], engine: str = ""
 ) -> Baseline | None:
     """Return the plan's record of a single model, with a note that compares allocation and usage costs.

@@ -1,325 +1,291 @@
-"""The planner's entry point: the cheapest plan over all certified cascades, compared with a single model."""
+"""The cheapest fleet for a constant load. Cascades, baselines and the loads of a month all get theirs here.
+
+A *candidate* is one cascade in one cluster. Candidates are taken in order of a lower bound on their cost, until none
+can beat the best so far. For each:
+
+1. The solver finds the cheapest placement within the analytic latency bound. Such a plan scales to any load.
+2. `FleetSearch` tries the fleets whose price is between the lower bound and that placement's.
+
+A placement counts only if `Judge` accepts it. It is proved optimal only if it costs no more than every lower bound.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import NamedTuple
 
-from coe.cascade.certificates import verify_certificate
-from coe.errors import Infeasible, InvalidInput, Problem, Unavailable
-from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, lower_bound_usd_per_hour
-from coe.planner.candidates import (
-    Candidate,
-    PlacedCandidate,
-    PlanningInputs,
-    TargetUtilizations,
-    build_candidate,
-    dispatch_variants,
-    infeasible_problem,
-    place_candidate,
-)
-from coe.planner.conflicts import explain_infeasibility, explain_unplaceable_members
-from coe.planner.judge import Judge
-from coe.planner.pins import Pins
-from coe.planner.plan_builder import build_plan
+from coe.errors import Unavailable
+from coe.planner.branch_and_bound import USD_TOLERANCE, integer_bound_usd_per_hour, solve
+from coe.planner.candidates import Candidate, PlacedCandidate, build_candidate, describe_infeasibility, place_candidate
+from coe.planner.check import utilisation
+from coe.planner.problem import PlacementProblem
+from coe.planner.relaxation import without_queues
 from coe.planner.wider_search import interval_relaxation
-from coe.scheduler.baseline import build_baseline, choose_baselines, engine_of, single_model_cascade
-from coe.scheduler.fleet_search import cheapest_by_simulation
-from coe.scheduler.saving_steps import saving_steps
-from coe.scheduler.sensitivity import cost_at_other_loads, sensitivities
-from coe.types import Cascade, Certificate, Plan, Pool, Prices, Profiles, SolverReport, Workload
-from coe.types.plan_parts import SavingStep
-from coe.types.tables import PredictionTable
+from coe.scheduler.acceptance import Judge
+from coe.scheduler.fleet_search import FleetSearch, can_search_fleets
+from coe.scheduler.request import PlanRequest
+from coe.types import Cascade, SolverReport
 
-SPLIT = "certification"
-"""The split of the predictions on which a plan's reach and accuracy are measured."""
+MIN_UTILIZATION = 0.1
+UTILIZATION_STEP = 0.85
+"""The solver's placements are tried at target utilizations that fall by this factor."""
 
 _MAX_REJECTIONS = 12
-_ROUNDING = 1e-12
-
-_MIN_BASELINE_TIME_S = 20.0
-"""The minimum time limit for each of the baseline's programs. The comparison is made even if time has run out."""
+_CHEAPER_USD_PER_HOUR = 10 * USD_TOLERANCE
+_SIGNIFICANT_Z = 2.0
 
 
-def place(
-    pool: Pool,
-    cascades: Sequence[Cascade],
-    table: PredictionTable,
-    profiles: Profiles,
-    prices: Prices,
-    workload: Workload,
-    *,
-    inputs: Mapping[str, str],
-    uncertified: bool = False,
-    any_dispatch: bool = False,
-    reasons: bool = True,
-    python_path: str = "",
-    name: str = "plan",
-    progress: Callable[[int, int], None] | None = None,
-    remaining: RemainingTime | None = None,
-    utilizations: TargetUtilizations | None = None,
-    pins: Pins = (),
-    baseline_profiles: Profiles | None = None,
-    judge: Judge | None = None,
-) -> Plan:
-    """Find the cheapest plan over all cascades.
-
-    Plans are ranked by allocation cost plus misclassification cost, then by usage cost, then by the order of
-    `cascades`. A cascade is not solved if its LP relaxation already costs more than the best plan so far. The result is
-    proved optimal over all cascades, or has a lower bound if time ran out.
-
-    Args:
-        pool: The models.
-        cascades: The cascades to choose from.
-        table: The models' predictions. Reach and accuracy are measured on its certification split.
-        profiles: The models' timings on each accelerator.
-        prices: The instance types and APIs that can be used.
-        workload: The load, the latency SLO and the accuracy guarantee.
-        inputs: The fingerprints of the input files, to record in the plan.
-        uncertified: Whether to skip the check of the certificates.
-        any_dispatch: Whether each tier may be parallel or staged, whichever is cheaper.
-        reasons: Whether to add the sources of the saving, and the cost with looser constraints and at other loads.
-        python_path: The folder that must be importable where the models run.
-        name: The plan's name.
-        progress: Called with the number of candidates that are done, and their total number.
-        remaining: Returns the seconds left.
-        utilizations: Lower target utilizations for the cascades that missed the SLO in a simulation.
-        pins: The parts of the placement that the user has fixed. They do not apply to the baseline.
-        baseline_profiles: The timings at which the baseline is priced, if they differ from `profiles`.
-        judge: The simulator, if it may accept cheaper placements that the analytic latency bound rejects.
-
-    Raises:
-        Infeasible: No cascade has a placement that meets the requirements.
-        InvalidInput: A certificate is missing, or does not cover the workload's accuracy guarantee.
-        Stale: A certificate was issued for other predictions.
-        Unavailable: Time ran out before any placement was found.
-    """
-    _validate_members(pool, cascades, table, workload)
-    if not uncertified:
-        _validate_certificates(cascades, table, workload)
-
-    sample = table.split(SPLIT)
-    planning = PlanningInputs(
-        pool, sample, profiles, prices, workload, utilizations or {}, pins, baseline_profiles, judge
-    )
-    variants = cascades
-    if any_dispatch:
-        variants = [variant for cascade in cascades for variant in dispatch_variants(cascade)]
-    candidates = [build_candidate(v, planning) for v in variants if planning.workload_of(v).target_utilisation]
-
-    results = _place_all(candidates, progress, remaining)
-    _add_simulated_placement(results, variants, candidates, planning, remaining)
-    if not results.placed:
-        raise _infeasibility_error(candidates)
-    best = min(results.placed, key=lambda placed: placed.rank)
-
-    def baseline_time_s() -> float:
-        return _MIN_BASELINE_TIME_S if remaining is None else max(_MIN_BASELINE_TIME_S, remaining())
-
-    singles = choose_baselines(best, planning, baseline_time_s)
-    certified = {cascade.tiers for cascade in cascades if cascade.certificate is not None}
-    certified.add(single_model_cascade(workload.reference).tiers)
-
-    baseline = build_baseline(best, singles.baseline, certified, engine_of(singles, planning))
-    cheapest = build_baseline(best, singles.cheapest, certified)
-    steps: tuple[SavingStep, ...] = ()
-    if reasons and singles.baseline is not None:
-        steps = saving_steps(best, singles.baseline, planning, baseline_time_s)
-
-    plan = build_plan(
-        best,
-        planning,
-        _solver_report(best, results, singles.unproven or singles.cheapest, len(variants), is_pinned=bool(pins)),
-        name=name,
-        baseline=baseline,
-        unproven=build_baseline(best, singles.unproven, certified),
-        rejected=_rejections(best, results),
-        sensitivities=sensitivities(best, remaining) if reasons else (),
-        loads=cost_at_other_loads(best, singles, planning, remaining) if reasons else (),
-        input_hashes=inputs,
-        python_path=python_path,
-    )
-    return plan.model_copy(
-        update={"cheapest_single": None if cheapest == baseline else cheapest, "saving_steps": steps}
-    )
-
-
-@dataclass
-class _Results:
-    """The outcome of placing all candidates.
+@dataclass(frozen=True)
+class FleetResult:
+    """The result of `cheapest_fleet`.
 
     Attributes:
-        placed: The candidates that have a placement.
-        rejections: Each other candidate's cascade, with the reason why it has none.
-        open_bounds: Lower bounds on the total cost of the candidates for which time ran out.
+        best: The cheapest placement; None if there is none within the budget.
+        problem: Its problem, with all instance types and columns.
+        solver: The claim about its optimality.
+        rejected: The first few reasons why other cascades were not chosen.
+        lowest_miss_s: The lowest latency of a placement that failed the full simulation; None if none did.
     """
 
-    placed: list[PlacedCandidate] = field(default_factory=list)
-    rejections: list[tuple[Cascade, str]] = field(default_factory=list)
-    open_bounds: list[float] = field(default_factory=list)
+    best: PlacedCandidate | None
+    problem: PlacementProblem | None = None
+    solver: SolverReport | None = None
+    rejected: tuple[str, ...] = ()
+    lowest_miss_s: float | None = None
 
 
-def _place_all(
-    candidates: Sequence[Candidate], progress: Callable[[int, int], None] | None, remaining: RemainingTime | None
-) -> _Results:
-    """Place the candidates in order, each with the best total cost so far as its cutoff."""
-    results = _Results()
-    for done, candidate in enumerate(candidates, start=1):
-        incumbent_usd_per_hour = min((placed.total_usd_per_hour for placed in results.placed), default=math.inf)
+class _Entry(NamedTuple):
+    """A candidate, with a lower bound on its total cost and its precedence at equal cost; lower is better."""
+
+    bound_usd_per_hour: float
+    precedence: tuple[float, int]
+    candidate: Candidate
+
+
+class _Outcome(NamedTuple):
+    """A candidate's cheapest placement within a budget or the reason why it has none, with a bound on its total cost."""
+
+    result: PlacedCandidate | str
+    bound_usd_per_hour: float
+
+
+def cheapest_fleet(request: PlanRequest, max_usd_per_hour: float = math.inf) -> FleetResult:
+    """Return the cheapest placement of any of the request's cascades, at its peak load.
+
+    The cost is rent plus fees plus misclassifications. At equal cost the most accurate cascade wins, then the one with
+    the fewest models, then the lowest usage cost.
+
+    Args:
+        request: The cascades, and what they are planned for.
+        max_usd_per_hour: The highest cost of interest.
+
+    Raises:
+        InvalidInput: The request lacks something that a cascade's problem needs.
+        Unavailable: The request's time limit ran out before any placement was found.
+    """
+    judge = Judge(request)
+    entries = sorted(_entries(request), key=lambda entry: (entry.bound_usd_per_hour, entry.precedence))
+
+    best: PlacedCandidate | None = None
+    best_entry: _Entry | None = None
+    outcomes = []
+    for done, entry in enumerate(entries, start=1):
+        limit_usd_per_hour = max_usd_per_hour
+        if best is not None and best_entry is not None:
+            wins_ties = entry.precedence <= best_entry.precedence and entry.candidate.cascade is not best.cascade
+            limit_usd_per_hour = best.total_usd_per_hour - (0.0 if wins_ties else _CHEAPER_USD_PER_HOUR)
+
         try:
-            result = place_candidate(candidate, incumbent_usd_per_hour, remaining)
+            outcome = _place(entry, limit_usd_per_hour, request, judge)
         except Unavailable:
-            if not results.placed:
+            if best is None:
                 raise
-            problems = (candidate.problem, *candidate.other_clusters)
-            bounds = [lower_bound_usd_per_hour(interval_relaxation(problem)) for problem in problems]
-            bound = min((usd for usd in bounds if usd is not None), default=0.0) + candidate.mistakes_usd_per_hour
-            results.open_bounds.append(bound)
-            result = f"not searched within the time limit; costs at least ${bound:.3f} per hour"
+            reason = f"not searched within the time limit; costs at least ${entry.bound_usd_per_hour:.3f} per hour"
+            outcome = _Outcome(reason, entry.bound_usd_per_hour)
+        outcomes.append(outcome)
 
+        placed = outcome.result
+        if isinstance(placed, PlacedCandidate) and _rank(placed, entry) < _rank(best, best_entry):
+            best = placed
+            best_entry = entry
+
+        if request.progress:
+            request.progress(done, len(entries))
+
+    if best is None or best_entry is None:
+        return FleetResult(None, lowest_miss_s=judge.lowest_miss_s)
+
+    problem = replace(best_entry.candidate.problem, target_utilisation=best.problem.target_utilisation)
+    return FleetResult(best, problem, _solver_report(best, outcomes, request), _rejections(best, entries, outcomes))
+
+
+# --- The order of the candidates ---
+
+
+def _entries(request: PlanRequest) -> Iterator[_Entry]:
+    for cascade in request.cascades:
+        candidate = build_candidate(cascade, request)
+        precedence = (-_credited_accuracy(candidate, request), len(cascade.members))
+        if not request.prefers_accuracy:
+            precedence = (0.0, 0)
+
+        # Shared replicas win at equal cost, because they leave more of the nodes free.
+        problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
+        for problem in problems:
+            relaxed = without_queues(problem) if _searches_fleets(problem, request) else interval_relaxation(problem)
+            bound_usd_per_hour = integer_bound_usd_per_hour(relaxed) + candidate.mistakes_usd_per_hour
+            yield _Entry(
+                round(bound_usd_per_hour, 7), precedence, replace(candidate, problem=problem, other_clusters=())
+            )
+
+
+def _credited_accuracy(candidate: Candidate, request: PlanRequest) -> float:
+    """Return a cascade's accuracy. A lead over the reference model counts only if chance does not explain it."""
+    sample = request.sample
+    reference_answers = sample.answers[:, sample.members.index(request.workload.reference)]
+    reference_accuracy = sample.mean(reference_answers == sample.labels)
+
+    # McNemar's test.
+    certificate = candidate.cascade.certificate
+    gains = 0 if certificate is None else certificate.gains
+    losses = 0 if certificate is None else certificate.losses
+    has_lead = gains - losses > _SIGNIFICANT_Z * math.sqrt(gains + losses)
+
+    accuracy = candidate.stats.accuracy
+    return round(accuracy if has_lead else min(accuracy, reference_accuracy), 9)
+
+
+def _rank(placed: PlacedCandidate | None, entry: _Entry | None) -> tuple[float, ...]:
+    if placed is None or entry is None:
+        return (math.inf,)
+    return placed.rounded_total_usd_per_hour, *entry.precedence, placed.cost.usd_per_hour_usage
+
+
+def _searches_fleets(problem: PlacementProblem, request: PlanRequest) -> bool:
+    return request.is_simulated and not request.is_within_bound and can_search_fleets(problem)
+
+
+# --- One candidate ---
+
+
+def _place(entry: _Entry, limit_usd_per_hour: float, request: PlanRequest, judge: Judge) -> _Outcome:
+    """Return a candidate's cheapest accepted placement whose total cost is within a limit."""
+    candidate = entry.candidate
+    problem = candidate.problem
+    mistakes_usd_per_hour = candidate.mistakes_usd_per_hour
+    budget_usd_per_hour = limit_usd_per_hour - mistakes_usd_per_hour + USD_TOLERANCE
+
+    if entry.bound_usd_per_hour == math.inf:
+        relaxed = without_queues(problem) if _searches_fleets(problem, request) else problem
+        return _Outcome(describe_infeasibility(relaxed), math.inf)
+    if entry.bound_usd_per_hour > limit_usd_per_hour + USD_TOLERANCE:
+        return _Outcome(_describe_bound(entry), entry.bound_usd_per_hour)
+
+    result, bound_usd_per_hour = _solve(candidate, budget_usd_per_hour, request, judge)
+    if _searches_fleets(problem, request):
+        bound_usd_per_hour = entry.bound_usd_per_hour - mistakes_usd_per_hour
         if isinstance(result, PlacedCandidate):
-            results.placed.append(result)
+            budget_usd_per_hour = result.usd_per_hour - _CHEAPER_USD_PER_HOUR
+
+        if bound_usd_per_hour <= budget_usd_per_hour:
+            cheaper, bound_usd_per_hour = _search(candidate, budget_usd_per_hour, request, judge)
+            result = cheaper or result
+    return _Outcome(result, bound_usd_per_hour + mistakes_usd_per_hour)
+
+
+def _solve(
+    candidate: Candidate, budget_usd_per_hour: float, request: PlanRequest, judge: Judge
+) -> tuple[PlacedCandidate | str, float]:
+    """Return the solver's first accepted placement, and a lower bound for all placements within the latency bound."""
+    placed = place_candidate(candidate, budget_usd_per_hour, request.remaining)
+    if isinstance(placed, str):
+        return placed, budget_usd_per_hour
+
+    bound_usd_per_hour = placed.solution.bound_usd_per_hour
+    if not request.is_simulated:
+        return placed, bound_usd_per_hour
+
+    while (accepted := judge.accept(placed)) is None:
+        utilization = _next_utilization(placed)
+        lowered = replace(candidate, problem=candidate.problem.at_utilization(utilization))
+        result = (
+            "" if utilization < MIN_UTILIZATION else place_candidate(lowered, budget_usd_per_hour, request.remaining)
+        )
+        if isinstance(result, str):
+            return _describe_miss(budget_usd_per_hour), bound_usd_per_hour
+        placed = result
+
+    target = candidate.problem.target_utilisation
+    if accepted.acceptance is not None and placed.problem.target_utilisation < target:
+        summary = f"{accepted.acceptance.summary}; target utilization lowered from {target:.0%}"
+        accepted = replace(accepted, acceptance=accepted.acceptance._replace(summary=summary))
+    return accepted, bound_usd_per_hour
+
+
+def _next_utilization(placed: PlacedCandidate) -> float:
+    """Return the next lower target utilization that excludes a placement."""
+    busiest = max(utilisation(placed.problem, placed.solution, c) for c in placed.solution.replicas)
+
+    utilization = UTILIZATION_STEP * placed.problem.target_utilisation
+    while utilization >= max(busiest, MIN_UTILIZATION):
+        utilization *= UTILIZATION_STEP
+    return utilization
+
+
+def _search(
+    candidate: Candidate, budget_usd_per_hour: float, request: PlanRequest, judge: Judge
+) -> tuple[PlacedCandidate | None, float]:
+    """Return the fleet search's placement, and a lower bound for all placements."""
+    relaxed = without_queues(candidate.problem)
+    solution = solve(relaxed, below_usd_per_hour=budget_usd_per_hour + 2 * USD_TOLERANCE, remaining=request.remaining)
+    if solution is None:
+        return None, budget_usd_per_hour + _CHEAPER_USD_PER_HOUR
+
+    optimum = replace(candidate, problem=relaxed).with_solution(solution)
+    search = FleetSearch(candidate, judge, budget_usd_per_hour)
+    return search.cheapest(optimum, request.max_types), solution.bound_usd_per_hour
+
+
+# --- Reports ---
+
+
+def _describe_bound(entry: _Entry) -> str:
+    mistakes_usd_per_hour = entry.candidate.mistakes_usd_per_hour
+    text = f"costs at least ${entry.bound_usd_per_hour - mistakes_usd_per_hour:.3f} per hour"
+    return f"{text}, and ${mistakes_usd_per_hour:.3f} for mistakes" if mistakes_usd_per_hour else text
+
+
+def _describe_miss(budget_usd_per_hour: float) -> str:
+    fleets = "" if budget_usd_per_hour == math.inf else f" on the fleets up to ${budget_usd_per_hour:.3f} per hour"
+    return f"misses the latency SLO in simulation{fleets}"
+
+
+def _rejections(best: PlacedCandidate, entries: list[_Entry], outcomes: list[_Outcome]) -> tuple[str, ...]:
+    """Return the distinct reasons why the other cascades were not chosen, each for its most promising candidate."""
+    reasons: dict[int, str] = {}
+    for entry, (result, _) in zip(entries, outcomes, strict=True):
+        cascade: Cascade = entry.candidate.cascade
+        if isinstance(result, PlacedCandidate):
+            reason = f"{result.describe_cost()}, versus {best.describe_cost()} for the chosen plan"
+            reasons[id(cascade)] = f"{cascade.in_words}: {reason}"
         else:
-            results.rejections.append((candidate.cascade, result))
+            reasons.setdefault(id(cascade), f"{cascade.in_words}: {result}")
 
-        if progress:
-            progress(done, len(candidates))
-    return results
-
-
-def _add_simulated_placement(
-    results: _Results,
-    cascades: Sequence[Cascade],
-    candidates: Sequence[Candidate],
-    inputs: PlanningInputs,
-    remaining: RemainingTime | None,
-) -> None:
-    """Add a placement that the simulator accepts, if there is a cheaper one than all within the latency bound."""
-    if inputs.judge is None:
-        return
-
-    # A lower target utilization only repairs placements that were chosen by the bound.
-    as_given = replace(inputs, utilizations={})
-    searched = [candidate for candidate in candidates if candidate.cascade.tiers not in inputs.utilizations]
-    searched += [build_candidate(cascade, as_given) for cascade in cascades if cascade.tiers in inputs.utilizations]
-
-    incumbent_usd_per_hour = min((placed.total_usd_per_hour for placed in results.placed), default=math.inf)
-    cheaper = cheapest_by_simulation(searched, as_given, incumbent_usd_per_hour, remaining)
-    if cheaper is not None:
-        results.placed.append(cheaper)
+    del reasons[id(best.cascade)]
+    return tuple(dict.fromkeys(reasons.values()))[:_MAX_REJECTIONS]
 
 
-def _rejections(best: PlacedCandidate, results: _Results) -> tuple[str, ...]:
-    """Return the first few distinct reasons why the other candidates were not chosen."""
-    more_expensive = [
-        f"{placed.cascade.in_words}: {placed.describe_cost()}, versus {best.describe_cost()} for the chosen plan"
-        for placed in results.placed
-        if placed.cascade is not best.cascade
-    ]
-    unplaced = [
-        f"{cascade.in_words}: {reason}" for cascade, reason in results.rejections if cascade is not best.cascade
-    ]
-    distinct = dict.fromkeys([*unplaced, *more_expensive])
-    return tuple(distinct)[:_MAX_REJECTIONS]
-
-
-def _infeasibility_error(candidates: Sequence[Candidate]) -> Infeasible:
-    """Explain why no candidate has a placement. With several cascades, each line names the one that it is about."""
-    if all(candidate.problem.homeless for candidate in candidates):
-        return Infeasible([explain_unplaceable_members([candidate.problem for candidate in candidates])])
-
-    # Cascades that differ only in their thresholds have the same name. Explain the first of them.
-    by_name = {candidate.cascade.in_words: candidate for candidate in reversed(candidates)}
-    errors = {name: explain_infeasibility(infeasible_problem(by_name[name])) for name in reversed(by_name)}
-    if len(errors) == 1:
-        return next(iter(errors.values()))
-
-    conflict = [f"{name}: {line}" for name, error in errors.items() for line in error.conflict]
-    nearest = [f"for {name}, {line}" for name, error in errors.items() for line in error.nearest]
-    return Infeasible(conflict, nearest)
-
-
-def _solver_report(
-    best: PlacedCandidate, results: _Results, single: PlacedCandidate | None, num_candidates: int, *, is_pinned: bool
-) -> SolverReport:
-    """Return the report on optimality. The plan is proved optimal if no candidate's lower bound is below its cost."""
-    unproved_bounds = [
-        placed.solution.bound_usd_per_hour + placed.mistakes_usd_per_hour
-        for placed in results.placed
-        if not placed.solution.proved
-    ]
-    total_bound = min([best.total_usd_per_hour, *unproved_bounds, *results.open_bounds])
-    bound = total_bound - best.mistakes_usd_per_hour
-
-    notes = []
-    if is_pinned:
-        notes.append("Only what `placement` allows was considered.")
-    if single is not None and single.rank < best.rank and single.cascade.tiers != best.cascade.tiers:
-        notes.append(f"A SINGLE MODEL IS CHEAPER at this load: {single.cascade.in_words}, {single.describe_cost()}.")
+def _solver_report(best: PlacedCandidate, outcomes: list[_Outcome], request: PlanRequest) -> SolverReport:
+    lowest_usd_per_hour = min(outcome.bound_usd_per_hour for outcome in outcomes)
+    is_proved = lowest_usd_per_hour > best.total_usd_per_hour - 2 * _CHEAPER_USD_PER_HOUR
+    bound_usd_per_hour = max(0.0, lowest_usd_per_hour - best.mistakes_usd_per_hour)
 
     return SolverReport(
-        status="proved" if bound > best.usd_per_hour - USD_TOLERANCE else "gap",
+        status="proved" if is_proved else "gap",
         usd_per_hour=best.usd_per_hour,
-        bound_usd_per_hour=bound,
-        candidates=num_candidates,
-        message=" ".join(notes),
+        bound_usd_per_hour=best.usd_per_hour if is_proved else bound_usd_per_hour,
+        candidates=len(request.cascades),
+        message="Only what `placement` allows was considered." if request.pins else "",
     )
-
-
-# --- Validation of the inputs ---
-
-
-def _validate_members(pool: Pool, cascades: Sequence[Cascade], table: PredictionTable, workload: Workload) -> None:
-    """Check that all members are in the pool and have predictions. The reference model needs only predictions."""
-    if not cascades:
-        raise InvalidInput(Problem("cascades", "at least one is needed"))
-
-    # Both lookups raise for a name that they do not have.
-    members = dict.fromkeys(member for cascade in cascades for member in cascade.members)
-    for member in members:
-        pool.member(member)
-    table.columns([*members, workload.reference])
-
-
-def _validate_certificates(cascades: Sequence[Cascade], table: PredictionTable, workload: Workload) -> None:
-    """Check that each certificate covers the accuracy guarantee, and that together they stay within its delta."""
-    problems: list[Problem] = []
-    delta_by_test: dict[str, float] = {}
-    for number, cascade in enumerate(cascades):
-        certificate = verify_certificate(cascade, table)
-        problems += _certificate_problems(cascade, certificate, workload)
-
-        # Cascades that were certified in the same test share its fingerprint, and spend its delta only once.
-        test = "".join(certificate.looks.questions[-1:]) or str(number)
-        delta_by_test[test] = certificate.delta
-
-    total_delta = sum(delta_by_test.values())
-    if total_delta > workload.delta + _ROUNDING:
-        rule = (
-            f"to choose among {len(cascades)} cascades, the deltas of their certificates must sum to at most "
-            f"{workload.delta:g} (Bonferroni correction)"
-        )
-        remedy = f"calibrate each with --delta {workload.delta / len(cascades):g}"
-        problems.append(Problem("certificates", rule, f"{total_delta:g}", remedy))
-
-    if problems:
-        raise InvalidInput(problems)
-
-
-def _certificate_problems(cascade: Cascade, certificate: Certificate, workload: Workload) -> Iterator[Problem]:
-    """Yield each way in which a certificate is weaker than the workload's accuracy guarantee."""
-    where = f"cascade '{cascade.in_words}'"
-    if certificate.reference != workload.reference:
-        yield Problem(where, f"must be certified against {workload.reference}", certificate.reference)
-
-    if certificate.epsilon > workload.max_accuracy_loss + _ROUNDING:
-        rule = f"must be certified for a loss of at most {workload.max_accuracy_loss:.2%}"
-        yield Problem(where, rule, f"{certificate.epsilon:.2%}", "certify it for this workload")
-
-    certified_loss = {guarantee.name: guarantee.epsilon for guarantee in certificate.classes}
-    for name, max_loss in (workload.max_class_loss or {}).items():
-        if certified_loss.get(name, 1.0) > max_loss + _ROUNDING:
-            rule = f"must be certified for a recall loss of at most {max_loss:.2%} on class '{name}'"
-            value = f"{certified_loss[name]:.2%}" if name in certified_loss else "no limit for this class"
-            yield Problem(where, rule, value, "search with max_class_loss, and certify")

@@ -1,271 +1,251 @@
-"""Finds cheaper placements that the analytic latency bound rejects, but that meet the SLO in a simulation.
+"""Finds the cheapest fleet that meets the SLO in a simulation, whether or not the analytic latency bound holds on it.
 
-The bound assumes two full batches in every tier, which a fleet with idle replicas or small batches never needs. This
-search is a cutting-plane heuristic with the simulator as its oracle:
+The bound assumes two full batches in every tier. A fleet with idle replicas or small batches needs less, and a busy one
+may need more. So fleets are tried one by one: all that have up to three instance types, and cost less than the
+best so far.
 
-1. Solve a relaxation in which nothing queues. Stop if it costs no less than the incumbent.
-2. Rearrange the replicas on that fleet, slowest deployment first, while that lowers the simulated latency.
-3. If the simulator accepts the result, return it.
-4. Otherwise cut: lower the load that the slowest deployment's kind of device may carry, and go to step 1.
+Whether a fleet passes depends only on that fleet: `Layouts` divides it, `Tuner` chooses the batch sizes, and the
+simulator decides. More instance types therefore only add fleets, and a looser SLO only lets more of them pass. Most
+fleets need no simulation:
 
-The first relaxation is a lower bound, so a fleet that is accepted at once is optimal.
+- A fleet that lacks the throughput, or whose estimated latency is far too high, is skipped.
+- If a fleet fails, so do those with fewer nodes. The nodes of its cheapest type are therefore found by bisection.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from bisect import bisect_left
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import cache
+from itertools import combinations
 
-from coe.errors import Unavailable
-from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, lower_bound_usd_per_hour
-from coe.planner.candidates import Candidate, PlacedCandidate, PlanningInputs, build_candidate, place_candidate
-from coe.planner.check import crowding, latency_faults
-from coe.planner.columns import Column
-from coe.planner.judge import Judge, Screening, Slowdowns
-from coe.planner.plan_builder import build_bare_plan
+import numpy as np
+
+from coe.planner.branch_and_bound import USD_TOLERANCE
+from coe.planner.candidates import Candidate, PlacedCandidate
 from coe.planner.problem import PlacementProblem
-from coe.scheduler.arrangement import Arrangement, FixedFleet
-from coe.types import Cascade, Plan
+from coe.planner.regions import root_region
+from coe.planner.relaxation import without_queues
+from coe.scheduler.acceptance import Judge
+from coe.scheduler.layouts import Layout, Layouts, Nodes
+from coe.scheduler.queueing import ReplicaType
+from coe.scheduler.tuning import Tuner
+from coe.types import FloatArray
 
-_MAX_FLEETS = 12
-"""The number of fleets that are tried for one cascade."""
-_MAX_SEARCHES = 3
-"""The number of cascades that are searched, most promising first, once any placement is known."""
-_MAX_STEPS = 4
-"""The number of rearrangements of one fleet."""
-_MIN_GAIN = 0.01
-"""A rearrangement must lower the latency by this fraction."""
-_MINOR_STAY = 0.1
-"""A deployment whose mean time is less than this part of the latency is not rearranged, unless it is the slowest."""
-_MIN_CUT = 0.03
-_MAX_CUT = 0.2
-"""The range of the fraction by which a cut lowers the load of a device."""
+MAX_MIXED_FLEETS = 400
+"""The number of fleets with several instance types for which layouts are searched. Those with fewer types come first."""
 
-_LoadLimits = Mapping[tuple[str, str], float]
-"""The most items per second that one whole device may be assigned, by member and kind of device."""
+_MAX_THIRD_TYPE = 2
+"""Of three instance types, one of the two more expensive ones has at most this many nodes."""
+_AMPLE = 5
+"""A fleet has no more nodes of one type than hold this many times the replicas that the load needs."""
 
 
-def place_cascade(
-    cascade: Cascade,
-    inputs: PlanningInputs,
-    incumbent_usd_per_hour: float = math.inf,
-    remaining: RemainingTime | None = None,
-) -> PlacedCandidate | None:
-    """Return a cascade's cheapest placement by the bound or by simulation; None if the incumbent is cheaper.
+@dataclass(frozen=True, eq=False)
+class _Machine:
+    """An instance type, or the parts of a machine, which are rented together.
 
-    Raises:
-        Unavailable: Time ran out before any placement was found.
+    Attributes:
+        node_types: Its parts.
+        usd_per_hour: The price of all parts.
+        max_count: The most that a fleet may have.
+        supply: The part of each requirement on throughput that one of them meets; see `FleetSearch._supply`.
     """
-    candidate = build_candidate(cascade, replace(inputs, utilizations={}))
 
-    best = None
-    if inputs.workload_of(cascade).target_utilisation:
-        bounded = build_candidate(cascade, inputs) if cascade.tiers in inputs.utilizations else candidate
-        result = place_candidate(bounded, incumbent_usd_per_hour, remaining)
-        if isinstance(result, PlacedCandidate):
-            best = result
-            incumbent_usd_per_hour = min(incumbent_usd_per_hour, result.total_usd_per_hour)
-
-    return cheapest_by_simulation([candidate], inputs, incumbent_usd_per_hour, remaining) or best
+    node_types: tuple[str, ...]
+    usd_per_hour: float
+    max_count: int
+    supply: FloatArray
 
 
-def cheapest_by_simulation(
-    candidates: Sequence[Candidate],
-    inputs: PlanningInputs,
-    incumbent_usd_per_hour: float,
-    remaining: RemainingTime | None = None,
-) -> PlacedCandidate | None:
-    """Return the cheapest placement found that `inputs.judge` accepts, if it costs less than the incumbent."""
-    if inputs.judge is None:
-        return None
-
-    promising = []
-    for candidate in candidates:
-        for problem in filter(_can_simulate, (candidate.problem, *candidate.other_clusters)):
-            bound = lower_bound_usd_per_hour(_without_queues(problem, {}))
-            if bound is not None:
-                in_cluster = replace(candidate, problem=problem, other_clusters=())
-                promising.append((bound + candidate.mistakes_usd_per_hour, in_cluster))
-
-    promising.sort(key=lambda entry: (entry[0], -len(entry[1].problem.shared)))
-
-    best = None
-    with suppress(Unavailable):  # time has run out
-        for rank, (bound, candidate) in enumerate(promising):
-            budget_usd_per_hour = (best.total_usd_per_hour if best else incumbent_usd_per_hour) - 10 * USD_TOLERANCE
-            if bound < budget_usd_per_hour and (rank < _MAX_SEARCHES or budget_usd_per_hour == math.inf):
-                best = _search(candidate, inputs, inputs.judge, budget_usd_per_hour, remaining) or best
-    return best
+_Fleet = tuple[tuple[_Machine, int], ...]
 
 
-def _can_simulate(problem: PlacementProblem) -> bool:
+class FleetSearch:
+    """The search for one cascade in one cluster.
+
+    Args:
+        candidate: The cascade and its problem, whose relaxation must be feasible.
+        judge: The simulations.
+        max_usd_per_hour: The highest rent and fees of interest.
+    """
+
+    def __init__(self, candidate: Candidate, judge: Judge, max_usd_per_hour: float) -> None:
+        self._candidate = candidate
+        self._problem = candidate.problem
+        self._judge = judge
+        self._max_usd_per_hour = max_usd_per_hour
+        self._best: PlacedCandidate | None = None
+        self._mixed_fleets_left = MAX_MIXED_FLEETS
+
+        region = root_region(without_queues(self._problem))
+        assert region is not None
+        self._budgets_s = region.max_latency_s
+
+        late_share = 1 - candidate.workload.latency_quantile
+        late_shares = [late_share / max(reach, 2 * late_share) for reach in candidate.stats.reach]
+        self._layouts = Layouts(self._problem, self._budgets_s, late_shares)
+
+    def cheapest(self, relaxed: PlacedCandidate, max_types: int) -> PlacedCandidate | None:
+        """Return the cheapest placement that the simulator accepts, or None if no fleet within the budget passes.
+
+        Args:
+            relaxed: The optimum of the problem without queues. If its fleet passes, no other can be cheaper.
+            max_types: The most instance types in any other fleet.
+        """
+        nodes = relaxed.solution.nodes
+        self._try(nodes, [*self._layouts.best(nodes), self._layouts.of_solution(relaxed.problem, relaxed.solution)])
+
+        machines = self._machines()
+        for size in range(1, max_types + 1):
+            for menu in combinations(machines, size):
+                if self._max_usd_per_hour >= relaxed.solution.bound_usd_per_hour - USD_TOLERANCE:
+                    self._search((), menu[::-1])
+        return self._best
+
+    # --- Enumeration ---
+
+    def _search(self, fleet: _Fleet, menu: Sequence[_Machine]) -> None:
+        """Try the fleets that add at least one of each machine on a menu. Its last machine is the cheapest."""
+        machine, *others = menu
+        is_out_of_work = len(fleet) + len(menu) > 1 and self._mixed_fleets_left <= 0
+        if is_out_of_work or not self._may_suffice(fleet, menu):
+            return
+
+        if not others:
+            self._bisect(fleet, machine)
+            return
+
+        has_large_first_type = bool(fleet) and fleet[0][1] > _MAX_THIRD_TYPE
+        max_count = _MAX_THIRD_TYPE if has_large_first_type else machine.max_count
+        for count in range(min(max_count, self._affordable(fleet, machine)), 0, -1):
+            self._search((*fleet, (machine, count)), others)
+
+    def _bisect(self, fleet: _Fleet, machine: _Machine) -> None:
+        """Find the fewest machines of one type that complete a fleet."""
+
+        @cache
+        def passes(count: int) -> bool:
+            completed = (*fleet, (machine, count))
+            nodes = _nodes(completed)
+            if _supply_of(completed).min() < 1 or not self._layouts.is_promising(nodes):
+                return False
+
+            self._mixed_fleets_left -= bool(fleet)
+            return self._try(nodes, self._layouts.best(nodes))
+
+        most = self._affordable(fleet, machine)
+        if passes(most):
+            bisect_left(range(most), True, lo=1, key=passes)
+
+    def _try(self, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
+        """Return whether any layout of a fleet is accepted. If it is the cheapest so far, it lowers the budget."""
+        for layout in layouts:
+            placed = Tuner(self._candidate, layout, nodes).accepted(self._judge)
+            if placed is None:
+                continue
+
+            if placed.usd_per_hour <= self._max_usd_per_hour:
+                self._best = replace(placed, problem=replace(placed.problem, quota=self._problem.quota))
+                self._max_usd_per_hour = placed.usd_per_hour - 10 * USD_TOLERANCE
+            return True
+        return False
+
+    def _affordable(self, fleet: _Fleet, machine: _Machine) -> int:
+        """Return the most machines of one type that a fleet can add."""
+        left_usd = self._max_usd_per_hour - sum(count * rented.usd_per_hour for rented, count in fleet)
+        if left_usd >= machine.max_count * machine.usd_per_hour:
+            return machine.max_count
+        return int(left_usd / machine.usd_per_hour) if left_usd > 0 else 0
+
+    def _may_suffice(self, fleet: _Fleet, menu: Sequence[_Machine]) -> bool:
+        """Return whether the budget allows one of each machine, and then has enough left for the throughput."""
+        fleet = (*fleet, *((machine, 1) for machine in menu))
+        left_usd = self._max_usd_per_hour - sum(count * machine.usd_per_hour for machine, count in fleet)
+        if left_usd < 0:
+            return False
+        if left_usd == math.inf or not all(machine.usd_per_hour for machine in menu):
+            return True
+
+        per_usd = np.max([machine.supply / machine.usd_per_hour for machine in menu], axis=0)
+        return bool((_supply_of(fleet) + left_usd * per_usd).min() >= 1)
+
+    # --- Machines ---
+
+    def _machines(self) -> list[_Machine]:
+        """Return the affordable machines that can run a model, and the cheapest for routers, cheapest first."""
+        problem = self._problem
+        offers = {offer.node_type: offer for offer in problem.offers}
+        pools = (pool for types in self._layouts.replica_types.values() for pool in types)
+        useful = {pool.node_type for pool in pools} | {problem.routers[0].node_type}
+
+        whole = {part: parts for parts in problem.machines for part in parts}
+        groups = list(dict.fromkeys(whole.get(name, (name,)) for name in offers if name in useful))
+        prices = np.array([sum(offers[name].usd_per_hour for name in group) for group in groups])
+        supply = self._supply(groups, prices)
+
+        machines = [
+            _Machine(group, float(usd), self._max_count(group, row), row)
+            for group, usd, row in zip(groups, prices, supply, strict=True)
+        ]
+        affordable = (machine for machine in machines if self._affordable((), machine))
+        return sorted(affordable, key=lambda machine: machine.usd_per_hour)
+
+    def _supply(self, groups: Sequence[tuple[str, ...]], prices: FloatArray) -> FloatArray:
+        """Return a row for each machine, such that the rows of a fleet with enough throughput sum to at least 1.
+
+        Each model has a column, with the part of its load that the machine could carry. The last column is for all
+        models together, weighted by their lowest cost, with each pool given to the model that gains most from it.
+        """
+        problem = self._problem
+        shares = np.zeros((len(groups), 2, len(problem.tier_of)))
+        row_of = {node_type: row for row, group in enumerate(groups) for node_type in group}
+
+        for m, (member, types) in enumerate(self._layouts.replica_types.items()):
+            for pool, kinds in types.items():
+                node_per_s = max(map(self._node_throughput_per_s, kinds))
+                shares[row_of[pool.node_type], int(pool.is_vcpus), m] += node_per_s / problem.demand_per_s[member]
+
+        by_model = shares.sum(axis=1)
+        weights = 1 / np.max(by_model / np.maximum(prices, USD_TOLERANCE)[:, np.newaxis], axis=0)
+        together = (shares * weights / weights.sum()).max(axis=2).sum(axis=1)
+
+        # The pools of several parts can serve different models.
+        parts = np.array([len(group) for group in groups])
+        supply: FloatArray = np.column_stack([by_model, parts * together]) * (1 + 1e-6)
+        return supply
+
+    def _node_throughput_per_s(self, kind: ReplicaType) -> float:
+        """Return an upper bound on a node's load: within the target utilization, and in batches that are not late."""
+        column = kind.largest
+        budget_s = self._budgets_s[column.tier] / (column.profile.error_factor or 1.0)
+        sizes = list(kind.batch_s)
+        in_time = sizes[: 1 + sum(seconds <= budget_s for seconds in kind.batch_s.values())]
+
+        replica_per_s = min(
+            self._problem.target_utilisation * kind.full_per_s, max(size / kind.batch_s[size] for size in in_time)
+        )
+        return replica_per_s * column.devices_per_node / kind.share
+
+    def _max_count(self, node_types: Sequence[str], supply: FloatArray) -> int:
+        problem = self._problem
+        for_load = sum(math.ceil(1 / share) for share in supply[:-1] if share)
+        ample = _AMPLE * max(for_load, problem.min_replicas) + problem.router_replicas
+        return min([ample, *(quota for name in node_types if (quota := problem.quota[name]) is not None)])
+
+
+def can_search_fleets(problem: PlacementProblem) -> bool:
     """Return whether the fast simulator supports every placement of a problem."""
     has_batches_only = all(column.api is None and not column.profile.token_rates for column in problem.columns)
     return has_batches_only and not problem.link_items_per_s
 
 
-def _search(
-    candidate: Candidate,
-    inputs: PlanningInputs,
-    judge: Judge,
-    budget_usd_per_hour: float,
-    remaining: RemainingTime | None,
-) -> PlacedCandidate | None:
-    """Run the steps of the module's docstring in one cluster."""
-    limits: _LoadLimits = {}
-    bound_usd_per_hour = math.inf
-
-    for _ in range(_MAX_FLEETS):
-        relaxed = replace(candidate, problem=_without_queues(candidate.problem, limits))
-        proposal = place_candidate(relaxed, budget_usd_per_hour, remaining)
-        if isinstance(proposal, str):
-            return None
-        bound_usd_per_hour = min(bound_usd_per_hour, proposal.solution.bound_usd_per_hour)
-
-        trial = _Tuner(FixedFleet(proposal, candidate.problem), inputs, judge).fastest()
-        if trial is None or trial.placed.total_usd_per_hour > budget_usd_per_hour:
-            return None
-
-        is_promising = trial.screening.latency_s <= candidate.problem.latency_s
-        if is_promising and (acceptance := judge.accept(trial.plan, inputs.profiles, trial.slowdowns)):
-            accepted = replace(_in_full_problem(trial.placed, candidate.problem), acceptance=acceptance)
-            return accepted.with_lower_bound(bound_usd_per_hour)
-        limits = _with_cut(limits, trial)
-    return None
+def _nodes(fleet: _Fleet) -> Nodes:
+    return {node_type: count for machine, count in fleet for node_type in machine.node_types}
 
 
-# --- The relaxation and its cuts ---
-
-
-def _without_queues(problem: PlacementProblem, limits: _LoadLimits) -> PlacementProblem:
-    """Return the problem in which a query only takes the time to compute it, and devices keep to their load limits."""
-    columns = []
-    for column in problem.columns:
-        limit_per_s = limits.get(_device_kind(column), math.inf) * column.share / problem.target_utilisation
-        full_per_s = min(column.full_per_s[0], limit_per_s)
-        columns.append(replace(column, full_per_s=(full_per_s,), latency_s=(column.min_latency_s,), takes_turns=False))
-    return replace(problem, columns=tuple(columns))
-
-
-def _device_kind(column: Column) -> tuple[str, str]:
-    """Return the key of a column's load limit. CPU types are too many and too similar to try one by one."""
-    return column.member, "CPU" if column.uses_vcpus else column.offer.accelerator
-
-
-def _with_cut(limits: _LoadLimits, trial: _Trial) -> _LoadLimits:
-    """Return limits that exclude a trial's slowest deployment, by more if it misses the SLO by more."""
-    problem = trial.placed.problem
-    solution = trial.placed.solution
-    slowest = trial.slowest_first[0]
-    column = problem.columns[slowest]
-
-    kind = _device_kind(column)
-    device_per_s = solution.traffic_per_s[slowest] / (solution.replicas[slowest] * column.share)
-    miss = trial.screening.latency_s / problem.latency_s - 1
-    cut = min(_MAX_CUT, max(_MIN_CUT, miss / 2))
-    return {**limits, kind: (1 - cut) * min(device_per_s, limits.get(kind, math.inf))}
-
-
-def _in_full_problem(placed: PlacedCandidate, full: PlacementProblem) -> PlacedCandidate:
-    """Return a placement whose problem has all offers and columns again, which the sensitivity analysis needs."""
-    used = {(column.series, column.batch_size) for column in placed.problem.columns}
-    others = [column for column in full.columns if (column.series, column.batch_size) not in used]
-
-    problem = replace(placed.problem, columns=(*placed.problem.columns, *others), offers=full.offers)
-    return replace(placed, problem=problem)
-
-
-# --- Rearranging one fleet ---
-
-
-@dataclass(frozen=True)
-class _Trial:
-    """A simulated arrangement. Its deployments, columns and placements have the same numbers."""
-
-    arrangement: Arrangement
-    placed: PlacedCandidate
-    plan: Plan
-    slowdowns: Slowdowns
-    screening: Screening
-
-    @property
-    def slowest_first(self) -> list[int]:
-        """The numbers of the deployments in the tiers that the SLO covers."""
-        problem = self.placed.problem
-        on_path = [c for c, column in enumerate(problem.columns) if column.tier in problem.path]
-        return sorted(on_path, key=lambda c: -self.screening.stay_s[self.plan.placements[c].deployment])
-
-
-class _Tuner:
-    """A hill climb over the arrangements of one fleet."""
-
-    def __init__(self, fleet: FixedFleet, inputs: PlanningInputs, judge: Judge) -> None:
-        self._fleet = fleet
-        self._inputs = inputs
-        self._judge = judge
-        self._seen: set[Arrangement] = set()
-
-    def fastest(self) -> _Trial | None:
-        """Return the arrangement with the lowest latency found, or None if the proposed one is invalid."""
-        best = self._try(self._fleet.proposed())
-        if best is None:
-            return None
-
-        for _ in range(_MAX_STEPS):
-            faster = self._step(best)
-            if faster is None:
-                break
-            best = faster
-        return best
-
-    def _step(self, current: _Trial) -> _Trial | None:
-        """Return the best change to the slowest deployment that has a useful one."""
-        for number in current.slowest_first:
-            stay_s = current.screening.stay_s[current.plan.placements[number].deployment]
-            if stay_s < _MINOR_STAY * current.screening.latency_s and number != current.slowest_first[0]:
-                break
-
-            trials = filter(None, map(self._try, self._fleet.neighbors(current.arrangement, number)))
-            best = min(trials, key=lambda trial: trial.screening.latency_s, default=current)
-            if _is_faster(best, current):
-                return best
-        return None
-
-    def _try(self, arrangement: Arrangement) -> _Trial | None:
-        """Simulate a new arrangement with small batches, and with its own if that misses the SLO."""
-        if arrangement in self._seen:
-            return None
-        self._seen.add(arrangement)
-
-        small = self._fleet.with_small_batches(arrangement)
-        trial = self._simulate(small)
-        if trial is None:
-            return None
-
-        if small != arrangement and trial.screening.latency_s > trial.plan.workload.latency_s:
-            large = self._simulate(arrangement)
-            if large is not None and _is_faster(large, trial):
-                return large
-
-        # The next step starts from the large batches, which leave the most room.
-        return replace(trial, arrangement=arrangement)
-
-    def _simulate(self, arrangement: Arrangement) -> _Trial | None:
-        placed = self._fleet.place(arrangement)
-        if placed is None:
-            return None
-
-        plan = build_bare_plan(placed, self._inputs)
-        slowdowns = {}
-        if latency_faults(placed.problem, placed.solution):  # otherwise the bound has the margin
-            for c, column in enumerate(placed.problem.columns):
-                factor = (column.profile.error_factor or 1.0) * crowding(placed.problem, placed.solution, c)
-                slowdowns[plan.placements[c].deployment] = factor
-
-        return _Trial(arrangement, placed, plan, slowdowns, self._judge.screen(plan, self._inputs.profiles, slowdowns))
-
-
-def _is_faster(trial: _Trial, other: _Trial) -> bool:
-    return trial.screening.latency_s < (1 - _MIN_GAIN) * other.screening.latency_s
+def _supply_of(fleet: _Fleet) -> FloatArray:
+    supply: FloatArray = np.sum([count * machine.supply for machine, count in fleet], axis=0)
+    return supply

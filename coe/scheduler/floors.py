@@ -6,11 +6,10 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from coe.planner.judge import Judge
 from coe.router import scaling as policy
+from coe.scheduler.acceptance import Judge
 from coe.simulator.month import fleet_capacity_per_s, resize
-from coe.simulator.network import profile_of
-from coe.types import Plan, Profiles, Scaling
+from coe.types import Plan, Scaling
 
 _LOAD_FRACTIONS = tuple(0.8**step for step in range(22))
 """The loads at which smaller fleets are simulated, from the peak to 1% of it."""
@@ -31,13 +30,13 @@ def with_full_floor(plan: Plan) -> Plan:
     return _with_floor(plan, {placement.deployment: placement.replicas for placement in plan.placements})
 
 
-def with_simulated_floor(plan: Plan, scaling: Scaling, profiles: Profiles, judge: Judge) -> Plan:
+def with_simulated_floor(plan: Plan, scaling: Scaling, judge: Judge) -> Plan:
     """Return a plan that shrinks only as far as its fleet still meets the SLO in a simulation.
 
     A plan that the simulator sized has no latency bound to rely on, and fewer replicas queue more at equal utilization.
     """
     peak_per_s = plan.workload.rate_per_s
-    slowdowns = {p.deployment: profile_of(plan, p, profiles).error_factor or 1.0 for p in plan.placements}
+    slowdowns = judge.error_factors(plan)
     smallest = {placement.deployment: placement.replicas for placement in plan.placements}
 
     for fraction in _LOAD_FRACTIONS:
@@ -51,7 +50,7 @@ def with_simulated_floor(plan: Plan, scaling: Scaling, profiles: Profiles, judge
 
         workload = plan.workload.model_copy(update={"rate_per_s": rate_per_s})
         fleet = resize(plan, replicas).model_copy(update={"workload": workload})
-        if judge.screen(fleet, profiles, slowdowns).latency_s > workload.latency_s:
+        if judge.latency_s(fleet, slowdowns) > workload.latency_s:
             break
         smallest = replicas
     return _with_floor(plan, smallest)

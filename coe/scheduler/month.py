@@ -3,7 +3,7 @@
 A plan always serves the peak. But the placement that is cheapest at the peak may use large nodes that are mostly idle
 at night. So the placements that are cheapest at lower loads are also sized for the peak, and a replay of the month
 decides among them. The fixed fleet is always one of the options, so autoscaling never costs more.
-The baseline is treated in the same way.
+The baseline is treated in the same way, and every placement comes from `cheapest_fleet`.
 """
 
 from __future__ import annotations
@@ -11,31 +11,29 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 import numpy as np
 
-from coe.cascade.class_probabilities import scales_for_workload
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, node_lines
 from coe.errors import Infeasible
-from coe.planner.candidates import PlacedCandidate, PlanningInputs, TargetUtilizations, build_candidate, place_candidate
+from coe.planner.branch_and_bound import USD_TOLERANCE
+from coe.planner.candidates import PlacedCandidate
 from coe.planner.hosted import hosted_model_names
-from coe.planner.pins import Pin, Pins, without_replica_counts
-from coe.planner.plan_builder import build_bare_plan
+from coe.planner.pins import Pin, Pins
+from coe.planner.plan_builder import build_plan
 from coe.planner.problem import can_run
-from coe.report.money import SAME, timing_error_factors
-from coe.router.scaling import replica_bounds
-from coe.scheduler.acceptance import SimulationJudge
-from coe.scheduler.api import verified
-from coe.scheduler.baseline import single_model_cascade
-from coe.scheduler.fleet_search import cheapest_by_simulation
+from coe.report.money import SAME, dollars, timing_error_factors
+from coe.router.scaling import node_bounds, replica_bounds
+from coe.scheduler.acceptance import Judge
+from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.floors import can_choose_floor, with_floor_for_load, with_full_floor, with_simulated_floor
 from coe.scheduler.headroom import can_choose_headroom, choose_headroom, evaluate_headroom
+from coe.scheduler.request import PlanRequest, single_model_cascade
 from coe.simulator.month import Replay, price_month, rent_steps, replay_load, resize_for_peak
-from coe.simulator.verify import judged
-from coe.types import Baseline, Cascade, FloatArray, Plan, Scaling, Workload
-from coe.types.loads import Headroom, LoadCurve, Month, MonthSeries
+from coe.types import Baseline, Cascade, FloatArray, Plan, Scaling
+from coe.types.loads import TYPICAL_PEAK_TO_MEAN, Headroom, LoadCurve, Month, MonthSeries
 
 MAX_PLOT_STEPS = 336
 _CENT = 0.01
@@ -80,28 +78,20 @@ class _Option:
         return self.shortage <= other.shortage and (1 + SAME) * self.usd < other.usd
 
 
-def plan_month(
-    peak_plan: Plan,
-    cascades: Sequence[Cascade],
-    inputs: PlanningInputs,
-    load: LoadCurve,
-    scaling: Scaling | None,
-    *,
-    simulated: bool = True,
-) -> Plan:
-    """Return the plan to serve under a load, with the monthly costs in `Plan.month`.
+def with_month(peak_plan: Plan, request: PlanRequest) -> Plan:
+    """Return the plan to serve under a request's load, with the monthly costs in `Plan.month`.
 
     Args:
         peak_plan: The cheapest plan for a constant load at the peak. It is the one to serve without autoscaling.
-        cascades: The cascades that it was chosen from.
-        inputs: The inputs that it was made from.
-        load: The load over time.
-        scaling: The autoscaling settings, or None for a fixed fleet. The autoscaled costs then use the defaults.
-        simulated: Whether to check the autoscaled plan's latency SLO at the peak by simulation.
+        request: The request that it was made from. For a fixed fleet, the autoscaled costs use the default settings.
     """
-    search = _Search(inputs, load, scaling or Scaling())
-    best = search.best_option(peak_plan, cascades, is_served=simulated)
-    best = _single_model_if_cheaper(search, cascades, best, is_served=simulated)
+    scaling = request.scaling
+    if request.load is None and scaling is None:
+        return peak_plan
+
+    load = request.load or LoadCurve.constant(request.workload.rate_per_s)
+    search = _Search(replace(request, progress=None, remaining=None), load, scaling or Scaling())
+    best = _single_model_if_cheaper(search, search.best_option(peak_plan))
 
     single_plan, single = _price_single(search, peak_plan.baseline, peak_plan, best)
     other_singles = {}
@@ -129,27 +119,45 @@ def plan_month(
         commitment=best.replay.commitment(),
         series=None if load.kind == "constant" else _series(best.replay, None if single is None else single.replay),
     )
-    plan = peak_plan if scaling is None else _with_explanations(best.plan, peak_plan, inputs)
+    plan = peak_plan if scaling is None else _with_explanations(best, peak_plan, search.priced)
     return plan.model_copy(update={"month": month})
 
 
-def _single_model_if_cheaper(
-    search: _Search, cascades: Sequence[Cascade], best: _Option, *, is_served: bool
-) -> _Option:
+def has_nodes_to_release(plan: Plan) -> bool:
+    """Return whether autoscaling could release a rented node of a plan or of its baseline."""
+    bounds = node_bounds(plan, Scaling())
+    rented = [bounds[node.node_type] for node in plan.nodes if node.market in ("on_demand", "spot")]
+    has_larger_baseline = bool(rented) and plan.baseline is not None and plan.baseline.nodes > 1
+    return has_larger_baseline or any(nodes.minimum < nodes.maximum for nodes in rented)
+
+
+def with_daily_cycle(plan: Plan, request: PlanRequest) -> Plan:
+    """Return a fixed plan with the month that it would have if its constant load were the peak of a daily cycle."""
+    peak_per_s = plan.workload.rate_per_s
+    load = LoadCurve.daily(float(f"{peak_per_s / TYPICAL_PEAK_TO_MEAN:.3g}"), peak_per_s)
+
+    # The plan may have an audit tier, or an instance type that was added for its routers.
+    cascades = (plan.cascade,) if plan.cascade.has_audit_tier else request.cascades
+    offers = {offer.node_type: offer for offer in (*request.prices.offers, *plan.offers)}
+    prices = request.prices.model_copy(update={"offers": tuple(offers.values())})
+    return with_month(plan, replace(request, cascades=cascades, prices=prices, load=load, max_types=1))
+
+
+def _single_model_if_cheaper(search: _Search, best: _Option) -> _Option:
     """Return a certified single model if its month costs no more than the best cascade's, since it is simpler."""
-    singles = [cascade for cascade in cascades if len(cascade.members) == 1]
-    if len(best.plan.cascade.members) == 1 or search.inputs.pins or search.load.kind == "constant":
+    request = search.request.for_cascades(
+        *(cascade for cascade in search.request.cascades if len(cascade.members) == 1)
+    )
+    if len(best.plan.cascade.members) == 1 or request.pins or search.load.kind == "constant":
         return best
 
     # The month costs at least the busy time at the mean load, which usually rules the single models out.
-    peak_plan = cheapest_placement(singles, replace(search.inputs, judge=None))
+    peak_plan = cheapest_plan(request)
     if peak_plan is None or price_month(peak_plan, search.load, None).busy_usd > (1 + SAME) * best.usd:
         return best
 
-    peak_plan = cheapest_placement(singles, search.inputs) or peak_plan
-    single = search.best_option(peak_plan, singles, is_served=is_served)
-    meets_slo = single.shortage == 1 and (single.plan.simulated is not None or not is_served)
-    return single if meets_slo and single.usd <= (1 + SAME) * best.usd else best
+    single = replace(search, request=request).best_option(peak_plan)
+    return single if single.shortage == 1 and single.usd <= (1 + SAME) * best.usd else best
 
 
 def _price_single(
@@ -160,195 +168,148 @@ def _price_single(
         return None, None
 
     # The user's placement and ceilings are meant for the plan, and would only handicap the baseline.
-    inputs = replace(search.inputs, pins=())
-    if baseline.engine and inputs.baseline_profiles is not None:
-        inputs = replace(inputs, profiles=inputs.baseline_profiles)
+    request = search.request.for_single_models(baseline.member)
+    if baseline.engine:
+        request = request.as_run_today()
     unlimited = search.scaling.model_copy(update={"max_replicas": None})
 
-    alone = single_model_cascade(baseline.member)
-    is_placed_alike = not search.inputs.pins and not baseline.engine
-    fixed = (
-        peak_plan if is_placed_alike and peak_plan.cascade.tiers == alone.tiers else cheapest_placement([alone], inputs)
-    )
+    tiers = single_model_cascade(baseline.member).tiers
+    is_placed_alike = not search.request.pins and not baseline.engine
+    fixed = peak_plan if is_placed_alike and peak_plan.cascade.tiers == tiers else cheapest_plan(request)
     if fixed is None:
         return None, None
 
-    if is_placed_alike and best.plan.cascade.tiers == alone.tiers and best.shortage == 1:
+    if is_placed_alike and best.plan.cascade.tiers == tiers and best.shortage == 1:
         return fixed, best
-    return fixed, _Search(inputs, search.load, unlimited).best_option(fixed, [alone], is_served=False)
+    return fixed, _Search(request, search.load, unlimited).best_option(fixed)
 
 
 @dataclass(frozen=True)
 class _Search:
-    """The search for one side of the comparison: the certified cascades, or the baseline."""
+    """The search for one side of the comparison: the certified cascades, or the baseline.
 
-    inputs: PlanningInputs
+    Attributes:
+        priced: The options that have been replayed.
+    """
+
+    request: PlanRequest
     load: LoadCurve
     scaling: Scaling
+    priced: list[_Option] = field(default_factory=list)
 
-    def best_option(self, peak_plan: Plan, cascades: Sequence[Cascade], *, is_served: bool) -> _Option:
-        """Return the placement and target utilization with the cheapest month.
-
-        Args:
-            peak_plan: The cheapest plan at the peak.
-            cascades: The cascades to choose from.
-            is_served: Whether the result must meet the SLO in a simulation of the peak. The baseline need not.
-        """
-        best = self._bounded_or_peak_option(peak_plan, cascades, is_served=is_served)
+    def best_option(self, peak_plan: Plan) -> _Option:
+        """Return the placement and target utilization with the cheapest month, given the cheapest plan at the peak."""
+        best = self._bounded_or_peak_option(peak_plan)
 
         # A peak plan that the simulator sized barely meets the SLO, so it can hardly shrink. With more slack, it can.
-        for layout in self._simulated_layouts(peak_plan, cascades):
+        for layout in self._simulated_layouts(peak_plan):
             for utilization in _SIMULATED_TARGETS:
                 with suppress(Infeasible):
-                    option = self.place(layout, utilization, is_served=False)
+                    option = self._place(layout, utilization, self.request)
                     if not option.beats(best):
                         break  # A floor or a lower target only adds to its cost.
-                    best = self._simulated_if_better(option, best)
+                    best = self._with_floor_if_better(option, best)
         return best
 
-    def _simulated_if_better(self, option: _Option, best: _Option) -> _Option:
+    def _with_floor_if_better(self, option: _Option, best: _Option) -> _Option:
         """Return an option with its simulated floor if it then beats `best` and meets the SLO; otherwise `best`."""
-        inputs = self.inputs
-        judge = inputs.judge or SimulationJudge(inputs.sample)
-        plan = with_simulated_floor(option.plan, self.scaling, inputs.profiles, judge)
-        option = self._option(plan, option.layout)
+        option = self._option(with_simulated_floor(option.plan, self.scaling, Judge(self.request)), option.layout)
         if not option.beats(best):
             return best
 
         option = self._evaluated(option)
-        if option.headroom is None or not option.headroom.is_met:
-            return best
+        return option if option.headroom is not None and option.headroom.is_met else best
 
-        verdict = judged(plan, inputs.profiles, inputs.sample)
-        return replace(option, plan=plan.model_copy(update={"simulated": str(verdict)})) if verdict.kept else best
-
-    def _simulated_layouts(self, peak_plan: Plan, cascades: Sequence[Cascade]) -> Iterator[_Layout]:
+    def _simulated_layouts(self, peak_plan: Plan) -> Iterator[_Layout]:
         """Yield the layouts for the mean and the peak, if the simulator sized the peak and a trace can test them."""
-        inputs = self.inputs
-        if not peak_plan.backlog_s or inputs.judge is None or not can_choose_floor(self.scaling):
+        request = self.request
+        if not peak_plan.backlog_s or not can_choose_floor(self.scaling):
             return
-        if not can_choose_headroom(peak_plan, self.load, self.scaling, inputs.profiles):
+        if not can_choose_headroom(peak_plan, self.load, self.scaling, request.profiles):
             return
 
-        peak_layout = self._layout_of(peak_plan, cascades)
-        workload = inputs.workload.model_copy(update={"rate_per_s": self.load.mean_per_s})
-        at_mean = replace(inputs, workload=workload, pins=without_replica_counts(inputs.pins))
-        plans = filter(None, [cheapest_placement([peak_layout.cascade], at_mean), peak_plan])
-        hardware = dict.fromkeys(_hardware_pins(plan, inputs.pins) for plan in plans)
-
-        for pins in hardware:
+        peak_layout = self._layout_of(peak_plan)
+        at_mean = request.for_cascades(peak_layout.cascade).at_load(self.load.mean_per_s)
+        plans = filter(None, [cheapest_plan(at_mean), peak_plan])
+        for pins in dict.fromkeys(_hardware_pins(plan, request.pins) for plan in plans):
             yield peak_layout._replace(pins=pins)
 
-    def _bounded_or_peak_option(self, peak_plan: Plan, cascades: Sequence[Cascade], *, is_served: bool) -> _Option:
+    def _bounded_or_peak_option(self, peak_plan: Plan) -> _Option:
         """Return the best option within the latency bound, or the peak plan with a floor if that is cheaper."""
         scaling = self.scaling
-        best = self._best_within_bound(peak_plan, cascades, is_served=is_served)
+        bounded = cheapest_plan(replace(self.request, is_within_bound=True)) if peak_plan.backlog_s else peak_plan
+        best = None if bounded is None else self._best_within_bound(bounded)
         if best is not None and (scaling.target_utilization is not None or not can_choose_floor(scaling)):
             return best
 
-        layout = self._layout_of(peak_plan, cascades)
         for plan in self._with_floors(peak_plan):
-            option = self._option(plan, layout)
+            option = self._option(plan, self._layout_of(peak_plan))
             if best is not None and (option.shortage, option.usd) >= (best.shortage, best.usd - _CENT):
                 return best
 
             option = self._evaluated(option)
             if option.headroom is None or option.headroom.is_met:
                 break
-
-        if not is_served or peak_plan.simulated is not None:
-            return option
-
-        verdict = judged(peak_plan, self.inputs.profiles, self.inputs.sample)
-        if not verdict.kept:
-            return best or option
-        return replace(option, plan=option.plan.model_copy(update={"simulated": str(verdict)}))
+        return option
 
     def _with_floors(self, peak_plan: Plan) -> Iterator[Plan]:
         """Yield the peak plan with the floors that need no latency bound, lowest first."""
         if peak_plan.backlog_s:
-            judge = self.inputs.judge or SimulationJudge(self.inputs.sample)
-            yield with_simulated_floor(peak_plan, self.scaling, self.inputs.profiles, judge)
+            yield with_simulated_floor(peak_plan, self.scaling, Judge(self.request))
         yield with_full_floor(peak_plan)
 
     def _evaluated(self, option: _Option) -> _Option:
         """Return an option with the results of its own target and floor, if the load is a trace."""
-        plan = option.plan
-        if not can_choose_headroom(plan, self.load, self.scaling, self.inputs.profiles):
+        request = self.request
+        if not can_choose_headroom(option.plan, self.load, self.scaling, request.profiles):
             return option
 
-        headroom = evaluate_headroom(plan, self.load, self.scaling, self.inputs.profiles, self.inputs.sample)
+        headroom = evaluate_headroom(option.plan, self.load, self.scaling, request.profiles, request.sample)
         return replace(option, headroom=headroom)
 
-    def _layout_of(self, plan: Plan, cascades: Sequence[Cascade]) -> _Layout:
+    def _layout_of(self, plan: Plan) -> _Layout:
         """Return a plan's cascade with only the user's own constraints."""
-        cascade = next(cascade for cascade in cascades if cascade.tiers == plan.cascade.tiers)
-        return _Layout(cascade, self.inputs.pins, self.inputs.workload.router_node_type)
+        cascade = next(cascade for cascade in self.request.cascades if cascade.tiers == plan.cascade.tiers)
+        return _Layout(cascade, self.request.pins, self.request.workload.router_node_type)
 
-    def _best_within_bound(self, peak_plan: Plan, cascades: Sequence[Cascade], *, is_served: bool) -> _Option | None:
-        """Return the best option within the analytic latency bound, or None if there is none."""
-        search = replace(self, inputs=replace(self.inputs, judge=None))
-        if not peak_plan.backlog_s:
-            return search.best_layout(peak_plan, cascades, is_served=is_served)
-
-        bounded = cheapest_placement(cascades, search.inputs)
-        if bounded is None:
-            return None
-
-        try:
-            layout = self._layout_of(bounded, cascades)
-            if is_served:
-                bounded = search.place(layout, bounded.workload.target_utilisation, is_served=True).plan
-        except Infeasible:
-            return None
-        return search.best_layout(bounded, cascades, is_served=is_served)
-
-    def best_layout(self, peak_plan: Plan, cascades: Sequence[Cascade], *, is_served: bool) -> _Option:
-        """Return the cheapest of the peak plan and the layouts for lower loads. See `best_option` for the arguments."""
-        peak_layout = self._layout_of(peak_plan, cascades)
-        peak_cascade = peak_layout.cascade
+    def _best_within_bound(self, peak_plan: Plan) -> _Option:
+        """Return the cheapest of a peak plan within the latency bound and the layouts for lower loads."""
+        peak_layout = self._layout_of(peak_plan)
         peak_option = self._option(peak_plan, peak_layout)
         if self.load.kind == "constant" and self.scaling.target_utilization is None:
             return peak_option
 
+        # The options are priced first. Only the best has to be simulated.
         utilization = self.scaling.target_utilization or peak_plan.workload.target_utilisation
         options = [peak_option]
-        for layout in self._layouts(peak_plan, peak_cascade, cascades):
+        for layout in self._layouts(peak_plan, peak_layout.cascade):
             with suppress(Infeasible):
-                options.append(self.place(layout, utilization, is_served=False))
+                options.append(self._place(layout, utilization, replace(self.request, is_simulated=False)))
 
         # An option that `max_replicas` cuts is cheap only because it sheds load. Of those that cost about the same,
-        # the one with the fewest processes wins, and then the peak plan.
+        # the peak plan's cascade wins, which is the most accurate, and then the option with the fewest processes.
         same_usd = (1 + SAME) * min((option.shortage, option.usd) for option in options)[1]
 
-        def rank(option: _Option) -> tuple[float, float, int]:
+        def rank(option: _Option) -> tuple[float, float, bool, int]:
             replicas = sum(placement.replicas for placement in option.plan.placements)
-            return option.shortage, max(option.usd, same_usd), replicas
+            is_other_cascade = option.layout.cascade is not peak_layout.cascade
+            return option.shortage, max(option.usd, same_usd), is_other_cascade, replicas
 
         for option in sorted(options, key=rank):
             with suppress(Infeasible):
-                return self._with_headroom(option, is_served=is_served)
+                return self._with_headroom(option)
         return peak_option
 
-    def place(self, layout: _Layout, utilization: float, *, is_served: bool) -> _Option:
-        """Size a layout for the peak. If it is served, the utilization is lowered until a simulation meets the SLO.
+    def _place(self, layout: _Layout, utilization: float, request: PlanRequest) -> _Option:
+        """Size a layout for the peak.
 
         Raises:
             Infeasible: The layout cannot serve the peak.
         """
-        inputs = self.inputs
-        workload = inputs.workload.model_copy(update={"router_node_type": layout.router_node_type})
-
-        def plan_at(workload: Workload, lowered: TargetUtilizations) -> Plan:
-            # As an override, the utilization applies only to the models. The routers do not scale with it.
-            utilizations = {layout.cascade.tiers: utilization, **lowered}
-            pinned = replace(inputs, workload=workload, utilizations=utilizations, pins=layout.pins)
-            plan = cheapest_placement([layout.cascade], pinned) if all(utilizations.values()) else None
-            if plan is None:
-                raise Infeasible([f"{layout.cascade.in_words} cannot serve the peak on these instance types"])
-            return plan
-
-        plan = verified(plan_at, workload, inputs.profiles, inputs.sample) if is_served else plan_at(workload, {})
+        request = request.for_cascades(layout.cascade).with_workload(router_node_type=layout.router_node_type)
+        plan = cheapest_plan(replace(request, pins=layout.pins, model_utilization=utilization))
+        if plan is None:
+            raise Infeasible([f"{layout.cascade.in_words} cannot serve the peak on these instance types"])
         return self._option(plan, layout)
 
     def usd_range(self, plan: Plan) -> tuple[float, float] | None:
@@ -368,61 +329,61 @@ class _Search:
         return ends[0], ends[1]
 
     def _option(self, plan: Plan, layout: _Layout) -> _Option:
-        return _Option(plan, layout, replay_load(plan, self.load, self.scaling, self.inputs.profiles))
+        option = _Option(plan, layout, replay_load(plan, self.load, self.scaling, self.request.profiles))
+        self.priced.append(option)
+        return option
 
-    def _with_headroom(self, option: _Option, *, is_served: bool) -> _Option:
+    def _with_headroom(self, option: _Option) -> _Option:
         """Return an option at its final target utilization.
 
         Raises:
             Infeasible: It misses the SLO at the peak.
         """
-        inputs = self.inputs
-        headroom = choose_headroom(option.plan, self.load, self.scaling, inputs.profiles, inputs.sample)
+        request = self.request
+        headroom = choose_headroom(option.plan, self.load, self.scaling, request.profiles, request.sample)
 
         planned = option.plan.workload.target_utilisation
         utilization = self.scaling.target_utilization or planned if headroom is None else headroom.utilization
-        if utilization != planned or (is_served and option.plan.simulated is None):
-            option = self.place(option.layout, utilization, is_served=is_served)
+        if utilization != planned or (request.is_simulated and option.plan.simulated is None):
+            option = self._place(option.layout, utilization, replace(request, is_within_bound=True))
 
         if headroom is not None:
-            option = self._option(with_floor_for_load(option.plan, headroom.floor_per_s, self.scaling), option.layout)
-            headroom = evaluate_headroom(option.plan, self.load, self.scaling, inputs.profiles, inputs.sample, headroom)
+            plan = with_floor_for_load(option.plan, headroom.floor_per_s, self.scaling)
+            option = self._option(plan, option.layout)
+            headroom = evaluate_headroom(plan, self.load, self.scaling, request.profiles, request.sample, headroom)
         return replace(option, headroom=headroom)
 
-    def _layouts(self, peak_plan: Plan, peak_cascade: Cascade, cascades: Sequence[Cascade]) -> Iterator[_Layout]:
+    def _layouts(self, peak_plan: Plan, peak_cascade: Cascade) -> Iterator[_Layout]:
         """Yield the distinct layouts of the plans that are cheapest at the peak, at the mean, and at quiet times."""
-        inputs = self.inputs.within_budget(peak_plan.cost.usd_per_hour_allocation)
-        offers = inputs.prices.offers
-        on_nodes = {member for member in inputs.sample.members if can_run(member, inputs.profiles, offers)}
-        runnable = on_nodes.union(hosted_model_names(inputs.pool, inputs.prices))
-        cascades = [cascade for cascade in cascades if runnable.issuperset(cascade.members)]
+        request = self.request.within_budget(peak_plan.cost.usd_per_hour_allocation)
+        offers = request.prices.offers
+        on_nodes = {member for member in request.sample.members if can_run(member, request.profiles, offers)}
+        runnable = on_nodes.union(hosted_model_names(request.pool, request.prices))
+        cascades = {cascade.tiers: cascade for cascade in request.cascades if runnable.issuperset(cascade.members)}
 
+        # At equal rent, the cascade with the least work has the most to gain from autoscaling.
+        request = replace(request.for_cascades(*cascades.values()), is_simulated=False, prefers_accuracy=False)
         quiet_per_s = float(np.quantile(self.load.rate_per_s, 0.1))
-        by_tiers = {cascade.tiers: cascade for cascade in cascades}
 
         plans = [peak_plan]
         for rate_per_s in dict.fromkeys([self.load.mean_per_s, quiet_per_s]):
-            rate_per_s = max(rate_per_s, _MIN_PROBE * self.load.peak_per_s)
-            workload = inputs.workload.model_copy(update={"rate_per_s": rate_per_s})
-            probe = replace(inputs, workload=workload, pins=without_replica_counts(inputs.pins))
-
-            cheapest = cheapest_placement(cascades, probe)
+            probe = request.at_load(max(rate_per_s, _MIN_PROBE * self.load.peak_per_s))
+            cheapest = cheapest_plan(probe)
             if cheapest is None:
                 continue
             plans.append(cheapest)
 
-            is_other_cascade = cheapest.cascade.tiers != peak_cascade.tiers
-            if is_other_cascade and (same_cascade := cheapest_placement([peak_cascade], probe)) is not None:
-                plans.append(same_cascade)
+            if cheapest.cascade.tiers != peak_cascade.tiers:
+                plans += filter(None, [cheapest_plan(probe.for_cascades(peak_cascade))])
 
-        # Replicas on the vCPUs of GPU nodes are free at the peak, but may keep those nodes rented at night.
+        # Replicas on the vCPUs of GPU nodes may add no rent at the peak, but keep those nodes rented at night.
         if any(placement.on_vcpus for plan in plans for placement in plan.placements):
-            plans += filter(None, [cheapest_placement([peak_cascade], _without_gpu_node_vcpus(probe))])
+            plans += filter(None, [cheapest_plan(_without_gpu_node_vcpus(probe.for_cascades(peak_cascade)))])
 
         layouts: list[_Layout] = []
         for plan in plans:
             for router_node_type in self._router_node_types(peak_plan, plan):
-                layout = _Layout(by_tiers[plan.cascade.tiers], _hardware_pins(plan, inputs.pins), router_node_type)
+                layout = _Layout(cascades[plan.cascade.tiers], _hardware_pins(plan, request.pins), router_node_type)
                 if layout not in layouts:
                     layouts.append(layout)
                     yield layout
@@ -432,7 +393,7 @@ class _Search:
 
         A router keeps its node running. That matters on GPU nodes that the models could otherwise release.
         """
-        required = self.inputs.workload.router_node_type
+        required = self.request.workload.router_node_type
         may_reach_zero = any(self.scaling.min_replicas_of(member) == 0 for member in plan.cascade.members)
         if required is not None or (peak_plan.router.replicas == 1 and not may_reach_zero):
             return [required]
@@ -440,7 +401,7 @@ class _Search:
         region = plan.offer(plan.router.node_type).region
         cpu_offers = [
             offer
-            for offer in self.inputs.prices.offers
+            for offer in self.request.prices.offers
             if not offer.accelerators_per_node and offer.region == region and offer.market == "on_demand"
         ]
         if not cpu_offers:
@@ -448,26 +409,20 @@ class _Search:
         return [None, min(cpu_offers, key=lambda offer: offer.usd_per_hour).node_type]
 
 
-def cheapest_placement(cascades: Sequence[Cascade], inputs: PlanningInputs) -> Plan | None:
-    """Return the cheapest plan without a baseline or explanations; None if there is none."""
-    candidates = [build_candidate(cascade, inputs) for cascade in cascades]
-
-    best: PlacedCandidate | None = None
-    for candidate in candidates:
-        placed = place_candidate(candidate, best.total_usd_per_hour if best else math.inf)
-        if isinstance(placed, PlacedCandidate) and (best is None or placed.rank < best.rank):
-            best = placed
-
-    best = cheapest_by_simulation(candidates, inputs, best.total_usd_per_hour if best else math.inf) or best
-    return None if best is None else _with_shared_router(build_bare_plan(best, inputs), best)
+def cheapest_plan(request: PlanRequest) -> Plan | None:
+    """Return `cheapest_fleet` as a plan that can be autoscaled, or None if there is none."""
+    fleet = cheapest_fleet(request)
+    if fleet.best is None:
+        return None
+    return _with_shared_router(build_plan(fleet.best, request, fleet.solver), fleet.best)
 
 
-def _without_gpu_node_vcpus(inputs: PlanningInputs) -> PlanningInputs:
-    """Return inputs that confine each model without pins to CPU nodes and GPUs."""
-    node_types = frozenset(offer.node_type for offer in inputs.prices.offers)
-    exempt = {pin.member for pin in inputs.pins}
-    pins = (Pin(member.name, node_types) for member in inputs.pool.members if member.name not in exempt)
-    return replace(inputs, pins=(*inputs.pins, *pins))
+def _without_gpu_node_vcpus(request: PlanRequest) -> PlanRequest:
+    """Return a request that confines each model without pins to CPU nodes and GPUs."""
+    node_types = frozenset(offer.node_type for offer in request.prices.offers)
+    exempt = {pin.member for pin in request.pins}
+    pins = (Pin(member.name, node_types) for member in request.pool.members if member.name not in exempt)
+    return replace(request, pins=(*request.pins, *pins))
 
 
 def _with_shared_router(plan: Plan, placed: PlacedCandidate) -> Plan:
@@ -516,21 +471,44 @@ def _hardware_pins(plan: Plan, user_pins: Pins) -> Pins:
     return tuple(pins)
 
 
-def _with_explanations(plan: Plan, peak_plan: Plan, inputs: PlanningInputs) -> Plan:
-    """Complete a plan with the name and the single models of the peak plan. Its other explanations would not apply."""
+def _with_explanations(best: _Option, peak_plan: Plan, options: Sequence[_Option]) -> Plan:
+    """Complete the best option's plan with the options that it beat, and what still holds of the peak plan."""
+    plan = best.plan
+    rejected = _rejections(best, options)
     if plan.solver is peak_plan.solver:  # at most its floor differs
-        return plan
+        return plan.model_copy(update={"rejected": (*rejected, *(f"At the peak, {text}" for text in plan.rejected))})
 
-    kept = ("name", "baseline", "unproven", "cheapest_single", "python_path", "inputs")
-    changes = {key: getattr(peak_plan, key) for key in kept}
+    # The peak plan's bound holds for every fleet that serves the peak at the same target utilization or a lower one.
+    usd_per_hour = plan.cost.usd_per_hour_allocation
+    has_bound = plan.workload.target_utilisation <= peak_plan.workload.target_utilisation
+    bound_usd_per_hour = min(usd_per_hour, peak_plan.solver.bound_usd_per_hour) if has_bound else 0.0
+    status = "proved" if bound_usd_per_hour > usd_per_hour - USD_TOLERANCE else "gap"
+    solver = {"status": status, "usd_per_hour": usd_per_hour, "bound_usd_per_hour": bound_usd_per_hour}
+
+    changes = {key: getattr(peak_plan, key) for key in ("baseline", "unproven", "cheapest_single")}
+    changes["solver"] = peak_plan.solver.model_copy(update=solver)
+    changes["rejected"] = rejected
+    if plan.cascade.tiers == peak_plan.cascade.tiers and plan.nodes == peak_plan.nodes:
+        changes["rejected"] += tuple(f"At the peak, {text}" for text in peak_plan.rejected)
     if plan.cascade.members == peak_plan.cascade.members:
         changes["saving_steps"] = peak_plan.saving_steps
-
-    is_same_cascade = plan.cascade.tiers == peak_plan.cascade.tiers
-    changes["scales"] = peak_plan.scales
-    if peak_plan.scales and not is_same_cascade:  # plans that are only priced have none
-        changes["scales"] = scales_for_workload(plan.cascade, inputs.sample, inputs.workload)
     return plan.model_copy(update=changes)
+
+
+def _rejections(best: _Option, options: Sequence[_Option]) -> tuple[str, ...]:
+    """Describe the cheapest month of each other combination of models and instance types."""
+
+    def name(option: _Option) -> str:
+        node_types = " and ".join(nodes.node_type for nodes in option.plan.nodes)
+        return f"{option.plan.cascade.in_words}, on {node_types}"
+
+    cheapest: dict[str, _Option] = {}
+    for option in sorted(options, key=lambda option: option.usd):
+        if name(option) != name(best) and option.usd >= best.usd:
+            cheapest.setdefault(name(option), option)
+
+    chosen = f"versus {dollars(best.usd)} for the chosen plan"
+    return tuple(f"{text}: at least {dollars(option.usd)} a month, {chosen}" for text, option in cheapest.items())
 
 
 def _series(replay: Replay, single: Replay | None) -> MonthSeries:

@@ -2,30 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from dataclasses import replace
 
 from coe.cost.machines import with_cpu_nodes
-from coe.errors import Infeasible, InvalidInput
-from coe.types import Plan, Prices
+from coe.errors import InvalidInput
+from coe.planner.candidates import PlacedCandidate
+from coe.scheduler.fleet import FleetResult, cheapest_fleet
+from coe.scheduler.request import PlanRequest
 
 
-def with_added_router_nodes(plan_on: Callable[[Prices], Plan], prices: Prices) -> Plan | None:
-    """Return a plan with an unlisted instance type for the routers; None if that is not needed or does not help.
+def with_router_nodes(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, FleetResult] | None:
+    """Return a request with an unlisted instance type for the routers, and its cheapest fleet.
 
-    Args:
-        plan_on: Returns the cheapest plan on the given offers.
-        prices: The listed instance types, on which there is no plan.
+    The result is None if the listed types have enough nodes for the routers, or if another type does not help.
     """
-    quotas = [offer.quota for offer in prices.offers if offer.market not in ("spot", "serverless")]
+    quotas = [offer.quota for offer in request.prices.offers if offer.market not in ("spot", "serverless")]
     if None in quotas:
         return None
 
     max_routers = max(filter(None, quotas), default=0)
     try:
-        extended = with_cpu_nodes(prices, max_routers + 1)
-        if extended == prices:
+        extended = replace(request, prices=with_cpu_nodes(request.prices, max_routers + 1))
+        if extended.prices == request.prices:
             return None
-        plan = plan_on(extended)
-    except (Infeasible, InvalidInput):
+        fleet = cheapest_fleet(extended)
+    except InvalidInput:
         return None
-    return plan if plan.router.replicas > max_routers else None
+
+    if fleet.best is None or fleet.best.problem.router_replicas <= max_routers:
+        return None
+    return extended, fleet.best, fleet

@@ -7,41 +7,36 @@ come first, so the cascade gets credit only for what they cannot save.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
 from typing import Literal
 
-from coe.errors import Unavailable
-from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime
-from coe.planner.candidates import PlacedCandidate, PlanningInputs
+from coe.planner.branch_and_bound import USD_TOLERANCE
+from coe.planner.candidates import PlacedCandidate
 from coe.planner.check import fees_usd_per_hour
 from coe.planner.pins import Pin
 from coe.planner.problem import has_profile
 from coe.scheduler.baseline import cheapest_single_model
-from coe.scheduler.fleet_search import place_cascade
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.request import PlanRequest
 from coe.types.plan_parts import SavingStep
 from coe.types.pool import QUANTIZED_STUDENT, QUANTIZED_STUDENTS
 from coe.types.variants import is_variant_of
 
 
-def saving_steps(
-    best: PlacedCandidate, baseline: PlacedCandidate, inputs: PlanningInputs, remaining: RemainingTime
-) -> tuple[SavingStep, ...]:
+def saving_steps(best: PlacedCandidate, baseline: PlacedCandidate, request: PlanRequest) -> tuple[SavingStep, ...]:
     """Return the changes that lead from the baseline to the plan. The last one has the plan's cost.
 
     Args:
         best: The chosen cascade.
         baseline: The user's model, as they run it.
-        inputs: The inputs of the plan.
-        remaining: Returns the seconds left for one placement.
+        request: The request for the plan.
     """
-    unpinned = replace(inputs, pins=())
     (model,) = baseline.cascade.members
     steps = []
     previous = baseline
 
-    for source, models in _simpler_changes(model, best, inputs):
-        single = cheapest_single_model(unpinned, remaining, among=models)
+    for source, models in _simpler_changes(model, best, request):
+        single = cheapest_single_model(request, among=models)
         if single is not None and single.rounded_total_usd_per_hour < previous.rounded_total_usd_per_hour:
             (name,) = single.cascade.members
             change = f"{name} in a faster engine" if name == model else f"{name} alone"
@@ -49,25 +44,25 @@ def saving_steps(
             previous = single
 
     if best.cascade.members != previous.cascade.members:
-        previous = _on_same_node_types(best, previous, inputs, remaining)
+        previous = _on_same_node_types(best, previous, request)
         suffix = " alone" if len(best.cascade.members) == 1 else ""
         if best.cascade.has_audit_tier:
             suffix = " with audits"
         steps.append(_step("cascade", best.cascade.in_words + suffix, previous))
 
     if abs(best.total_usd_per_hour - previous.total_usd_per_hour) > USD_TOLERANCE:
-        change = "as in coe.yaml" if inputs.pins else f"on {' and '.join(sorted(_node_types(best)))}"
+        change = "as in coe.yaml" if request.pins else f"on {' and '.join(sorted(_node_types(best)))}"
         steps.append(_step("placement", change, best))
     return tuple(steps)
 
 
 def _simpler_changes(
-    model: str, best: PlacedCandidate, inputs: PlanningInputs
+    model: str, best: PlacedCandidate, request: PlanRequest
 ) -> Iterator[tuple[Literal["engine", "precision"], list[str]]]:
     """Yield the copies of a model in the plan's engines, and then the plan's copies of it in another precision."""
-    pool = inputs.pool
+    pool = request.pool
     variants = [name for name in best.cascade.members if is_variant_of(name, model)]
-    is_quantized = model == inputs.workload.reference and not set(QUANTIZED_STUDENTS).isdisjoint(best.cascade.members)
+    is_quantized = model == request.workload.reference and not set(QUANTIZED_STUDENTS).isdisjoint(best.cascade.members)
     quantized = [QUANTIZED_STUDENT] if is_quantized else []
     if not variants and not quantized:
         return
@@ -79,22 +74,19 @@ def _simpler_changes(
     yield "precision", [name for name in variants if name not in same_precision] + quantized
 
 
-def _on_same_node_types(
-    best: PlacedCandidate, single: PlacedCandidate, inputs: PlanningInputs, remaining: RemainingTime
-) -> PlacedCandidate:
+def _on_same_node_types(best: PlacedCandidate, single: PlacedCandidate, request: PlanRequest) -> PlacedCandidate:
     """Place the chosen cascade on a single model's instance types. Return `best` if it cannot run there.
 
     Models that have no profile on these types, such as CPU-only models beside GPUs, may run anywhere.
     """
     node_types = _node_types(single)
-    if not inputs.pins and _node_types(best) <= node_types:
+    if not request.pins and _node_types(best) <= node_types:
         return best
 
-    offers = [inputs.prices.offer(node_type) for node_type in node_types]
-    pins = tuple(Pin(name, node_types) for name in best.cascade.members if has_profile(name, inputs.profiles, offers))
-    with suppress(Unavailable):
-        return place_cascade(best.cascade, replace(inputs, pins=pins), remaining=remaining) or best
-    return best
+    offers = [request.prices.offer(node_type) for node_type in node_types]
+    pins = tuple(Pin(name, node_types) for name in best.cascade.members if has_profile(name, request.profiles, offers))
+    pinned = replace(request.for_cascades(best.cascade), pins=pins, remaining=None)
+    return cheapest_fleet(pinned).best or best
 
 
 def _node_types(placed: PlacedCandidate) -> frozenset[str]:

@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import NamedTuple
 
 from coe.errors import CoeError, Unavailable
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, solve
-from coe.planner.candidates import PlacedCandidate, PlanningInputs
+from coe.planner.candidates import PlacedCandidate
 from coe.planner.check import price
-from coe.planner.pins import without_replica_counts
 from coe.planner.problem import PlacementProblem
-from coe.scheduler.baseline import Baselines
-from coe.scheduler.fleet_search import place_cascade
-from coe.types import LoadPoint, Sensitivity
-
-TIME_LIMIT_S = 10.0
-"""The time limit for each program. Results that take longer are left out."""
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.request import PlanRequest
+from coe.types import LoadPoint, Plan, Sensitivity
 
 LOAD_FACTORS = (1 / 100, 1 / 32, 1 / 10, 1 / 3.2, 1.0, 3.2, 10.0)
 """The multiples of the planned load at which the cascade is compared with the baseline."""
@@ -33,10 +29,12 @@ class _Relaxation(NamedTuple):
     problem: PlacementProblem
 
 
-def sensitivities(best: PlacedCandidate, remaining: RemainingTime | None = None) -> tuple[Sensitivity, ...]:
-    """Return the cost after loosening each binding constraint, with the largest saving first."""
+def sensitivities(
+    best: PlacedCandidate, problem: PlacementProblem, remaining: RemainingTime | None = None
+) -> tuple[Sensitivity, ...]:
+    """Return the cost after loosening each binding constraint of a placement's problem, largest saving first."""
     binding = []
-    for relaxation in _relaxations(best):
+    for relaxation in _relaxations(best, problem):
         usd_per_hour = _cheaper_usd_per_hour(relaxation.problem, best.usd_per_hour, remaining)
         if usd_per_hour is not None and usd_per_hour < best.usd_per_hour - USD_TOLERANCE:
             binding.append(
@@ -45,64 +43,56 @@ def sensitivities(best: PlacedCandidate, remaining: RemainingTime | None = None)
     return tuple(sorted(binding, key=lambda sensitivity: sensitivity.usd_per_hour))
 
 
-def cost_at_other_loads(
-    best: PlacedCandidate,
-    baselines: Baselines,
-    inputs: PlanningInputs,
-    remaining: RemainingTime | None = None,
-) -> tuple[LoadPoint, ...]:
-    """Return the cost of the chosen cascade and of the baseline at each of `LOAD_FACTORS`, as far as time allows."""
-    baseline = baselines.baseline
-    points = []
+def cost_at_other_loads(plan: Plan, request: PlanRequest) -> tuple[LoadPoint, ...]:
+    """Return the cost of fixed fleets for a plan's cascade and for its baseline, at each of `LOAD_FACTORS`."""
+    cascade_costs = _costs_by_load(request.for_cascades(plan.cascade), plan.cost.usd_per_hour_allocation)
+
+    single_costs: dict[float, float | None] = dict.fromkeys(cascade_costs)
+    if (baseline := plan.baseline) is not None:
+        single = request.for_single_models(baseline.member)
+        single = single.as_run_today() if baseline.engine else single
+
+        is_same = single.cascades[0].tiers == plan.cascade.tiers and not baseline.engine and not request.pins
+        single_costs = cascade_costs if is_same else _costs_by_load(single, baseline.cost.usd_per_hour_allocation)
+
+    return tuple(
+        LoadPoint(rate_per_s=rate_per_s, cascade_usd_per_hour=usd, single_usd_per_hour=single_costs[rate_per_s])
+        for rate_per_s, usd in cascade_costs.items()
+        if rate_per_s in single_costs
+    )
+
+
+def _costs_by_load(request: PlanRequest, planned_usd_per_hour: float) -> dict[float, float | None]:
+    """Return the cost of a request's cascade by load. It is None without a placement, and missing if unknown."""
+    costs = {}
     for factor in LOAD_FACTORS:
-        if remaining is not None and remaining() <= 0:
+        if request.remaining is not None and request.remaining() <= 0:
             break
 
-        workload = inputs.workload.model_copy(update={"rate_per_s": inputs.workload.rate_per_s * factor})
-        pins = inputs.pins if factor == 1 else without_replica_counts(inputs.pins)
-        pinned = replace(inputs, workload=workload, pins=pins)
-        unpinned = replace(baselines.inputs, workload=workload, pins=())
-
-        try:
-            cascade_usd = _placement_usd_per_hour(best, pinned, remaining)
-            single_usd = None if baseline is None else _placement_usd_per_hour(baseline, unpinned, remaining)
-        except CoeError:
-            # A higher load may be too much for the routers or the solver.
-            continue
-
-        points.append(
-            LoadPoint(rate_per_s=workload.rate_per_s, cascade_usd_per_hour=cascade_usd, single_usd_per_hour=single_usd)
-        )
-    return tuple(points)
+        with suppress(CoeError):  # a higher load may be too much for the routers or the solver
+            usd_per_hour = planned_usd_per_hour if factor == 1 else _cost_at(request, factor, planned_usd_per_hour)
+            costs[factor * request.workload.rate_per_s] = usd_per_hour
+    return costs
 
 
-def _time_limit_s(remaining: RemainingTime | None) -> float:
-    return TIME_LIMIT_S if remaining is None else min(TIME_LIMIT_S, remaining())
-
-
-def _placement_usd_per_hour(
-    planned: PlacedCandidate, inputs: PlanningInputs, remaining: RemainingTime | None
-) -> float | None:
-    """Return the cost of a placed cascade at another load, or None if it has no placement there.
+def _cost_at(request: PlanRequest, factor: float, planned_usd_per_hour: float) -> float | None:
+    """Return the cost at a multiple of the planned load, or None if there is no placement.
 
     Simulating every load would take too long. The simulator is used only if the latency bound allows no placement.
     """
-    rate_per_s = inputs.workload.rate_per_s
-    if rate_per_s == planned.workload.rate_per_s:
-        return planned.usd_per_hour
+    request = request.at_load(factor * request.workload.rate_per_s)
 
     # Copies of the planned fleet carry any load, unless a quota prevents them.
-    if all(offer.quota is None for offer in inputs.prices.offers):
-        inputs = inputs.within_budget(math.ceil(rate_per_s / planned.workload.rate_per_s) * planned.usd_per_hour)
+    if all(offer.quota is None for offer in request.prices.offers):
+        request = request.within_budget(math.ceil(factor) * planned_usd_per_hour)
 
-    time_limit_s = partial(_time_limit_s, remaining)
-    placed = place_cascade(planned.cascade, replace(inputs, judge=None), remaining=time_limit_s)
-    if placed is None and planned.acceptance is not None:
-        placed = place_cascade(planned.cascade, inputs, remaining=time_limit_s)
+    placed = cheapest_fleet(replace(request, is_simulated=False)).best
+    if placed is None and request.is_simulated:
+        placed = cheapest_fleet(replace(request, max_types=1)).best
 
     costs = [] if placed is None else [placed.usd_per_hour]
-    if rate_per_s < planned.workload.rate_per_s:
-        costs.append(planned.usd_per_hour)
+    if factor < 1:
+        costs.append(planned_usd_per_hour)
     return min(costs, default=None)
 
 
@@ -110,26 +100,20 @@ def _cheaper_usd_per_hour(
     problem: PlacementProblem, below_usd_per_hour: float, remaining: RemainingTime | None
 ) -> float | None:
     """Return the cost of the cheapest solution below a limit, or None if there is none or time runs out."""
-    time_limit_s = _time_limit_s(remaining)
-    if time_limit_s <= 0:
-        return None
-
     try:
-        solution = solve(problem, time_limit_s, below_usd_per_hour=below_usd_per_hour)
+        solution = solve(problem, below_usd_per_hour=below_usd_per_hour, remaining=remaining)
     except Unavailable:
         return None
     return None if solution is None else price(problem, solution)
 
 
-def _relaxations(best: PlacedCandidate) -> Iterator[_Relaxation]:
+def _relaxations(best: PlacedCandidate, problem: PlacementProblem) -> Iterator[_Relaxation]:
     """Yield a small relaxation of each constraint that could be binding."""
-    problem = best.problem
-
     for extra_s in sorted({_round_to_one_digit(fraction * problem.latency_s) for fraction in (0.1, 0.5)}):
         description = f"{1000 * extra_s:g} ms more"
         yield _Relaxation("latency", description, replace(problem, latency_s=problem.latency_s + extra_s))
 
-    yield from _quota_relaxations(best)
+    yield from _quota_relaxations(best, problem)
 
     if problem.target_utilisation < 0.8:
         utilization = min(0.95, problem.target_utilisation + 0.1)
@@ -153,9 +137,8 @@ def _relaxations(best: PlacedCandidate) -> Iterator[_Relaxation]:
     yield _Relaxation("load", "10% less load", replace(problem, demand_per_s=demand_per_s))
 
 
-def _quota_relaxations(best: PlacedCandidate) -> Iterator[_Relaxation]:
+def _quota_relaxations(best: PlacedCandidate, problem: PlacementProblem) -> Iterator[_Relaxation]:
     """Yield one more node for each quota that is exhausted. The parts of a machine are raised together."""
-    problem = best.problem
     for node_type, nodes in best.solution.nodes.items():
         quota = problem.quota[node_type]
         if quota is None or nodes < quota:

@@ -26,7 +26,7 @@ from coe.router.scaling import (
     target_utilization,
     uses_standbys,
 )
-from coe.scheduler.acceptance import SimulationJudge
+from coe.scheduler.acceptance import Judge
 from coe.scheduler.floors import with_simulated_floor
 from coe.simulator.network import profile_of
 from coe.simulator.verify import beyond_compiled
@@ -92,7 +92,7 @@ class _Search:
         self._placements = placements
         self._inputs = inputs
         self._scaling = scaling
-        self._judge = inputs.judge or SimulationJudge(inputs.sample)
+        self._judge = Judge(inputs)
 
         self._main = max(placements, key=lambda placement: placement.traffic)
         self._demand_per_s = plan.workload.rate_per_s * calls_per_query(plan, self._main.member)
@@ -120,11 +120,11 @@ class _Search:
                 outages.append(on_standbys(plan, [*earlier, standby]))
 
             if all(map(self._is_within_bound, outages)):
-                if not can_simulate or self._passes_simulation(outages[-1]):
+                if not can_simulate or self._passes_simulation(outages[-1], has_margin=False):
                     return standby
             elif simulations_left:
                 simulations_left -= 1
-                if all(map(self._passes_simulation, outages)):
+                if all(self._passes_simulation(outage, has_margin=True) for outage in outages):
                     return self._with_floor(standby)
         return None
 
@@ -231,22 +231,20 @@ class _Search:
                 return False
         return True
 
-    def _passes_simulation(self, outage: Plan) -> bool:
-        profiles = self._inputs.profiles
-
+    def _passes_simulation(self, outage: Plan, *, has_margin: bool) -> bool:
         # The simulated percentile says nothing about a rarely reached tier, whose calls must still not time out.
         for number, tier in enumerate(outage.cascade.tiers):
             timeout_s = outage.slow_tiers.get(number, outage.workload.latency_s)
             if any(p.batch_s(1) > timeout_s for p in outage.placements if p.member in tier.members):
                 return False
 
-        slowdowns = {p.deployment: profile_of(outage, p, profiles).error_factor or 1.0 for p in outage.placements}
-        return self._judge.screen(outage, profiles, slowdowns).latency_s <= outage.workload.latency_s
+        slowdowns = self._judge.error_factors(outage) if has_margin else {}
+        return self._judge.test(outage, slowdowns) is not None
 
     def _with_floor(self, standby: Standby) -> Standby:
         """Return a standby that only the simulator accepts, with the fewest replicas that meet the SLO at low load."""
         outage = on_standbys(self._plan, [standby])
-        floored = with_simulated_floor(outage, self._scaling, self._inputs.profiles, self._judge).placements[-1]
+        floored = with_simulated_floor(outage, self._scaling, self._judge).placements[-1]
 
         placement = standby.placement.model_copy(update={"min_replicas": floored.min_replicas})
         return standby.model_copy(update={"placement": placement})

@@ -6,7 +6,8 @@
 `router_run`        runs a plan on the router's own code: failures, scaling, audits
 `service`           the parts of such a run: `routers`, `members` on their `stations`, `machines`, a `journal`
 `autoscaling`       adds and removes its replicas and nodes, starting from the `initial_fleet`
-`planning`          `plan`: plans again until the simulated latency keeps the promise; `verify` judges it
+`month`             replays a month of load on a plan, in steps
+`verify`            checks a plan's latency SLO at its load
 ==================  ============================================================================================
 
 Pure functions: a run depends on its arguments alone.

@@ -1,4 +1,4 @@
-"""The check of a plan's latency promise by simulation, and the change to the workload where it is missed."""
+"""The check of a plan's latency promise by simulation."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from coe.simulator.router_run import run_routers
 from coe.types import Plan, Profiles, Workload
 from coe.types.tables import PredictionTable
 
-TIGHTER = 0.85
-MIN_UTILISATION = 0.1
 RUNS = 3
 QUERIES = 20_000
 MIN_S = 30.0
@@ -47,12 +45,6 @@ def verdict(runs: Sequence[Simulated], workload: Workload) -> Verdict:
     worst = max(r.latency_promise_s for r in runs)
     busiest = max((u for r in runs for u in r.utilisation.values()), default=0.0)
     return Verdict(worst <= workload.latency_s, worst, workload.latency_s, busiest)
-
-
-def tightened(workload: Workload) -> Workload | None:
-    """The workload with a lower target utilisation; None where it is as low as makes sense."""
-    less = TIGHTER * workload.target_utilisation
-    return None if less < MIN_UTILISATION else workload.model_copy(update={"target_utilisation": less})
 
 
 def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:

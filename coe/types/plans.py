@@ -255,7 +255,16 @@ def _what_would_change_it(plan: Plan) -> list[str]:
             for rate_per_s, cascade, single in _with_mistakes(plan)
         ]
         head = f"  {'load':>11}  {'cascade $/h':>12}  {'single $/h':>12}"
-        sections.append("\n".join(["At other loads", head, *rows, f"  {break_even(plan)}"]))
+        sections.append(
+            "\n".join(
+                [
+                    f"At other loads{'' if plan.month is None else ', on fixed fleets'}",
+                    head,
+                    *rows,
+                    f"  {break_even(plan)}",
+                ]
+            )
+        )
     return sections
 
 
@@ -311,7 +320,7 @@ def _why(plan: Plan) -> list[str]:
     if plan.cascade.compared is not None and plan.cascade.compared.passed_over is not None:
         lines.append(str(plan.cascade.compared.passed_over))
     if is_for_month:
-        return lines
+        return [*lines, *plan.rejected]
 
     notes = [single.note for single in (plan.baseline, plan.cheapest_single) if single is not None]
     if plan.month is not None:

@@ -17,7 +17,7 @@ from coe.planner.check import check, price
 from coe.planner.pins import Pin
 from coe.planner.wider_search import solve_widely
 from coe.scheduler.acceptance import SimulationJudge
-from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.request import single_model_cascade
 from coe.scheduler.floors import with_simulated_floor
 from coe.scheduler.month import plan_month
 from coe.simulator.arrivals import poisson, stream

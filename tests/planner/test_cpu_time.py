@@ -6,7 +6,7 @@ import pytest
 
 from coe.cost.capacity import ROUTER_CALL_S, ROUTER_QUERY_S
 from coe.planner.cpu_time import planned_cpu_time
-from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.request import single_model_cascade
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.trial import Trial
 from coe.types import Audits, Prices, Profiles

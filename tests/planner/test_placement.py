@@ -16,7 +16,7 @@ from coe.planner.check import check
 from coe.planner.problem import PlacementProblem, Solution, build_problem
 from coe.project.classifiers.check.result import Check
 from coe.report.money import monthly
-from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.request import single_model_cascade
 from coe.scheduler.fleet import place
 from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Tier
 from coe.types.cascades import ReferenceComparison

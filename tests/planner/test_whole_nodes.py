@@ -9,7 +9,7 @@ from coe.errors import Infeasible
 from coe.planner.packing import pack_nodes
 from coe.report.money import usd_range
 from coe.router.scaling import node_bounds
-from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.request import single_model_cascade
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.router_run import run_routers
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Scaling, Scenario, Tier

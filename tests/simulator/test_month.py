@@ -9,7 +9,7 @@ from coe.planner.candidates import PlanningInputs
 from coe.report.money import monthly, side_by_side, single_usd_per_hour_at
 from coe.report.views.month import month_lines
 from coe.router.scaling import work_per_query_s
-from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.request import single_model_cascade
 from coe.scheduler.headroom import choose_headroom
 from coe.scheduler.month import plan_month
 from coe.simulator.arrivals import poisson, stream

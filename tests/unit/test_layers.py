@@ -43,7 +43,7 @@ IMPORTS = {
     "servers": "errors utils types storage cluster",
     "serving": "errors utils types storage data web ledger cost router report members cluster",
     "gateway": "errors utils types storage llm web ledger cost report gateway.routes cluster servers",
-    "deploy": "errors utils types storage web ledger cost planner router report methods members profiling scoring "
+    "deploy": "errors utils types storage web ledger cost planner router report scheduler methods members profiling scoring "
     "cluster servers serving",
     "project": "errors utils types storage llm data web ledger cost cascade planner router report gateway.routes simulator "
     "scheduler servers.planning methods members students profiling scoring cluster servers serving gateway deploy",

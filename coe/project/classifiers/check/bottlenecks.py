@@ -14,7 +14,8 @@ from coe.cost.machines import bandwidth_gbit_per_s
 from coe.cost.network import BYTES_PER_GBIT, router_traffic
 from coe.errors import CoeError
 from coe.project.classifiers.notes import Note, Remark
-from coe.project.classifiers.stages.plans import Conditions, Plans
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import peak_plan
 from coe.types import Plan, Profile
 from coe.types.base import significant
 from coe.types.workloads import Payload
@@ -27,7 +28,7 @@ _MIN_MODEL_SHARE = 0.01
 _ENCODINGS = {"binary": "binary data", "base64": "base64 in JSON", "json": "JSON"}
 
 
-def bottleneck_notes(plans: Plans, plan: Plan, conditions: Conditions) -> Iterator[Note]:
+def bottleneck_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Yield the notes on a plan for large queries."""
     payload = plan.workload.payload
     if payload is None:
@@ -37,23 +38,24 @@ def bottleneck_notes(plans: Plans, plan: Plan, conditions: Conditions) -> Iterat
     yield from _unknown_bandwidth_warnings(plan)
 
     with suppress(CoeError):  # a plan that only a simulation can accept has no such comparison
-        yield from _share_warnings(plans, plan, payload, conditions)
+        yield from _share_warnings(plan, payload, request)
 
 
-def _share_warnings(plans: Plans, plan: Plan, payload: Payload, conditions: Conditions) -> Iterator[str]:
-    def usd_per_hour(changed: Conditions) -> float:
-        return plans.unsimulated_plan([plan.cascade], changed).cost.usd_per_hour_allocation
+def _share_warnings(plan: Plan, payload: Payload, request: PlanRequest) -> Iterator[str]:
+    def usd_per_hour(changed: PlanRequest) -> float:
+        unsimulated = replace(changed.for_cascades(plan.cascade).for_price_only(), is_simulated=False)
+        return peak_plan(unsimulated).cost.usd_per_hour_allocation
 
-    full_usd = usd_per_hour(conditions)
+    full_usd = usd_per_hour(request)
     if not full_usd:
         return
 
-    profiles = plans.timings.profiles()
+    profiles = request.profiles
     models_only = profiles.model_copy(update={"profiles": tuple(map(_without_preprocessing, profiles.profiles))})
-    small_queries = conditions.workload.model_copy(update={"payload": None})
-    without_preprocessing = usd_per_hour(replace(conditions, profiles=models_only))
-    without_bytes = usd_per_hour(replace(conditions, workload=small_queries))
-    without_both = usd_per_hour(replace(conditions, profiles=models_only, workload=small_queries))
+    small_queries = request.workload.model_copy(update={"payload": None})
+    without_preprocessing = usd_per_hour(replace(request, profiles=models_only))
+    without_bytes = usd_per_hour(replace(request, workload=small_queries))
+    without_both = usd_per_hour(replace(request, profiles=models_only, workload=small_queries))
 
     # Either of the two may hide the other, by needing the same nodes.
     max_usd = (1 - MIN_SHARE) * full_usd

@@ -17,7 +17,7 @@ from coe.profiling.estimate import profiles_on
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.report.money import dollars, monthly
 from coe.scheduler.api import plan as cheapest_plan
-from coe.scheduler.baseline import single_model_cascade
+from coe.scheduler.request import single_model_cascade
 from coe.types import Cascade, Member, Plan, Pool, Prices, Profiles
 from coe.types.tables import PredictionTable
 

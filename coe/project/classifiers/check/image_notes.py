@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, replace
 from statistics import fmean
 
@@ -16,10 +16,12 @@ from coe.profiling.fast_preprocessing import ModeTimes, time_modes, with_fast_st
 from coe.project.cache import digest
 from coe.project.classifiers.check.image_memory import memory_warnings
 from coe.project.classifiers.notes import Note, Tip
-from coe.project.classifiers.stages.plans import Conditions, Plans
+from coe.project.classifiers.stages.plans import Plans
 from coe.report.money import dollars, monthly
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import schedule
 from coe.storage import files
-from coe.types import Cascade, Member, Plan, Profiles
+from coe.types import Member, Plan, Profiles
 from coe.types.base import significant
 from coe.types.pool import IMAGE_FILE_RUNNERS
 
@@ -29,7 +31,7 @@ MIN_PIXELS = 10_000
 """It is not timed if all images are smaller than this, because they cost little in either mode."""
 
 
-def image_notes(plans: Plans, plan: Plan, cascades: Sequence[Cascade], conditions: Conditions) -> Iterator[Note]:
+def image_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Yield the notes for a plan of these cascades."""
     file = plans.project.file
     pool = plans.students.pool
@@ -53,7 +55,7 @@ def image_notes(plans: Plans, plan: Plan, cascades: Sequence[Cascade], condition
     yield from memory_warnings(plan, plans.timings.profiles(), memory_bytes, is_fast=is_fast)
 
     if "preprocessing" not in file.model_fields_set and max_pixels >= MIN_PIXELS:
-        yield from _propose_fast_preprocessing(plans, plan, cascades, conditions)
+        yield from _propose_fast_preprocessing(plans, plan, request)
 
 
 def _inspect_images(plans: Plans, min_side: int | None) -> tuple[int, dict[str, str]]:
@@ -74,9 +76,7 @@ def _inspect_images(plans: Plans, min_side: int | None) -> tuple[int, dict[str, 
     return max_pixels, errors
 
 
-def _propose_fast_preprocessing(
-    plans: Plans, plan: Plan, cascades: Sequence[Cascade], conditions: Conditions
-) -> Iterator[Note]:
+def _propose_fast_preprocessing(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     members = [plans.students.pool.member(name) for name in plan.cascade.members]
     modes = {
         member.name: _mode_times(plans, member)
@@ -97,7 +97,7 @@ def _propose_fast_preprocessing(
     )
     caveat = "A few answers may change, so the models are run and certified again."
     usd = monthly(plan).usd
-    fast_usd = _monthly_usd(plans, plan, cascades, conditions, modes)
+    fast_usd = _monthly_usd(plans, plan, request, modes)
 
     if fast_usd is None:
         yield Tip(f"{advice}; the saving is unknown until the models are timed again. {caveat}")
@@ -121,9 +121,7 @@ def _mode_times(plans: Plans, member: Member) -> ModeTimes:
     )
 
 
-def _monthly_usd(
-    plans: Plans, plan: Plan, cascades: Sequence[Cascade], conditions: Conditions, modes: Mapping[str, ModeTimes]
-) -> float | None:
+def _monthly_usd(plans: Plans, plan: Plan, request: PlanRequest, modes: Mapping[str, ModeTimes]) -> float | None:
     """Return the cost of the same cascade with fast preprocessing, or None if it cannot be estimated."""
     nodes = plans.timings.node_profiles()
     profiles = {(profile.member, profile.accelerator): profile for profile in plans.timings.profiles().profiles}
@@ -139,14 +137,13 @@ def _monthly_usd(
         estimates = replace(nodes, cpu_times={**nodes.cpu_times, **fast_times}).merge()
         faster = {(profile.member, profile.accelerator): profile for profile in estimates if profile.member in modes}
 
-        fast_conditions = replace(conditions, profiles=Profiles(profiles=tuple((profiles | faster).values())))
-        same = [cascade for cascade in cascades if cascade.tiers == plan.cascade.tiers] or [plan.cascade]
+        fast = replace(request, profiles=Profiles(profiles=tuple((profiles | faster).values())))
         try:
-            return monthly(plans.uncached_plan(same, fast_conditions)).usd
+            return monthly(schedule(fast.for_cascades(plan.cascade.unmonitored).for_price_only())).usd
         except CoeError:  # the project's own plan is unaffected
             return None
 
-    if conditions.is_hypothetical:
+    if request.is_hypothetical:
         return replan()
     return plans.project.cache.get(
         "preprocessing/monthly-cost.json",

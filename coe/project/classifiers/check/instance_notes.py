@@ -8,16 +8,19 @@ from dataclasses import dataclass, replace
 from coe.cost import machines
 from coe.cost.estimate import VNNI_SPEEDUP
 from coe.cost.instance_types import full_type, has_vnni
-from coe.errors import CoeError, Command, Infeasible
+from coe.errors import CoeError, Command
 from coe.project.cache import digest
 from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.notes import Note, Remark, Tip
-from coe.project.classifiers.stages.plans import Conditions, Plans
+from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.pricing import Hardware
 from coe.project.offers import allows_spot, is_cluster
 from coe.report.money import dollars, monthly
+from coe.scheduler.month import cheapest_plan
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import schedule
 from coe.storage import files
-from coe.types import Cascade, FrozenModel, Offer, Plan, Profiles
+from coe.types import FrozenModel, Offer, Plan, Profiles
 from coe.types.provenance import timing_estimates
 
 MIN_SAVING = 0.1
@@ -42,22 +45,21 @@ class CheaperTypes(FrozenModel):
         )
 
 
-def find_cheaper_types(
-    plans: Plans, plan: Plan, cascades: Sequence[Cascade], conditions: Conditions
-) -> CheaperTypes | None:
+def find_cheaper_types(plans: Plans, plan: Plan, request: PlanRequest) -> CheaperTypes | None:
     """Return unlisted types of the project's clouds and regions that would save over `MIN_SAVING`, or else None."""
     project = plans.project
-    has_fixed_replicas = any(pin.replicas for pin in conditions.pins)
-    if conditions.is_hypothetical or has_fixed_replicas or is_cluster(project.file):
+    has_fixed_replicas = any(pin.replicas for pin in request.pins)
+    if request.is_hypothetical or has_fixed_replicas or is_cluster(project.file):
         return None
 
-    unlisted = _unlisted_offers(conditions.prices.offers, spot=allows_spot(project.file))
+    unlisted = _unlisted_offers(request.prices.offers, spot=allows_spot(project.file))
     if not unlisted:
         return None
 
     # The cascade with the cheapest calls may lack a suitable type so far.
-    candidates = [cascade for cascade in cascades if cascade.tiers in (plan.cascade.tiers, cascades[0].tiers)]
-    search = _TypeSearch(plans, plan, candidates, conditions)
+    tiers = (plan.cascade.unmonitored.tiers, request.cascades[0].tiers)
+    candidates = request.for_cascades(*(cascade for cascade in request.cascades if cascade.tiers in tiers))
+    search = _TypeSearch(plans, plan, candidates.for_price_only())
     cheaper = project.cache.get(
         CHEAPER_TYPES_FILE,
         {"plan": plan.fingerprint(), "timings": digest(project.file.timings), "prices": digest(*unlisted)},
@@ -87,8 +89,7 @@ class _TypeSearch:
 
     plans: Plans
     plan: Plan
-    cascades: Sequence[Cascade]
-    conditions: Conditions
+    request: PlanRequest
 
     def run(self, unlisted: Sequence[Offer]) -> CheaperTypes:
         """Return the types to add. One is preferred to several."""
@@ -96,7 +97,7 @@ class _TypeSearch:
         try:
             chosen = self._shortlist(unlisted)
             for count in range(1, len(chosen) + 1):
-                usd = monthly(self.plans.uncached_plan(self.cascades, self._conditions_with(chosen[:count]))).usd
+                usd = monthly(schedule(self._request_with(chosen[:count]))).usd
                 if usd < max_usd:
                     return CheaperTypes(names=tuple(map(machines.name_of, chosen[:count])), usd_per_month=usd)
         except CoeError:  # for example, `placement` becomes ambiguous; the project's own plan is unaffected
@@ -105,20 +106,21 @@ class _TypeSearch:
 
     def _shortlist(self, unlisted: Sequence[Offer]) -> list[Offer]:
         """Return the unlisted types of the cheapest fleet at the peak, with the largest rent first."""
-        conditions = self._conditions_with(unlisted)
-        try:
-            fleet = self.plans.unsimulated_plan(self.cascades, conditions)
-        except Infeasible:  # only a simulation can show that a tight SLO is met
-            fleet = self.plans.uncached_plan(self.cascades, conditions)
+        request = self._request_with(unlisted).within_budget(self.plan.cost.usd_per_hour_allocation)
+
+        # A plan beyond the latency bound may have rivals that only a simulation accepts.
+        fleet = cheapest_plan(replace(request, is_simulated=bool(self.plan.backlog_s), max_types=1))
+        if fleet is None:
+            return []
 
         rent = {node.node_type: node.count * node.usd_per_hour for node in fleet.nodes}
         chosen = [offer for offer in unlisted if offer.node_type in rent]
         return sorted(chosen, key=lambda offer: rent[offer.node_type], reverse=True)
 
-    def _conditions_with(self, added: Sequence[Offer]) -> Conditions:
-        """Return the project's conditions with more instance types, and the models' profiles on them."""
-        offers = {offer.node_type: offer for offer in (*self.conditions.prices.offers, *added)}
-        prices = self.conditions.prices.model_copy(update={"offers": tuple(offers.values())})
+    def _request_with(self, added: Sequence[Offer]) -> PlanRequest:
+        """Return the project's request with more instance types, and the models' profiles on them."""
+        offers = {offer.node_type: offer for offer in (*self.request.prices.offers, *added)}
+        prices = self.request.prices.model_copy(update={"offers": tuple(offers.values())})
 
         timings = self.plans.timings
         hardware = Hardware(prices, profiled=machines.with_reference_cpu(prices))
@@ -127,7 +129,7 @@ class _TypeSearch:
         profiles = Profiles(profiles=tuple(by_device.values()))
 
         pins = parse_placement(self.plans.project.file.placement, prices, profiles, "placement")
-        return replace(self.conditions, prices=prices, profiles=profiles, pins=pins)
+        return replace(self.request, prices=prices, profiles=profiles, pins=pins)
 
 
 def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 from coe.errors import Infeasible
 from coe.project.classifiers.stages.pipeline import Stages
-from coe.project.classifiers.stages.plans import Conditions
 from coe.report.money import dollars, monthly
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import schedule
 from coe.types import Plan
 
 MIN_SHARE = 0.5
@@ -42,7 +43,7 @@ class SimplerOption:
         )
 
 
-def find_simpler_option(stages: Stages, plan: Plan, conditions: Conditions) -> SimplerOption | None:
+def find_simpler_option(stages: Stages, plan: Plan, request: PlanRequest) -> SimplerOption | None:
     """Return the simplest cascade that gets most of the plan's saving, or None if there is none."""
     month = monthly(plan)
     if month.single_usd is None or month.is_same or month.single_usd < month.usd:
@@ -57,7 +58,7 @@ def find_simpler_option(stages: Stages, plan: Plan, conditions: Conditions) -> S
             continue
 
         try:
-            usd = monthly(stages.plans.uncached_plan(cascades, conditions)).usd
+            usd = monthly(schedule(request.for_cascades(*cascades).for_price_only())).usd
         except Infeasible:
             continue
 

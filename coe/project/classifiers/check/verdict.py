@@ -1,6 +1,6 @@
 """The result of `coe check` for classifiers, assembled from the stages: the plan, its alternatives, and warnings.
 
-`check.py` turns that result into text.
+`result.py` turns that result into text.
 """
 
 from __future__ import annotations
@@ -28,11 +28,12 @@ from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.project.classifiers.stages import hub_models
 from coe.project.classifiers.stages.not_certified import NotCertified
 from coe.project.classifiers.stages.pipeline import Stages
-from coe.project.classifiers.stages.plans import Conditions, Plans
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.project.offers import offer_warnings
 from coe.report.money import against_cheapest_single, against_single, dollars, monthly
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import schedule
 from coe.types import Plan
 
 MIN_GAIN_FROM_ROWS = 0.02
@@ -53,8 +54,8 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         cascades = (error.cascade,)
         refusal = str(error)
 
-    conditions = stages.plans.conditions(load, what_if)
-    plan = stages.plans.plan_for(cascades, conditions)
+    request = stages.plans.request(cascades, load, what_if)
+    plan = stages.plans.plan_for(request)
 
     pool = stages.students.pool
     table = stages.predictions.table()
@@ -70,24 +71,24 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         stages.students.data.found,
         has_cascade=len(cascades) > 1,
         classes=recalls,
-        cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, cascades, conditions),
+        cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, request),
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
         notes=(
             *_notes(project, stages, plan, has_audits=forecast is not None),
-            *bottleneck_notes(stages.plans, plan, conditions),
-            *image_notes(stages.plans, plan, cascades, conditions),
+            *bottleneck_notes(plan, request),
+            *image_notes(stages.plans, plan, request),
         ),
         is_written=bool(file.cascade),
         refusal=refusal,
-        cheapest=stages.plans.unpinned_plan(cascades, conditions),
-        cheaper_model=_cheaper_model(stages, plan, conditions),
+        cheapest=stages.plans.unpinned_plan(request),
+        cheaper_model=_cheaper_model(stages, plan, request),
         on_labels=_true_accuracy(stages, plan) if file.is_label_free else None,
-        simpler_option=None if file.cascade or file.placement else find_simpler_option(stages, plan, conditions),
+        simpler_option=None if file.cascade or file.placement else find_simpler_option(stages, plan, request),
         cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits),
         audits=forecast,
         monitoring=monitoring_line(file, plan, forecast),
-        daily_cycle=None if refusal or plan.after_shadow else stages.plans.with_daily_cycle(plan, cascades, conditions),
+        daily_cycle=None if refusal or plan.after_shadow else stages.plans.daily_cycle_plan(plan, request),
     )
 
 
@@ -155,7 +156,7 @@ def _true_accuracy(stages: Stages, plan: Plan) -> LabeledAccuracy | None:
     )
 
 
-def _cheaper_model(stages: Stages, plan: Plan, conditions: Conditions) -> CheaperModel | None:
+def _cheaper_model(stages: Stages, plan: Plan, request: PlanRequest) -> CheaperModel | None:
     """Return another single model that costs no more than the plan, or None if there is none."""
     compared = against_cheapest_single(plan)
     month = monthly(compared)
@@ -169,10 +170,10 @@ def _cheaper_model(stages: Stages, plan: Plan, conditions: Conditions) -> Cheape
     if plan.month is not None and (with_single.saved or 0.0) > 0 and not with_single.is_same:
         return None
 
-    reference = conditions.workload.reference
+    reference = request.workload.reference
     reference_price = ""
     if plan.baseline is not None and plan.baseline.member != reference:
-        reference_price = _reference_price(stages.plans, conditions)
+        reference_price = _reference_price(request)
 
     sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
     single_answers = sample.answers[:, sample.members.index(single.member)]
@@ -188,11 +189,11 @@ def _cheaper_model(stages: Stages, plan: Plan, conditions: Conditions) -> Cheape
     )
 
 
-def _reference_price(plans: Plans, conditions: Conditions) -> str:
+def _reference_price(request: PlanRequest) -> str:
     """Return a sentence on the cost of the reference model alone, or on why it has no plan."""
-    reference = conditions.workload.reference
+    reference = request.workload.reference
     try:
-        usd = monthly(plans.single_model_plan(reference, conditions)).usd
+        usd = monthly(schedule(request.for_single_models(reference).for_price_only())).usd
     except Infeasible as error:
         conflict = "; ".join(error.conflict)
         return f"The reference, {reference}, has no price, because no plan for it satisfies {conflict}."

@@ -1,0 +1,28 @@
+"""A relaxation whose optimum is a lower bound on the cost of every plan, within the analytic latency bound or not."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from coe.planner.batch_sizes import column_series
+from coe.planner.problem import PlacementProblem
+
+
+def without_queues(problem: PlacementProblem) -> PlacementProblem:
+    """Return the problem in which a query takes only the time to compute it alone, at the throughput of full batches.
+
+    Batch sizes then make no difference, so each series of columns becomes one. The problem must have only columns that
+    take batches from the routers.
+    """
+    columns = []
+    for series in column_series(problem.columns).values():
+        column = replace(
+            series[-1],
+            batch_size=1,
+            full_per_s=max(column.full_per_s for column in series),
+            latency_s=(series[0].min_latency_s,),
+            host_s_per_item=min(column.host_s_per_item for column in series),
+            takes_turns=False,
+        )
+        columns.append(column)
+    return replace(problem, columns=tuple(columns))

@@ -1,0 +1,65 @@
+"""Explains why a request has no plan, and names the nearest changes that allow one."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+
+from coe.errors import Infeasible, Unavailable
+from coe.planner.candidates import Candidate, build_candidate, infeasible_problem
+from coe.planner.conflicts import explain_infeasibility, explain_unplaceable_members
+from coe.scheduler.fleet import FleetResult, cheapest_fleet
+from coe.scheduler.request import PlanRequest
+
+_LOOSER = (1.1, 1.5)
+"""The latency SLOs to propose, as multiples of the lowest latency that was simulated."""
+
+
+def explain_no_fleet(request: PlanRequest, result: FleetResult) -> Infeasible:
+    """Return the error for a request for which `cheapest_fleet` found no placement."""
+    if result.lowest_miss_s is None:
+        return _explain_conflicts([build_candidate(cascade, request) for cascade in request.cascades])
+
+    workload = request.workload
+    slo = f"{workload.latency_quantile:.0%} of answers within {workload.latency_s:g} s"
+    if result.lowest_miss_s == math.inf:
+        return Infeasible([f"{slo}: in simulation, too many queries get no answer"])
+
+    miss = result.lowest_miss_s / workload.latency_s - 1
+    conflict = f"{slo}: in simulation, the best plan needs {result.lowest_miss_s:.3g} s ({miss:.0%} more)"
+    return Infeasible([conflict], _looser_slo(request, result.lowest_miss_s))
+
+
+def _explain_conflicts(candidates: Sequence[Candidate]) -> Infeasible:
+    """Explain why the solver has no placement. With several cascades, each line names the one that it is about."""
+    if all(candidate.problem.homeless for candidate in candidates):
+        return Infeasible([explain_unplaceable_members([candidate.problem for candidate in candidates])])
+
+    # Cascades that differ only in their thresholds have the same name. Explain the first of them.
+    by_name = {candidate.cascade.in_words: candidate for candidate in reversed(candidates)}
+    errors = {name: explain_infeasibility(infeasible_problem(by_name[name])) for name in reversed(by_name)}
+    if len(errors) == 1:
+        return next(iter(errors.values()))
+
+    conflict = [f"{name}: {line}" for name, error in errors.items() for line in error.conflict]
+    nearest = [f"for {name}, {line}" for name, error in errors.items() for line in error.nearest]
+    return Infeasible(conflict, nearest)
+
+
+def _looser_slo(request: PlanRequest, lowest_s: float) -> list[str]:
+    """Propose a latency SLO for which a plan has been found, if there is one."""
+    for factor in _LOOSER:
+        latency_s = _rounded_up(factor * lowest_s)
+        with suppress(Unavailable):
+            placed = cheapest_fleet(request.with_workload(latency_s=latency_s)).best
+            if placed is not None:
+                change = f"a latency SLO of {latency_s:g} s instead of {request.workload.latency_s:g} s"
+                return [f"{change} (${placed.usd_per_hour:.3f} per hour)"]
+    return []
+
+
+def _rounded_up(value: float) -> float:
+    """Round up to two significant digits."""
+    unit = 10.0 ** (math.floor(math.log10(value)) - 1)
+    return float(f"{math.ceil(value / unit - 1e-9) * unit:.3g}")

@@ -1,0 +1,100 @@
+"""The request for a plan."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+
+from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime
+from coe.planner.candidates import PlanningInputs
+from coe.planner.pins import without_replica_counts
+from coe.types import Cascade, Profiles, Scaling, Tier
+from coe.types.loads import LoadCurve
+
+SPLIT = "certification"
+"""The split of the predictions on which a plan's reach and accuracy are measured."""
+
+
+def single_model_cascade(member: str) -> Cascade:
+    """Return the cascade that consists of one model."""
+    return Cascade(tiers=(Tier(members=(member,)),))
+
+
+@dataclass(frozen=True, kw_only=True)
+class PlanRequest(PlanningInputs):
+    """The solver's inputs, the cascades to choose from, and the conditions under which the plan will run.
+
+    Attributes:
+        cascades: The cascades to choose from.
+        baseline_profiles: The models' profiles as their owner runs them, if coe serves some in a faster engine.
+        load: The load over time, whose peak is the workload's rate. None is a constant load.
+        scaling: The autoscaling settings, or None for a fixed fleet.
+        has_audits: Whether a cascade of one tier gets the reference model beside it, for audits.
+        is_shadow: Whether the reference model answers every query, while the cascade is only compared with it.
+        may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have too few nodes for the
+            routers.
+        is_simulated: Whether plans must meet the SLO in a simulation. If not, the analytic latency bound decides.
+        is_within_bound: Whether plans must also be within that bound, which holds for any number of replicas.
+        max_types: The most instance types in a fleet beyond that bound. Fewer make the search quicker.
+        prefers_accuracy: Whether the most accurate cascade wins at equal cost. If not, the lowest usage cost does.
+        has_baseline: Whether to compare the plan with a single model.
+        has_reasons: Whether to add the sources of the saving, and the cost with looser constraints and at other loads.
+        is_hypothetical: Whether the request differs from its project's settings. Such plans are not cached.
+        name: The plan's name.
+        fingerprints: The fingerprint of each input, to record in the plan.
+        python_path: The folder that must be importable where the models run.
+        progress: Called with the number of candidates that are done, and their total number.
+        remaining: Returns the seconds left, if the caller has a time limit.
+    """
+
+    cascades: tuple[Cascade, ...]
+    baseline_profiles: Profiles | None = None
+    load: LoadCurve | None = None
+    scaling: Scaling | None = None
+    has_audits: bool = False
+    is_shadow: bool = False
+    may_add_router_nodes: bool = False
+
+    is_simulated: bool = True
+    is_within_bound: bool = False
+    max_types: int = 3
+    prefers_accuracy: bool = True
+    has_baseline: bool = True
+    has_reasons: bool = True
+    is_hypothetical: bool = False
+
+    name: str = "plan"
+    fingerprints: Mapping[str, str] = field(default_factory=dict)
+    python_path: str = ""
+    progress: Callable[[int, int], None] | None = None
+    remaining: RemainingTime | None = None
+
+    def for_cascades(self, *cascades: Cascade) -> PlanRequest:
+        """Return the request for other cascades."""
+        return replace(self, cascades=cascades, progress=None)
+
+    def for_single_models(self, *models: str) -> PlanRequest:
+        """Return the request for any one of these models. The user's pins and time limit apply only to the plan."""
+        return replace(self.for_cascades(*map(single_model_cascade, models)), pins=(), remaining=None)
+
+    def as_run_today(self) -> PlanRequest:
+        """Return the request with the models' timings in the engine that their owner runs them in."""
+        return replace(self, profiles=self.baseline_profiles or self.profiles)
+
+    def for_price_only(self) -> PlanRequest:
+        """Return the request for the same plan, without a baseline or explanations."""
+        return replace(self, has_baseline=False, has_reasons=False)
+
+    def with_workload(self, **changes: float | str | None) -> PlanRequest:
+        """Return the request in which some fields of the workload have other values."""
+        return replace(self, workload=self.workload.model_copy(update=changes))
+
+    def at_load(self, rate_per_s: float) -> PlanRequest:
+        """Return the request for another constant load, with the pins' numbers of replicas left open."""
+        pins = without_replica_counts(self.pins)
+        return replace(self.with_workload(rate_per_s=rate_per_s), pins=pins, progress=None)
+
+    def within_budget(self, usd_per_hour: float) -> PlanRequest:
+        """Return the request without the offers of which one node costs more than a known plan. That saves time."""
+        offers = tuple(offer for offer in self.prices.offers if offer.usd_per_hour <= usd_per_hour + USD_TOLERANCE)
+        return replace(self, prices=self.prices.model_copy(update={"offers": offers}))

@@ -1,0 +1,96 @@
+"""The scheduler's entry point: the steps from a request to a plan."""
+
+from __future__ import annotations
+
+from coe.cascade.class_probabilities import scales_for_workload
+from coe.planner.candidates import PlacedCandidate
+from coe.planner.plan_builder import build_plan
+from coe.scheduler.baseline import choose_baselines
+from coe.scheduler.fleet import FleetResult, cheapest_fleet
+from coe.scheduler.infeasibility import explain_no_fleet
+from coe.scheduler.monitoring import with_monitoring
+from coe.scheduler.month import with_month
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.router_nodes import with_router_nodes
+from coe.scheduler.saving_steps import saving_steps
+from coe.scheduler.sensitivity import cost_at_other_loads, sensitivities
+from coe.scheduler.standbys import with_standbys
+from coe.types import Plan
+
+PINNED_UTILIZATIONS = (0.8, 0.95)
+"""The utilizations that a fixed number of replicas may reach if the simulation meets the SLO. The default is 60%."""
+
+
+def schedule(request: PlanRequest) -> Plan:
+    """Return the cheapest plan for a request.
+
+    Raises:
+        Infeasible: No plan meets all requirements.
+        InvalidInput: The request lacks something that a cascade needs, such as a profile.
+        Unavailable: The request's time limit ran out before any placement was found.
+    """
+    plan = _unmonitored_plan(request)
+    plan = with_monitoring(plan, request, _unmonitored_plan)
+    if request.has_reasons:
+        plan = with_standbys(plan, request, request.scaling)
+
+    source = {"name": request.name, "inputs": dict(request.fingerprints), "python_path": request.python_path}
+    return plan.model_copy(update=source)
+
+
+def peak_plan(request: PlanRequest) -> Plan:
+    """Return the first step of `schedule`: the cheapest fixed fleet for the peak load, compared with the baseline."""
+    return _peak_plan(*_peak_fleet(request))
+
+
+def _unmonitored_plan(request: PlanRequest) -> Plan:
+    """Return the cheapest plan of the request's cascades as they are: for the peak, and then for the month."""
+    request, best, fleet = _peak_fleet(request)
+    plan = with_month(_peak_plan(request, best, fleet), request)
+    if not request.has_baseline:
+        return plan
+
+    scales = scales_for_workload(plan.cascade, request.sample, request.workload)
+    loads = cost_at_other_loads(plan, request) if request.has_reasons else ()
+    return plan.model_copy(update={"scales": scales, "loads": loads})
+
+
+def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, FleetResult]:
+    """Return the cheapest fleet at the peak load, with the request that it satisfies.
+
+    If there is none, the request is widened as far as its user allows.
+    """
+    requests = [request]
+    if any(pin.replicas for pin in request.pins):
+        higher = (target for target in PINNED_UTILIZATIONS if target > request.workload.target_utilisation)
+        requests += [request.with_workload(target_utilisation=target) for target in higher]
+
+    for widened in requests:
+        fleet = cheapest_fleet(widened)
+        if fleet.best is not None:
+            return widened, fleet.best, fleet
+
+        if widened.may_add_router_nodes and (added := with_router_nodes(widened)) is not None:
+            return added
+    raise explain_no_fleet(widened, fleet)
+
+
+def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) -> Plan:
+    """Build the plan for the peak, with the single models that it is compared with and the reasons for its choices."""
+    assert fleet.solver is not None
+    assert fleet.problem is not None
+
+    solver = fleet.solver
+    baselines = choose_baselines(best, request)
+    single = baselines.unproven or baselines.cheapest
+    is_other_cascade = single is not None and single.cascade.tiers != best.cascade.tiers
+    if single is not None and is_other_cascade and single.rounded_total_usd_per_hour < best.rounded_total_usd_per_hour:
+        note = f"A SINGLE MODEL IS CHEAPER at this load: {single.cascade.in_words}, {single.describe_cost()}."
+        solver = solver.model_copy(update={"message": f"{solver.message} {note}".strip()})
+
+    fields = {"rejected": fleet.rejected, **baselines.plan_fields(best, request)}
+    if request.has_reasons:
+        fields["sensitivities"] = sensitivities(best, fleet.problem, request.remaining)
+    if request.has_reasons and baselines.baseline is not None:
+        fields["saving_steps"] = saving_steps(best, baselines.baseline, request)
+    return build_plan(best, request, solver).model_copy(update=fields)

@@ -1,0 +1,129 @@
+"""Chooses the batch sizes of a layout by simulation."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from dataclasses import replace
+
+from coe.planner.batch_sizes import column_at
+from coe.planner.candidates import Candidate, PlacedCandidate, routers_needed_for
+from coe.planner.check import check
+from coe.planner.packing import on_cheapest_nodes
+from coe.scheduler.acceptance import Judge
+from coe.scheduler.layouts import Layout, Nodes, balanced_solution
+
+_MAX_MISS = 1.4
+"""Other batch sizes are tried only if the first ones miss the SLO by less than this factor."""
+
+_BatchSizes = tuple[int, ...]
+"""The batch size of each tier."""
+
+
+class Tuner:
+    """One layout on one fleet.
+
+    Args:
+        candidate: The cascade, with the problem that the layout belongs to.
+        layout: The replicas of each model.
+        nodes: The fleet. A placement may leave some of its nodes out.
+    """
+
+    def __init__(self, candidate: Candidate, layout: Layout, nodes: Nodes) -> None:
+        problem = candidate.problem
+        self._candidate = candidate
+        self._layout = layout
+        self._deployments = [deployment for member in problem.tier_of for deployment in layout[member].deployments]
+
+        # As the quota, the fleet limits the placement.
+        self._problem = replace(
+            problem,
+            offers=tuple(offer for offer in problem.offers if offer.node_type in nodes),
+            routers=tuple(offer for offer in problem.routers if offer.node_type in nodes),
+            quota=nodes,
+            short_of_memory=frozenset(nodes),
+        )
+
+    def accepted(self, judge: Judge) -> PlacedCandidate | None:
+        """Return the first placement that meets the SLO, in a coordinate descent over the tiers' batch sizes."""
+        largest = tuple(self._size_range(tier)[-1] for tier in range(self._problem.tiers))
+        smallest = self._smallest_sizes(largest)
+        if smallest is None:
+            return None
+
+        estimated = tuple(map(self._estimated_size, range(self._problem.tiers)))
+        best = tuple(min(high, max(low, size)) for low, size, high in zip(smallest, estimated, largest, strict=True))
+        best_s = math.inf
+
+        # The last tier usually takes longest. The first trial is the starting point itself.
+        for tier in reversed(range(self._problem.tiers)):
+            start = best[tier]
+            for size in dict.fromkeys([start, smallest[tier], math.ceil(1.5 * start), 3 * start, largest[tier]]):
+                sizes = _with_size(best, tier, size)
+                placed = self._place(sizes)
+                if placed is None:
+                    continue
+
+                latency_s = judge.screen(placed)
+                if latency_s <= self._problem.latency_s and (accepted := judge.accept(placed)):
+                    return accepted
+                if min(latency_s, best_s) > _MAX_MISS * self._problem.latency_s:
+                    return None
+
+                if latency_s < best_s:
+                    best = sizes
+                    best_s = latency_s
+        return None
+
+    def _size_range(self, tier: int) -> range:
+        """Return the batch sizes that all replicas of a tier support. It is never empty, but may be invalid."""
+        series = [kind.columns for kind, _ in self._deployments if kind.largest.tier == tier]
+        low = max(columns[0].batch_size for columns in series)
+        high = min(columns[-1].batch_size for columns in series)
+        return range(min(low, high), high + 1)
+
+    def _estimated_size(self, tier: int) -> int:
+        return max(self._layout[member].estimate.batch_size for member in self._problem.members_of(tier))
+
+    def _smallest_sizes(self, largest: _BatchSizes) -> _BatchSizes | None:
+        """Return the smallest batch sizes with which the replicas and the routers carry the load; None if none do."""
+        sizes = self._most_efficient_sizes(largest)
+        if self._place(sizes) is None:
+            return None
+
+        for tier in reversed(range(self._problem.tiers)):
+            smaller = range(self._size_range(tier).start, sizes[tier])
+            trials = [_with_size(sizes, tier, size) for size in smaller]
+            position = bisect_left(trials, True, key=lambda trial: self._place(trial) is not None)
+            sizes = _with_size(sizes, tier, smaller.start + position)
+        return sizes
+
+    def _most_efficient_sizes(self, largest: _BatchSizes) -> _BatchSizes:
+        """Return the largest batch sizes, or smaller ones in the tiers whose throughput falls toward those."""
+        sizes = list(largest)
+        for kind, _ in self._deployments:
+            fastest = max(reversed(kind.columns), key=lambda column: round(column.full_per_s[0], 6))
+            sizes[fastest.tier] = min(sizes[fastest.tier], fastest.batch_size)
+        return largest if self._place(largest) else tuple(sizes)
+
+    def _place(self, sizes: _BatchSizes) -> PlacedCandidate | None:
+        """Return the layout as a solution whose columns are its deployments, or None if it violates a constraint."""
+        columns = []
+        for kind, _ in self._deployments:
+            size = sizes[kind.largest.tier]
+            if not kind.columns[0].batch_size <= size <= kind.largest.batch_size:
+                return None
+            columns.append(column_at(kind.columns, size))
+
+        problem = replace(self._problem, columns=tuple(columns))
+        balanced = balanced_solution(problem, [count for _, count in self._deployments])
+        solution = on_cheapest_nodes(problem, balanced.replicas, balanced.flows_per_s)
+        if check(replace(problem, latency_s=math.inf), solution):
+            return None
+
+        placed = replace(self._candidate, problem=problem).with_solution(solution)
+        return placed if routers_needed_for(placed) <= problem.router_replicas else None
+
+
+def _with_size(sizes: _BatchSizes, tier: int, size: int) -> _BatchSizes:
+    return (*sizes[:tier], size, *sizes[tier + 1 :])
