@@ -1,10 +1,10 @@
 """The cheapest fleet for a constant load. Cascades, baselines and the loads of a month all get theirs here.
 
-A *candidate* is one cascade in one cluster. Candidates are taken in order of a lower bound on their cost, until none
-can beat the best so far. For each:
+A *candidate* is one cascade in one cluster. Each has a lower bound on its cost, and is skipped if that exceeds the best
+placement so far. Two passes go over the candidates:
 
 1. The solver finds the cheapest placement within the analytic latency bound. Such a plan scales to any load.
-2. `FleetSearch` tries the fleets whose price is between the lower bound and that placement's.
+2. `FleetSearch` tries the fleets whose price is between the lower bound and the best so far.
 
 A placement counts only if `Judge` accepts it. It is proved optimal only if it costs no more than every lower bound.
 """
@@ -14,7 +14,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from coe.errors import Unavailable
 from coe.planner.branch_and_bound import USD_TOLERANCE, integer_bound_usd_per_hour, solve
@@ -26,7 +25,7 @@ from coe.planner.wider_search import interval_relaxation
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.fleet_search import FleetSearch, can_search_fleets
 from coe.scheduler.request import PlanRequest
-from coe.types import Cascade, SolverReport
+from coe.types import SolverReport
 
 MIN_UTILIZATION = 0.1
 UTILIZATION_STEP = 0.85
@@ -42,7 +41,7 @@ class FleetResult:
     """The result of `cheapest_fleet`.
 
     Attributes:
-        best: The cheapest placement; None if there is none within the budget.
+        best: The cheapest placement; None if there is none.
         problem: Its problem, with all instance types and columns.
         solver: The claim about its optimality.
         rejected: The first few reasons why other cascades were not chosen.
@@ -56,69 +55,60 @@ class FleetResult:
     lowest_miss_s: float | None = None
 
 
-class _Entry(NamedTuple):
-    """A candidate, with a lower bound on its total cost and its precedence at equal cost; lower is better."""
+@dataclass
+class _Entry:
+    """A candidate, with what is known about it so far.
 
-    bound_usd_per_hour: float
-    precedence: tuple[float, int]
+    Attributes:
+        candidate: The cascade and its problem in one cluster.
+        precedence: Its rank at equal cost; lower is better.
+        bound_usd_per_hour: A lower bound on its rent and fees.
+        result: Its cheapest accepted placement, or the reason why it has none.
+        searched_usd_per_hour: The price below which `FleetSearch` has found nothing.
+    """
+
     candidate: Candidate
-
-
-class _Outcome(NamedTuple):
-    """A candidate's cheapest placement within a budget or the reason why it has none, with a bound on its total cost."""
-
-    result: PlacedCandidate | str
+    precedence: tuple[float, int]
     bound_usd_per_hour: float
+    result: PlacedCandidate | str = ""
+    searched_usd_per_hour: float = 0.0
+
+    @property
+    def total_bound_usd_per_hour(self) -> float:
+        """The lower bound with the cost of mistakes, rounded so that equal costs compare as equal."""
+        return round(self.bound_usd_per_hour + self.candidate.mistakes_usd_per_hour, 7)
+
+    @property
+    def rank(self) -> tuple[float, ...]:
+        """The sort key of its placement, best first."""
+        if isinstance(self.result, str):
+            return (math.inf,)
+        return self.result.rounded_total_usd_per_hour, *self.precedence, self.result.cost.usd_per_hour_usage
 
 
-def cheapest_fleet(request: PlanRequest, max_usd_per_hour: float = math.inf) -> FleetResult:
+def cheapest_fleet(request: PlanRequest) -> FleetResult:
     """Return the cheapest placement of any of the request's cascades, at its peak load.
 
     The cost is rent plus fees plus misclassifications. At equal cost the most accurate cascade wins, then the one with
     the fewest models, then the lowest usage cost.
 
-    Args:
-        request: The cascades, and what they are planned for.
-        max_usd_per_hour: The highest cost of interest.
-
     Raises:
         InvalidInput: The request lacks something that a cascade's problem needs.
         Unavailable: The request's time limit ran out before any placement was found.
     """
-    judge = Judge(request)
-    entries = sorted(_entries(request), key=lambda entry: (entry.bound_usd_per_hour, entry.precedence))
+    entries = sorted(_entries(request), key=lambda entry: (entry.total_bound_usd_per_hour, entry.precedence))
+    search = _Search(request, entries)
 
-    best: PlacedCandidate | None = None
-    best_entry: _Entry | None = None
-    outcomes = []
     for done, entry in enumerate(entries, start=1):
-        limit_usd_per_hour = max_usd_per_hour
-        if best is not None and best_entry is not None:
-            wins_ties = entry.precedence <= best_entry.precedence and entry.candidate.cascade is not best.cascade
-            limit_usd_per_hour = best.total_usd_per_hour - (0.0 if wins_ties else _CHEAPER_USD_PER_HOUR)
-
-        try:
-            outcome = _place(entry, limit_usd_per_hour, request, judge)
-        except Unavailable:
-            if best is None:
-                raise
-            reason = f"not searched within the time limit; costs at least ${entry.bound_usd_per_hour:.3f} per hour"
-            outcome = _Outcome(reason, entry.bound_usd_per_hour)
-        outcomes.append(outcome)
-
-        placed = outcome.result
-        if isinstance(placed, PlacedCandidate) and _rank(placed, entry) < _rank(best, best_entry):
-            best = placed
-            best_entry = entry
-
+        search.solve(entry)
         if request.progress:
             request.progress(done, len(entries))
 
-    if best is None or best_entry is None:
-        return FleetResult(None, lowest_miss_s=judge.lowest_miss_s)
-
-    problem = replace(best_entry.candidate.problem, target_utilisation=best.problem.target_utilisation)
-    return FleetResult(best, problem, _solver_report(best, outcomes, request), _rejections(best, entries, outcomes))
+    # A cascade that calls its models less often shows which fleets are too small for the others.
+    for entry in sorted(entries, key=lambda entry: (entry.total_bound_usd_per_hour, _calls_per_s(entry))):
+        if _searches_fleets(entry.candidate.problem, request):
+            search.search_fleets(entry)
+    return search.result()
 
 
 # --- The order of the candidates ---
@@ -134,11 +124,12 @@ def _entries(request: PlanRequest) -> Iterator[_Entry]:
         # Shared replicas win at equal cost, because they leave more of the nodes free.
         problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
         for problem in problems:
-            relaxed = without_queues(problem) if _searches_fleets(problem, request) else interval_relaxation(problem)
-            bound_usd_per_hour = integer_bound_usd_per_hour(relaxed) + candidate.mistakes_usd_per_hour
-            yield _Entry(
-                round(bound_usd_per_hour, 7), precedence, replace(candidate, problem=problem, other_clusters=())
-            )
+            in_cluster = replace(candidate, problem=problem, other_clusters=())
+            yield _Entry(in_cluster, precedence, integer_bound_usd_per_hour(_relaxation(problem, request)))
+
+
+def _relaxation(problem: PlacementProblem, request: PlanRequest) -> PlacementProblem:
+    return without_queues(problem) if _searches_fleets(problem, request) else interval_relaxation(problem)
 
 
 def _credited_accuracy(candidate: Candidate, request: PlanRequest) -> float:
@@ -157,71 +148,167 @@ def _credited_accuracy(candidate: Candidate, request: PlanRequest) -> float:
     return round(accuracy if has_lead else min(accuracy, reference_accuracy), 9)
 
 
-def _rank(placed: PlacedCandidate | None, entry: _Entry | None) -> tuple[float, ...]:
-    if placed is None or entry is None:
-        return (math.inf,)
-    return placed.rounded_total_usd_per_hour, *entry.precedence, placed.cost.usd_per_hour_usage
+def _calls_per_s(entry: _Entry) -> float:
+    return sum(entry.candidate.problem.demand_per_s.values())
+
+
+def _has_more_load(problem: PlacementProblem, other: PlacementProblem) -> bool:
+    """Return whether a problem is another with the same or a higher load on each model."""
+    if problem.tier_of != other.tier_of or problem.shared != other.shared or problem.offers != other.offers:
+        return False
+    if problem.router_replicas != other.router_replicas:
+        return False
+    return all(rate_per_s >= other.demand_per_s[member] for member, rate_per_s in problem.demand_per_s.items())
 
 
 def _searches_fleets(problem: PlacementProblem, request: PlanRequest) -> bool:
     return request.is_simulated and not request.is_within_bound and can_search_fleets(problem)
 
 
-# --- One candidate ---
+# --- The search ---
 
 
-def _place(entry: _Entry, limit_usd_per_hour: float, request: PlanRequest, judge: Judge) -> _Outcome:
-    """Return a candidate's cheapest accepted placement whose total cost is within a limit."""
-    candidate = entry.candidate
-    problem = candidate.problem
-    mistakes_usd_per_hour = candidate.mistakes_usd_per_hour
-    budget_usd_per_hour = limit_usd_per_hour - mistakes_usd_per_hour + USD_TOLERANCE
+class _Search:
+    """The state of `cheapest_fleet`: the candidates, and the best of them so far."""
 
-    if entry.bound_usd_per_hour == math.inf:
-        relaxed = without_queues(problem) if _searches_fleets(problem, request) else problem
-        return _Outcome(describe_infeasibility(relaxed), math.inf)
-    if entry.bound_usd_per_hour > limit_usd_per_hour + USD_TOLERANCE:
-        return _Outcome(_describe_bound(entry), entry.bound_usd_per_hour)
+    def __init__(self, request: PlanRequest, entries: list[_Entry]) -> None:
+        self._request = request
+        self._entries = entries
+        self._judge = Judge(request)
+        self._best: _Entry | None = None
 
-    result, bound_usd_per_hour = _solve(candidate, budget_usd_per_hour, request, judge)
-    if _searches_fleets(problem, request):
-        bound_usd_per_hour = entry.bound_usd_per_hour - mistakes_usd_per_hour
-        if isinstance(result, PlacedCandidate):
-            budget_usd_per_hour = result.usd_per_hour - _CHEAPER_USD_PER_HOUR
+    def solve(self, entry: _Entry) -> None:
+        """Let the solver place a candidate within the analytic latency bound."""
+        problem = entry.candidate.problem
+        budget_usd_per_hour = self._budget_usd_per_hour(entry)
+        if entry.bound_usd_per_hour == math.inf:
+            entry.result = describe_infeasibility(_relaxation(problem, self._request))
+            return
+        if entry.bound_usd_per_hour > budget_usd_per_hour:
+            entry.result = _describe_bound(entry)
+            return
 
-        if bound_usd_per_hour <= budget_usd_per_hour:
-            cheaper, bound_usd_per_hour = _search(candidate, budget_usd_per_hour, request, judge)
-            result = cheaper or result
-    return _Outcome(result, bound_usd_per_hour + mistakes_usd_per_hour)
+        try:
+            result, bound_usd_per_hour = self._first_accepted(entry.candidate, budget_usd_per_hour)
+        except Unavailable:
+            if self._best is None:
+                raise
+            entry.result = f"not searched within the time limit; {_describe_bound(entry)}"
+            return
 
+        if not _searches_fleets(problem, self._request):
+            entry.bound_usd_per_hour = bound_usd_per_hour
+        self._record(entry, result)
 
-def _solve(
-    candidate: Candidate, budget_usd_per_hour: float, request: PlanRequest, judge: Judge
-) -> tuple[PlacedCandidate | str, float]:
-    """Return the solver's first accepted placement, and a lower bound for all placements within the latency bound."""
-    placed = place_candidate(candidate, budget_usd_per_hour, request.remaining)
-    if isinstance(placed, str):
-        return placed, budget_usd_per_hour
+    def search_fleets(self, entry: _Entry) -> None:
+        """Try the fleets on which a candidate would beat the best so far."""
+        candidate = entry.candidate
+        budget_usd_per_hour = self._budget_usd_per_hour(entry)
+        if entry.bound_usd_per_hour == math.inf or entry.bound_usd_per_hour > budget_usd_per_hour:
+            return
 
-    bound_usd_per_hour = placed.solution.bound_usd_per_hour
-    if not request.is_simulated:
-        return placed, bound_usd_per_hour
+        easier = (other for other in self._entries if _has_more_load(candidate.problem, other.candidate.problem))
+        same_dispatch = (other for other in easier if _dispatch(other) == _dispatch(entry))
+        min_usd_per_hour = max(other.searched_usd_per_hour for other in same_dispatch)
+        if min_usd_per_hour > budget_usd_per_hour:
+            return
 
-    while (accepted := judge.accept(placed)) is None:
-        utilization = _next_utilization(placed)
-        lowered = replace(candidate, problem=candidate.problem.at_utilization(utilization))
-        result = (
-            "" if utilization < MIN_UTILIZATION else place_candidate(lowered, budget_usd_per_hour, request.remaining)
+        relaxed = without_queues(candidate.problem)
+        try:
+            cutoff_usd_per_hour = budget_usd_per_hour + 2 * USD_TOLERANCE
+            solution = solve(relaxed, below_usd_per_hour=cutoff_usd_per_hour, remaining=self._request.remaining)
+        except Unavailable:
+            if self._best is None:
+                raise
+            return
+
+        entry.bound_usd_per_hour = budget_usd_per_hour if solution is None else solution.bound_usd_per_hour
+        if solution is None:
+            return
+
+        search = FleetSearch(candidate, self._judge, min_usd_per_hour, budget_usd_per_hour)
+        placed = search.cheapest(replace(candidate, problem=relaxed).with_solution(solution), self._request.max_types)
+        entry.searched_usd_per_hour = budget_usd_per_hour if placed is None else placed.usd_per_hour
+        if placed is not None:
+            self._record(entry, placed)
+
+    def result(self) -> FleetResult:
+        """Return the best placement, with the reports on it."""
+        if self._best is None or isinstance(self._best.result, str):
+            return FleetResult(None, lowest_miss_s=self._judge.lowest_miss_s)
+
+        best = self._best.result
+        problem = self._best.candidate.problem.at_utilization(best.problem.target_utilisation)
+        return FleetResult(best, problem, self._solver_report(best), self._rejections(best))
+
+    def _budget_usd_per_hour(self, entry: _Entry) -> float:
+        """Return the highest rent and fees at which a candidate could beat the best so far."""
+        if self._best is None or isinstance(self._best.result, str):
+            return math.inf
+
+        best = self._best.result
+        wins_ties = entry.precedence <= self._best.precedence and entry.candidate.cascade is not best.cascade
+        margin_usd_per_hour = USD_TOLERANCE if wins_ties else -_CHEAPER_USD_PER_HOUR
+        return best.total_usd_per_hour + margin_usd_per_hour - entry.candidate.mistakes_usd_per_hour
+
+    def _record(self, entry: _Entry, result: PlacedCandidate | str) -> None:
+        entry.result = result
+        if isinstance(result, PlacedCandidate) and (self._best is None or entry.rank < self._best.rank):
+            self._best = entry
+
+    def _first_accepted(self, candidate: Candidate, budget_usd_per_hour: float) -> tuple[PlacedCandidate | str, float]:
+        """Return the solver's first accepted placement, and a lower bound for all within the latency bound."""
+        remaining = self._request.remaining
+        placed = place_candidate(candidate, budget_usd_per_hour, remaining)
+        if isinstance(placed, str):
+            return placed, budget_usd_per_hour
+
+        bound_usd_per_hour = placed.solution.bound_usd_per_hour
+        if not self._request.is_simulated:
+            return placed, bound_usd_per_hour
+
+        while isinstance(placed, PlacedCandidate):
+            if (accepted := self._judge.accept(placed)) is not None:
+                return _with_lowered_target(accepted, candidate.problem.target_utilisation), bound_usd_per_hour
+
+            utilization = _next_utilization(placed)
+            if utilization < MIN_UTILIZATION:
+                break
+            lowered = replace(candidate, problem=candidate.problem.at_utilization(utilization))
+            placed = place_candidate(lowered, budget_usd_per_hour, remaining)
+
+        fleets = "" if budget_usd_per_hour == math.inf else f" on the fleets up to ${budget_usd_per_hour:.3f} per hour"
+        return f"misses the latency SLO in simulation{fleets}", bound_usd_per_hour
+
+    def _rejections(self, best: PlacedCandidate) -> tuple[str, ...]:
+        """Return the distinct reasons why the other cascades were not chosen."""
+        reasons: dict[int, str] = {}
+        for entry in sorted(self._entries, key=lambda entry: entry.rank):
+            cascade = entry.candidate.cascade
+            reason = entry.result
+            if isinstance(reason, PlacedCandidate):
+                reason = f"{reason.describe_cost()}, versus {best.describe_cost()} for the chosen plan"
+            reasons.setdefault(id(cascade), f"{cascade.in_words}: {reason}")
+
+        del reasons[id(best.cascade)]
+        return tuple(dict.fromkeys(reasons.values()))[:_MAX_REJECTIONS]
+
+    def _solver_report(self, best: PlacedCandidate) -> SolverReport:
+        lowest_usd_per_hour = min(entry.total_bound_usd_per_hour for entry in self._entries)
+        is_proved = lowest_usd_per_hour > best.total_usd_per_hour - 2 * _CHEAPER_USD_PER_HOUR
+        bound_usd_per_hour = max(0.0, lowest_usd_per_hour - best.mistakes_usd_per_hour)
+
+        return SolverReport(
+            status="proved" if is_proved else "gap",
+            usd_per_hour=best.usd_per_hour,
+            bound_usd_per_hour=best.usd_per_hour if is_proved else bound_usd_per_hour,
+            candidates=len(self._request.cascades),
+            message="Only what `placement` allows was considered." if self._request.pins else "",
         )
-        if isinstance(result, str):
-            return _describe_miss(budget_usd_per_hour), bound_usd_per_hour
-        placed = result
 
-    target = candidate.problem.target_utilisation
-    if accepted.acceptance is not None and placed.problem.target_utilisation < target:
-        summary = f"{accepted.acceptance.summary}; target utilization lowered from {target:.0%}"
-        accepted = replace(accepted, acceptance=accepted.acceptance._replace(summary=summary))
-    return accepted, bound_usd_per_hour
+
+def _dispatch(entry: _Entry) -> list[str]:
+    return [tier.dispatch for tier in entry.candidate.cascade.tiers]
 
 
 def _next_utilization(placed: PlacedCandidate) -> float:
@@ -234,58 +321,16 @@ def _next_utilization(placed: PlacedCandidate) -> float:
     return utilization
 
 
-def _search(
-    candidate: Candidate, budget_usd_per_hour: float, request: PlanRequest, judge: Judge
-) -> tuple[PlacedCandidate | None, float]:
-    """Return the fleet search's placement, and a lower bound for all placements."""
-    relaxed = without_queues(candidate.problem)
-    solution = solve(relaxed, below_usd_per_hour=budget_usd_per_hour + 2 * USD_TOLERANCE, remaining=request.remaining)
-    if solution is None:
-        return None, budget_usd_per_hour + _CHEAPER_USD_PER_HOUR
+def _with_lowered_target(placed: PlacedCandidate, target: float) -> PlacedCandidate:
+    """Return an accepted placement whose summary says so if its target utilization is below the requested one."""
+    if placed.acceptance is None or placed.problem.target_utilisation >= target:
+        return placed
 
-    optimum = replace(candidate, problem=relaxed).with_solution(solution)
-    search = FleetSearch(candidate, judge, budget_usd_per_hour)
-    return search.cheapest(optimum, request.max_types), solution.bound_usd_per_hour
-
-
-# --- Reports ---
+    summary = f"{placed.acceptance.summary}; target utilization lowered from {target:.0%}"
+    return replace(placed, acceptance=placed.acceptance._replace(summary=summary))
 
 
 def _describe_bound(entry: _Entry) -> str:
+    text = f"costs at least ${entry.bound_usd_per_hour:.3f} per hour"
     mistakes_usd_per_hour = entry.candidate.mistakes_usd_per_hour
-    text = f"costs at least ${entry.bound_usd_per_hour - mistakes_usd_per_hour:.3f} per hour"
     return f"{text}, and ${mistakes_usd_per_hour:.3f} for mistakes" if mistakes_usd_per_hour else text
-
-
-def _describe_miss(budget_usd_per_hour: float) -> str:
-    fleets = "" if budget_usd_per_hour == math.inf else f" on the fleets up to ${budget_usd_per_hour:.3f} per hour"
-    return f"misses the latency SLO in simulation{fleets}"
-
-
-def _rejections(best: PlacedCandidate, entries: list[_Entry], outcomes: list[_Outcome]) -> tuple[str, ...]:
-    """Return the distinct reasons why the other cascades were not chosen, each for its most promising candidate."""
-    reasons: dict[int, str] = {}
-    for entry, (result, _) in zip(entries, outcomes, strict=True):
-        cascade: Cascade = entry.candidate.cascade
-        if isinstance(result, PlacedCandidate):
-            reason = f"{result.describe_cost()}, versus {best.describe_cost()} for the chosen plan"
-            reasons[id(cascade)] = f"{cascade.in_words}: {reason}"
-        else:
-            reasons.setdefault(id(cascade), f"{cascade.in_words}: {result}")
-
-    del reasons[id(best.cascade)]
-    return tuple(dict.fromkeys(reasons.values()))[:_MAX_REJECTIONS]
-
-
-def _solver_report(best: PlacedCandidate, outcomes: list[_Outcome], request: PlanRequest) -> SolverReport:
-    lowest_usd_per_hour = min(outcome.bound_usd_per_hour for outcome in outcomes)
-    is_proved = lowest_usd_per_hour > best.total_usd_per_hour - 2 * _CHEAPER_USD_PER_HOUR
-    bound_usd_per_hour = max(0.0, lowest_usd_per_hour - best.mistakes_usd_per_hour)
-
-    return SolverReport(
-        status="proved" if is_proved else "gap",
-        usd_per_hour=best.usd_per_hour,
-        bound_usd_per_hour=best.usd_per_hour if is_proved else bound_usd_per_hour,
-        candidates=len(request.cascades),
-        message="Only what `placement` allows was considered." if request.pins else "",
-    )

@@ -10,16 +10,18 @@ fleets need no simulation:
 
 - A fleet that lacks the throughput, or whose estimated latency is far too high, is skipped.
 - If a fleet fails, so do those with fewer nodes. The nodes of its cheapest type are therefore found by bisection.
+- If a layout misses by more than its other models could gain, so do all with the same replicas of its slowest model.
 """
 
 from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from itertools import combinations
+from itertools import chain, combinations
 
 import numpy as np
 
@@ -34,9 +36,15 @@ from coe.scheduler.queueing import ReplicaType
 from coe.scheduler.tuning import Tuner
 from coe.types import FloatArray
 
-MAX_MIXED_FLEETS = 400
-"""The number of fleets with several instance types for which layouts are searched. Those with fewer types come first."""
+MAX_WORK = 1500
+"""The effort for fleets of several instance types. Those with fewer types come first."""
+_WORK_PER_TUNING = 10
+"""The effort to simulate one layout, relative to that of finding the layouts of one fleet."""
 
+_NOISE = 0.03
+"""The fraction by which the simulated latencies of nearly equal layouts may differ."""
+_ESTIMATE_ERROR = 2.0
+"""The factor by which the estimate may understate what a model gains from other replicas."""
 _MAX_THIRD_TYPE = 2
 """Of three instance types, one of the two more expensive ones has at most this many nodes."""
 _AMPLE = 5
@@ -69,16 +77,19 @@ class FleetSearch:
     Args:
         candidate: The cascade and its problem, whose relaxation must be feasible.
         judge: The simulations.
+        min_usd_per_hour: The price below which fleets are known to fail.
         max_usd_per_hour: The highest rent and fees of interest.
     """
 
-    def __init__(self, candidate: Candidate, judge: Judge, max_usd_per_hour: float) -> None:
+    def __init__(self, candidate: Candidate, judge: Judge, min_usd_per_hour: float, max_usd_per_hour: float) -> None:
         self._candidate = candidate
         self._problem = candidate.problem
         self._judge = judge
+        self._min_usd_per_hour = min_usd_per_hour
         self._max_usd_per_hour = max_usd_per_hour
         self._best: PlacedCandidate | None = None
-        self._mixed_fleets_left = MAX_MIXED_FLEETS
+        self._work = 0
+        self._misses: dict[Hashable, list[tuple[Layout, float]]] = defaultdict(list)
 
         region = root_region(without_queues(self._problem))
         assert region is not None
@@ -95,14 +106,19 @@ class FleetSearch:
             relaxed: The optimum of the problem without queues. If its fleet passes, no other can be cheaper.
             max_types: The most instance types in any other fleet.
         """
-        nodes = relaxed.solution.nodes
-        self._try(nodes, [*self._layouts.best(nodes), self._layouts.of_solution(relaxed.problem, relaxed.solution)])
+        self._min_usd_per_hour = max(self._min_usd_per_hour, relaxed.solution.bound_usd_per_hour) - USD_TOLERANCE
+        if relaxed.usd_per_hour >= self._min_usd_per_hour:
+            nodes = relaxed.solution.nodes
+            own_layout = self._layouts.of_solution(relaxed.problem, relaxed.solution)
+            self._try(nodes, [*self._layouts.best(nodes), own_layout])
 
         machines = self._machines()
-        for size in range(1, max_types + 1):
-            for menu in combinations(machines, size):
-                if self._max_usd_per_hour >= relaxed.solution.bound_usd_per_hour - USD_TOLERANCE:
-                    self._search((), menu[::-1])
+        for machine in machines:
+            self._search((), [machine])
+
+        self._work = 0
+        for menu in chain.from_iterable(combinations(machines, size) for size in range(2, max_types + 1)):
+            self._search((), menu[::-1])
         return self._best
 
     # --- Enumeration ---
@@ -110,8 +126,9 @@ class FleetSearch:
     def _search(self, fleet: _Fleet, menu: Sequence[_Machine]) -> None:
         """Try the fleets that add at least one of each machine on a menu. Its last machine is the cheapest."""
         machine, *others = menu
-        is_out_of_work = len(fleet) + len(menu) > 1 and self._mixed_fleets_left <= 0
-        if is_out_of_work or not self._may_suffice(fleet, menu):
+        is_out_of_work = len(fleet) + len(menu) > 1 and self._work > MAX_WORK
+        is_optimal = self._max_usd_per_hour < self._min_usd_per_hour
+        if is_out_of_work or is_optimal or not self._may_suffice(fleet, menu):
             return
 
         if not others:
@@ -130,10 +147,12 @@ class FleetSearch:
         def passes(count: int) -> bool:
             completed = (*fleet, (machine, count))
             nodes = _nodes(completed)
-            if _supply_of(completed).min() < 1 or not self._layouts.is_promising(nodes):
+            if _usd_per_hour(completed) < self._min_usd_per_hour or _supply_of(completed).min() < 1:
+                return False
+            if not self._layouts.is_promising(nodes):
                 return False
 
-            self._mixed_fleets_left -= bool(fleet)
+            self._work += 1
             return self._try(nodes, self._layouts.best(nodes))
 
         most = self._affordable(fleet, machine)
@@ -143,8 +162,16 @@ class FleetSearch:
     def _try(self, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
         """Return whether any layout of a fleet is accepted. If it is the cheapest so far, it lowers the budget."""
         for layout in layouts:
-            placed = Tuner(self._candidate, layout, nodes).accepted(self._judge)
+            slowest = max(layout.values(), key=lambda allotment: allotment.estimate.latency_s)
+            misses = self._misses[slowest.performance]
+            if any(self._misses_too(layout, *miss) for miss in misses):
+                continue
+
+            self._work += _WORK_PER_TUNING
+            tuner = Tuner(self._candidate, layout, nodes)
+            placed = tuner.accepted(self._judge)
             if placed is None:
+                misses.append((layout, tuner.lowest_s))
                 continue
 
             if placed.usd_per_hour <= self._max_usd_per_hour:
@@ -153,9 +180,23 @@ class FleetSearch:
             return True
         return False
 
+    def _misses_too(self, layout: Layout, missed: Layout, missed_s: float) -> bool:
+        """Return whether a layout is too similar to one that has missed the SLO."""
+        changed = [member for member in layout if layout[member].performance != missed[member].performance]
+        if missed_s == math.inf:  # it did not fit its own fleet
+            return False
+        if not changed:
+            return True
+
+        # A model with other replicas may also stop waiting for its batches to fill.
+        gains_s = [missed[member].estimate.latency_s - layout[member].estimate.latency_s for member in changed]
+        waited = any(missed[member].needs_batches(self._problem) for member in changed)
+        gain_s = _ESTIMATE_ERROR * max(0.0, *gains_s) + waited * self._problem.batch_wait_s
+        return missed_s - gain_s > (1 + _NOISE) * self._problem.latency_s
+
     def _affordable(self, fleet: _Fleet, machine: _Machine) -> int:
         """Return the most machines of one type that a fleet can add."""
-        left_usd = self._max_usd_per_hour - sum(count * rented.usd_per_hour for rented, count in fleet)
+        left_usd = self._max_usd_per_hour - _usd_per_hour(fleet)
         if left_usd >= machine.max_count * machine.usd_per_hour:
             return machine.max_count
         return int(left_usd / machine.usd_per_hour) if left_usd > 0 else 0
@@ -163,7 +204,7 @@ class FleetSearch:
     def _may_suffice(self, fleet: _Fleet, menu: Sequence[_Machine]) -> bool:
         """Return whether the budget allows one of each machine, and then has enough left for the throughput."""
         fleet = (*fleet, *((machine, 1) for machine in menu))
-        left_usd = self._max_usd_per_hour - sum(count * machine.usd_per_hour for machine, count in fleet)
+        left_usd = self._max_usd_per_hour - _usd_per_hour(fleet)
         if left_usd < 0:
             return False
         if left_usd == math.inf or not all(machine.usd_per_hour for machine in menu):
@@ -244,6 +285,10 @@ def can_search_fleets(problem: PlacementProblem) -> bool:
 
 def _nodes(fleet: _Fleet) -> Nodes:
     return {node_type: count for machine, count in fleet for node_type in machine.node_types}
+
+
+def _usd_per_hour(fleet: _Fleet) -> float:
+    return sum(count * machine.usd_per_hour for machine, count in fleet)
 
 
 def _supply_of(fleet: _Fleet) -> FloatArray:

@@ -7,7 +7,7 @@ A beam search takes the models from the lightest to the heaviest. Each gets some
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from itertools import chain, combinations, groupby
@@ -59,6 +59,17 @@ class Allotment(NamedTuple):
     def devices(self) -> float:
         """The GPUs and vCPUs that the replicas take."""
         return sum(replica_type.share * count for replica_type, count in self.deployments)
+
+    @property
+    def performance(self) -> Hashable:
+        """The numbers and speeds of the replicas. Allotments on other instance types may have the same."""
+        return tuple((kind.largest.member, count, *kind.batch_s.values()) for kind, count in self.deployments)
+
+    def needs_batches(self, problem: PlacementProblem) -> bool:
+        """Return whether the replicas exceed the target utilization if they take one item at a time."""
+        member = self.deployments[0][0].largest.member
+        unbatched_per_s = sum(count / kind.batch_s[1] for kind, count in self.deployments)
+        return problem.demand_per_s[member] > problem.target_utilisation * unbatched_per_s
 
 
 Layout = Mapping[str, Allotment]
@@ -187,9 +198,9 @@ class Layouts:
         hosts = [offer for offer in problem.routers if nodes.get(offer.node_type, 0) >= problem.router_replicas]
         if not hosts:
             return None
-        host = min(
-            hosts, key=lambda offer: (Pool(offer.node_type, True) in used_pools, not offer.accelerators_per_node)
-        )
+
+        # Routers prefer vCPUs that no model can use, and then those of a GPU node.
+        host = min(hosts, key=lambda o: (Pool(o.node_type, True) in used_pools, not o.accelerators_per_node))
 
         free = {}
         for node_type, count in nodes.items():
@@ -282,7 +293,7 @@ class Layouts:
 
 
 def balanced_solution(problem: PlacementProblem, replicas: Sequence[int]) -> Solution:
-    """Return the solution with these replicas of each column, which share a model's load by throughput. It has no nodes."""
+    """Return a solution, without nodes, in which these replicas of each column share the load by their throughput."""
     throughput = [count * column.full_per_s[0] for column, count in zip(problem.columns, replicas, strict=True)]
 
     total_per_s = dict.fromkeys(problem.demand_per_s, 0.0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from dataclasses import replace
+from functools import cache
 
 from coe.planner.batch_sizes import column_at
 from coe.planner.candidates import Candidate, PlacedCandidate, routers_needed_for
@@ -27,12 +28,17 @@ class Tuner:
         candidate: The cascade, with the problem that the layout belongs to.
         layout: The replicas of each model.
         nodes: The fleet. A placement may leave some of its nodes out.
+
+    Attributes:
+        lowest_s: The lowest latency that has been simulated.
     """
 
     def __init__(self, candidate: Candidate, layout: Layout, nodes: Nodes) -> None:
         problem = candidate.problem
+        self.lowest_s = math.inf
         self._candidate = candidate
         self._layout = layout
+        self._place = cache(self._placement)
         self._deployments = [deployment for member in problem.tier_of for deployment in layout[member].deployments]
 
         # As the quota, the fleet limits the placement.
@@ -53,7 +59,6 @@ class Tuner:
 
         estimated = tuple(map(self._estimated_size, range(self._problem.tiers)))
         best = tuple(min(high, max(low, size)) for low, size, high in zip(smallest, estimated, largest, strict=True))
-        best_s = math.inf
 
         # The last tier usually takes longest. The first trial is the starting point itself.
         for tier in reversed(range(self._problem.tiers)):
@@ -67,12 +72,12 @@ class Tuner:
                 latency_s = judge.screen(placed)
                 if latency_s <= self._problem.latency_s and (accepted := judge.accept(placed)):
                     return accepted
-                if min(latency_s, best_s) > _MAX_MISS * self._problem.latency_s:
-                    return None
 
-                if latency_s < best_s:
+                if latency_s < self.lowest_s:
                     best = sizes
-                    best_s = latency_s
+                    self.lowest_s = latency_s
+                if self.lowest_s > _MAX_MISS * self._problem.latency_s:
+                    return None
         return None
 
     def _size_range(self, tier: int) -> range:
@@ -94,7 +99,8 @@ class Tuner:
         for tier in reversed(range(self._problem.tiers)):
             smaller = range(self._size_range(tier).start, sizes[tier])
             trials = [_with_size(sizes, tier, size) for size in smaller]
-            position = bisect_left(trials, True, key=lambda trial: self._place(trial) is not None)
+            is_smallest_valid = not trials or self._place(trials[0]) is not None
+            position = 0 if is_smallest_valid else bisect_left(trials, True, key=lambda trial: bool(self._place(trial)))
             sizes = _with_size(sizes, tier, smaller.start + position)
         return sizes
 
@@ -106,7 +112,7 @@ class Tuner:
             sizes[fastest.tier] = min(sizes[fastest.tier], fastest.batch_size)
         return largest if self._place(largest) else tuple(sizes)
 
-    def _place(self, sizes: _BatchSizes) -> PlacedCandidate | None:
+    def _placement(self, sizes: _BatchSizes) -> PlacedCandidate | None:
         """Return the layout as a solution whose columns are its deployments, or None if it violates a constraint."""
         columns = []
         for kind, _ in self._deployments:

@@ -207,7 +207,7 @@ def _arrive(tier, now, wait_s, others, last_s, alone):  # type: ignore[no-untype
         last_s[tier] = now
 
 
-@compiled()
+@compiled(_nrt=False, error_model="numpy")  # It allocates nothing, and reference counts would take half of its time.
 def _simulate(  # type: ignore[no-untyped-def]
     arrival_s, item, end_tier, asked,
     routers, router_query_s, router_call_s, batch_size, in_flight, at_work, wait_s, staged,
