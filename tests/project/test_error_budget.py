@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+import coe
 from coe.project.cache import ProjectCache
 from coe.project.classifiers.stages.error_budget import SAMPLES_FILE, ErrorBudget
 from tests import factories
@@ -52,6 +53,18 @@ def test_a_sliding_window_keeps_its_level_and_old_rows_keep_their_history(tmp_pa
 def test_new_rows_of_the_same_groups_are_not_fresh(tmp_path: Path) -> None:
     attempt(tmp_path, "A", range(100), groups=range(100))
     assert attempt(tmp_path, "B", range(100, 200), groups=range(100)) == "AB"
+
+
+@pytest.mark.parametrize("change", [('"version": 1', '"version": 2'), ('"samples"', '"samp')], ids=["newer", "damaged"])
+def test_an_unreadable_list_of_samples_is_rejected_and_kept(tmp_path: Path, change: tuple[str, str]) -> None:
+    attempt(tmp_path, "A", range(100))
+    path = ProjectCache(tmp_path).path(SAMPLES_FILE)
+    text = path.read_text().replace(*change)
+    path.write_text(text)
+
+    with pytest.raises(coe.InvalidInput, match=r"samples\.json: cannot be read"):
+        attempt(tmp_path, "B", range(100, 200))
+    assert path.read_text() == text
 
 
 def test_rows_that_cannot_be_compared_count_as_the_current_ones(tmp_path: Path) -> None:

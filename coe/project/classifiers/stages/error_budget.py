@@ -9,8 +9,6 @@ of earlier releases, and to the latest sample if the columns have changed since.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import numpy as np
 
 from coe.cascade.leakage import hash_texts
@@ -40,7 +38,7 @@ class ErrorBudget:
         looks: The earlier attempts that share the sample's budget.
 
     Raises:
-        InvalidInput: The list of attempts cannot be read.
+        InvalidInput: The list of attempts or of their rows cannot be read.
     """
 
     def __init__(self, cache: ProjectCache, sample: PredictionTable, input_format: str) -> None:
@@ -120,7 +118,17 @@ class ErrorBudget:
             raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
 
     def _read_samples(self) -> tuple[UsedSample, ...]:
-        """Return the recorded samples. Losing them is safe, because all attempts then count."""
-        with suppress(InvalidInput):
-            return files.read(self._cache.path(SAMPLES_FILE), UsedSamples).samples
-        return ()
+        """Return the recorded samples. A missing file is safe, because all attempts then count."""
+        path = self._cache.path(SAMPLES_FILE)
+        if not path.exists():
+            return ()
+
+        try:
+            return files.read(path, UsedSamples).samples
+        except InvalidInput as error:
+            rule = f"cannot be read ({error.problems[0].rule}); it records the rows of earlier certifications"
+            remedy = (
+                "upgrade coe if a newer release wrote it, or restore it; if you remove it, all earlier tests count "
+                "as tests on the current rows"
+            )
+            raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
