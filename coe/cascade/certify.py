@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from coe.cascade.candidates import evenly_spaced
 from coe.cascade.certificates import issue_certificate
 from coe.cascade.counts import PairedCounts, reference_answers
 from coe.cascade.counts import loss_upper_bound as loss_upper_bound  # a documented import path of earlier releases
@@ -43,6 +44,8 @@ FIRST_CANDIDATE_SHARE = 0.7
 
 The search's preferred candidate gets the rest, so that it can pass even if an earlier one fails.
 """
+
+_MAX_PATH_PROPOSALS = 4
 
 
 @dataclass(frozen=True)
@@ -220,12 +223,15 @@ def _worth_proposing(front: Front, passed: Sequence[_TestedPoint]) -> list[_Test
         if not tested.outcome.has_collapsed_recall and tested.point.cascade.tiers != reference_tiers
     ]
 
-    # Points of the pooled path with the same models need the same nodes, so only the last and cheapest one stays.
-    on_path = [tested.point for tested in eligible if tested.point in front.path]
-    cheapest_by_members = {point.cascade.members: point for point in on_path}
-    eligible = [
-        tested for tested in eligible if tested.point not in front.path or tested.point in cheapest_by_members.values()
-    ]
+    # Points of the pooled path with the same models differ little. A few, from the safest to the cheapest, are enough
+    # to spend spare capacity on accuracy.
+    on_path: dict[tuple[str, ...], list[FrontPoint]] = {}
+    for tested in eligible:
+        if tested.point in front.path:
+            on_path.setdefault(tested.point.cascade.members, []).append(tested.point)
+
+    kept = [points[index] for points in on_path.values() for index in evenly_spaced(len(points), _MAX_PATH_PROPOSALS)]
+    eligible = [tested for tested in eligible if tested.point not in front.path or tested.point in kept]
 
     return sorted(eligible, key=lambda tested: tested.point.cost_per_1k)
 

@@ -28,7 +28,7 @@ def call_prices(
     profiles: Profiles,
     prices: Prices,
     workload: Workload | None,
-    batch: float,
+    batch: float | None,
     where: str = "prices",
 ) -> CallCosts:
     """Return the price of a call to each member of the table, in dollars.
@@ -39,7 +39,7 @@ def call_prices(
         profiles: The members' timings on each accelerator.
         prices: The instance types and APIs.
         workload: Gives the request lengths if the table has no token counts.
-        batch: The batch size at which members on nodes are priced.
+        batch: The batch size at which members on nodes are priced. None is each member's cheapest.
         where: The name of the price list, for error messages.
 
     Raises:
@@ -76,7 +76,7 @@ def call_prices(
 
 
 def _saved_by_sharing_usd(
-    alone_usd: Mapping[str, float], profiles: Profiles, prices: Prices, batch: float, members: tuple[str, ...]
+    alone_usd: Mapping[str, float], profiles: Profiles, prices: Prices, batch: float | None, members: tuple[str, ...]
 ) -> float:
     """Return the price per item that a tier's members save in shared replicas, or 0 if they are cheaper apart."""
     saved_usd = 0.0

@@ -96,15 +96,29 @@ class ProjectCache:
         Args:
             name: The file's path within the cache.
             inputs: The current fingerprints of its inputs.
-            survives_upgrade: Accept a file that another release wrote. This suits measurements, and searches whose
-                result was certified. Other results are stale after any change to the code of `coe`, which may
-                compute something else from the same inputs.
+            survives_upgrade: Accept a file that another release wrote. This suits measurements. Other results are
+                stale after any change to the code of `coe`, which may compute something else from the same inputs.
         """
         recorded = self.recorded_inputs(name)
         if not recorded:
             return False
         release = recorded.get("coe", "") if survives_upgrade else release_id()
         return recorded == {**inputs, "coe": release}
+
+    def adopt(self, name: str, inputs: Fingerprints, *, despite: str) -> None:
+        """Record a file of another release as this release's result, if at most one of its inputs has changed.
+
+        Args:
+            name: The file's path within the cache.
+            inputs: The current fingerprints of its inputs.
+            despite: The input that the upgrade itself may have changed.
+        """
+        recorded = self.recorded_inputs(name)
+        if not recorded or recorded.get("coe") == release_id():
+            return
+
+        if self.is_fresh(name, {**inputs, despite: recorded.get(despite, "")}, survives_upgrade=True):
+            self.store(name, inputs, write=lambda _: None)
 
     def recorded_inputs(self, name: str) -> Fingerprints:
         """Return the fingerprints that a file was computed from. They are empty if it is missing or was modified."""

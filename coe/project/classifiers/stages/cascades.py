@@ -11,11 +11,15 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import numpy as np
+
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
+from coe.cascade.guarantee import Guarantee, attempt_fingerprint
 from coe.cascade.rules import rule_of
 from coe.cascade.search import SPLIT, search
 from coe.cascade.space import Space, last_tier_rule
 from coe.cascade.thresholds import threshold_front
+from coe.cascade.union import united_front
 from coe.cascade.user_defined import WrittenCascade, WrittenTier
 from coe.cost.calls import CallCosts
 from coe.errors import InvalidInput
@@ -40,11 +44,15 @@ from coe.types.tables import PredictionTable
 
 FRONT_FILE = "front.json"
 EXPLICIT_FRONT_FILE = "written-front.json"
-COSTING_BATCH_SIZE = 8.0
-"""The batch size at which the search prices calls.
+SMALL_BATCH_SIZE = 8.0
+"""The search prices calls at this batch size, and again at each model's cheapest one.
 
-It is the same for every load, so that another load needs no new certification. The planner then decides which of the
-certified cascades is cheapest."""
+Kernel launches can hide a small model's advantage in small batches. Both sizes are the same for every load, so that
+another load needs no new certification. The scheduler then decides which of the certified cascades is cheapest."""
+SAME_COST_RATIO = 1.5
+"""One search is enough if no two models' costs change relative to each other by more than this factor."""
+
+_COSTS = "costs of calls"
 
 
 class Cascades:
@@ -123,10 +131,27 @@ class Cascades:
     # --- Search -------------------------------------------------------------------------------------------------------
 
     def _search(self) -> Front:
+        table = self._predictions.table()
+        workload = self._requirements.workload()
+        in_small_batches = self._call_costs(table, workload)
+        in_full_batches = self._call_costs(table, workload, batch=None)
+
+        front = self._search_at(in_small_batches)
+        if _are_proportional(in_small_batches, in_full_batches) or self._has_been_tested(front):
+            return front
+        return united_front(front, self._search_at(in_full_batches))
+
+    def _has_been_tested(self, front: Front) -> bool:
+        """Return whether testing a front repeats a recorded attempt, which is free. Testing more would not be."""
+        cascades = [point.cascade for point in (*front.candidates, *front.path)]
+        sample = self._predictions.table().split(CERTIFICATION_SPLIT)
+        attempt = attempt_fingerprint(cascades, sample, Guarantee.from_front(front))
+        return attempt in self._error_budget().looks.questions
+
+    def _search_at(self, costs: CallCosts) -> Front:
         project = self._project
         table = self._predictions.table()
         workload = self._requirements.workload()
-        costs = self._call_costs(table, workload)
 
         gates = LogisticGateLearner(project.folder) if self._learns_gates else None
         if workload.is_label_free and (project.file.trains_students or gates is not None):
@@ -169,35 +194,36 @@ class Cascades:
         """The deferral rules that `escalate_on` allows, or None for all that the predictions support."""
         return ("vote",) if self._project.file.escalate_on == "disagreement" else None
 
-    def _call_costs(self, table: PredictionTable, workload: Workload) -> CallCosts:
-        """Return the approximate cost of one call of each model."""
+    def _call_costs(
+        self, table: PredictionTable, workload: Workload, batch: float | None = SMALL_BATCH_SIZE
+    ) -> CallCosts:
+        """Return the approximate cost of one call of each model. Without a batch size, each has its cheapest."""
         return call_prices(
             table,
             pool=self._students.pool,
             profiles=self._timings.profiles(),
             prices=self._pricing.hardware.profiled,
             workload=workload,
-            batch=COSTING_BATCH_SIZE,
+            batch=batch,
             where="machines",
         )
 
     def _cached_front(self, name: str, extra_inputs: Mapping[str, str], compute: Callable[[], Front]) -> Front:
-        costs = self._call_costs(self._predictions.table(), self._requirements.workload())
-        inputs = {**self._certificate_inputs(), "costs of calls": digest(costs.per_call.tolist()), **extra_inputs}
+        table = self._predictions.table()
+        workload = self._requirements.workload()
+        costs = [self._call_costs(table, workload, batch).per_call.tolist() for batch in (SMALL_BATCH_SIZE, None)]
+
+        inputs = {**self._certificate_inputs(), _COSTS: digest(*costs), **extra_inputs}
         if self._project.file.escalate_on != "uncertainty":
             inputs["escalate_on"] = self._project.file.escalate_on
         if self._learns_gates:
             make_importable(self._project.folder)  # the files of gates are looked up on the import path
 
-        # Another release might find other cascades, and testing those would spend more of the error budget.
-        return self._project.cache.get(
-            name,
-            inputs,
-            compute=compute,
-            read=self._read_front,
-            write=files.write,
-            survives_upgrade=True,
-        )
+        # Another release may have other timings and prices, and find other cascades. Testing those would spend more of
+        # the error budget, so only a later change of the costs starts a new search.
+        cache = self._project.cache
+        cache.adopt(name, inputs, despite=_COSTS)
+        return cache.get(name, inputs, compute=compute, read=self._read_front, write=files.write)
 
     def _read_front(self, path: Path) -> Front:
         """Read a cached front. If its learned gate has been deleted, the error makes the cache search again."""
@@ -289,3 +315,10 @@ class Cascades:
             is_label_free=self._project.file.is_label_free,
         )
         return NotCertified(reason, front.candidates[0].cascade)
+
+
+def _are_proportional(first: CallCosts, second: CallCosts) -> bool:
+    """Return whether two sets of costs have about the same ratios between the models."""
+    first_means, second_means = (np.atleast_2d(costs.per_call).mean(axis=0) for costs in (first, second))
+    ratios = first_means[second_means > 0] / second_means[second_means > 0]
+    return not len(ratios) or bool(ratios.max() <= SAME_COST_RATIO * ratios.min())

@@ -1,0 +1,48 @@
+"""The union of two searches that priced the models differently, to be certified in one test."""
+
+from __future__ import annotations
+
+from coe.cascade.candidates import evenly_spaced, min_safety_margin
+from coe.types import Front, FrontPoint
+
+_MAX_ADDED = 8
+
+
+def united_front(first: Front, second: Front) -> Front:
+    """Return a front with candidates for every combination of models that either search proposes.
+
+    Other thresholds of the same models add little, but would make every test stricter. So a front that has all
+    combinations is returned unchanged, and `first` is preferred. Otherwise `second` is extended, at its own prices.
+
+    Both fronts must have the same reference model, guarantee and searched items. The result then depends on those items
+    alone, so the certificate stays valid.
+    """
+    if not _missing_in(first, second):
+        return first
+
+    missing = _missing_in(second, first)
+    if not missing:
+        return second
+
+    def safety_margin(point: FrontPoint) -> float:
+        return min_safety_margin(point, second.claim, second.epsilon)
+
+    missing.sort(key=safety_margin, reverse=True)
+    added = [_repriced(missing[index], second) for index in sorted(evenly_spaced(len(missing), _MAX_ADDED))]
+    candidates = sorted((*second.candidates, *added), key=safety_margin, reverse=True)
+    return second.model_copy(update={"candidates": tuple(candidates), "evaluated": first.evaluated + second.evaluated})
+
+
+def _missing_in(front: Front, other: Front) -> list[FrontPoint]:
+    """Return the proposals of another front whose combination of models a front does not test."""
+    tested = {_models(point) for point in (*front.candidates, *front.path, front.alone)}
+    return [point for point in (*other.candidates, *other.path) if _models(point) not in tested]
+
+
+def _models(point: FrontPoint) -> tuple[frozenset[str], ...]:
+    return tuple(frozenset(tier.members) for tier in point.cascade.tiers)
+
+
+def _repriced(point: FrontPoint, front: Front) -> FrontPoint:
+    cost = sum(calls * front.unit_cost[member] for member, calls in point.stats.calls.items())
+    return point.model_copy(update={"cost_per_1k": 1000 * cost})
