@@ -2,10 +2,22 @@
 
 from __future__ import annotations
 
-from coe.scheduler.fleet import place
+import coe
+from coe.scheduler.request import SPLIT, PlanRequest
 from coe.types import Cascade, Plan, Pool, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
 from tests import factories
+
+
+def place(pool, cascades, table, profiles, prices, workload, **options) -> Plan:
+    """The cheapest plan within the analytic latency bound, without a simulation."""
+    return coe.plan(cascades, table, pool, profiles, prices, workload, simulated=False, **options)
+
+
+def request_for(plan: Plan, table: PredictionTable, profiles: Profiles, prices: Prices, **fields) -> PlanRequest:
+    """The request that a plan of one cascade was made from."""
+    pool = fields.pop("pool", factories.pool())
+    return PlanRequest(pool, table.split(SPLIT), profiles, prices, plan.workload, cascades=(plan.cascade,), **fields)
 
 
 def planned(

@@ -6,9 +6,9 @@ import numpy as np
 
 from coe.members.base import BatchReply, Runner
 from coe.members.preprocessing import Step, apply_steps
-from coe.scheduler.fleet import place
 from coe.types import BatchTiming, Member, Prices, Profiles
 from tests import factories
+from tests.plan_case import place
 
 TABLE = factories.table(n=400)
 CASCADE = factories.cascade(rule="vote", quorum=2)

@@ -17,17 +17,18 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 
 from benchmarks.figures import publish
 from benchmarks.planning.imagenet_service import ImageNetService, add_arguments
 from coe.cli.console import quiet_solver
-from coe.planner.candidates import PlanningInputs
 from coe.project.load.curve import read_load
 from coe.project.load.settings import LoadSettings
 from coe.report.views.month import node_ranges
-from coe.scheduler.month import cheapest_placement, plan_month
+from coe.scheduler.month import cheapest_plan, with_month
+from coe.scheduler.request import PlanRequest
 from coe.types import Cascade, Scaling
 from coe.types.loads import LoadCurve, Month
 
@@ -77,12 +78,13 @@ def cost_figures(month: Month, single: Month) -> dict[str, float]:
     }
 
 
-def month_of(cascade: Cascade, inputs: PlanningInputs, load: LoadCurve, scaling: Scaling) -> Month:
+def month_of(cascade: Cascade, inputs: PlanRequest, load: LoadCurve, scaling: Scaling) -> Month:
     """Return a cascade's month on its cheapest hardware."""
-    peak_plan = cheapest_placement([cascade], inputs)
+    request = replace(inputs.for_cascades(cascade), load=load, scaling=scaling)
+    peak_plan = cheapest_plan(request)
     assert peak_plan is not None
 
-    month = plan_month(peak_plan, [cascade], inputs, load, scaling).month
+    month = with_month(peak_plan, request).month
     assert month is not None
     return month
 

@@ -84,7 +84,29 @@ def _together(problem: PlacementProblem, members: Sequence[Solution]) -> Solutio
         shares[node_type] = shares.get(node_type, 0.0) + n * problem.columns[c].share
     devices = {o.node_type: o.devices_per_node for o in problem.offers}
     nodes = {t: math.ceil(s / devices[t] - 1e-9) for t, s in shares.items()}
+
+    # Shares above one half may leave parts of GPUs that no other replica fits in.
+    for node_type in nodes:
+        taken = [
+            (problem.columns[c].share, n)
+            for c, n in replicas.items()
+            if problem.columns[c].offer.node_type == node_type
+        ]
+        nodes[node_type] = max(nodes[node_type], math.ceil(_first_fit(taken) / devices[node_type]))
     return _priced(problem, Solution(replicas, flows, nodes, 0.0, True))
+
+
+def _first_fit(replicas: Sequence[tuple[float, int]]) -> int:
+    """Return the devices that replicas fill, largest first, if any has an odd share; otherwise 0."""
+    if not any(0.5 < share < 1 for share, _ in replicas):
+        return 0
+
+    free: list[float] = []
+    for share in sorted((share for share, count in replicas for _ in range(count) if share), reverse=True):
+        device = next((device for device, left in enumerate(free) if left >= share), len(free))
+        free += [1.0] * (device == len(free))
+        free[device] -= share
+    return len(free)
 
 
 def _with_routers(problem: PlacementProblem, models: Solution) -> Iterator[Solution]:

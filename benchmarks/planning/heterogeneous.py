@@ -16,7 +16,7 @@ from benchmarks.figures import publish
 from benchmarks.planning.imagenet_service import ImageNetService, add_arguments
 from coe.cli.console import quiet_solver
 from coe.cost.model import HOURS_PER_MONTH
-from coe.scheduler.month import cheapest_placement
+from coe.scheduler.month import cheapest_plan
 from coe.types.variants import Precision
 
 PRECISIONS = ("float32", "float16")
@@ -43,7 +43,7 @@ def compare(
 ) -> Iterator[dict[str, object]]:
     """Yield a row for the reference model, and one for each kind of cascade."""
     inputs = service.inputs(cloud, precision, rate_per_s)
-    plans = {kind: cheapest_placement([cascade], inputs) for kind, cascade in service.cascades.items()}
+    plans = {kind: cheapest_plan(inputs.for_cascades(cascade)) for kind, cascade in service.cascades.items()}
     usd = {kind: HOURS_PER_MONTH * plan.cost.usd_per_hour_allocation for kind, plan in plans.items() if plan}
 
     for kind, plan in plans.items():

@@ -17,8 +17,7 @@ from benchmarks.classifiers.cascades import Data, loaded
 from benchmarks.planning.hardware import as_served, hardware
 from coe.cascade.search import search
 from coe.cascade.space import Space
-from coe.planner.candidates import PlanningInputs
-from coe.scheduler.acceptance import SimulationJudge
+from coe.scheduler.request import PlanRequest
 from coe.types import Cascade, Front, FrontPoint, Member, Pool, Prices, Tier, Workload
 from coe.types.variants import Precision
 from coe.types.workloads import Payload
@@ -71,8 +70,8 @@ class ImageNetService:
                 cascades[kind] = points[0].cascade
         return cls(args, data, cascades)
 
-    def inputs(self, cloud: str, precision: Precision, rate_per_s: float) -> PlanningInputs:
-        """Return what the planner needs to place a cascade in one cloud."""
+    def inputs(self, cloud: str, precision: Precision, rate_per_s: float) -> PlanRequest:
+        """Return the request for a plan in one cloud, still without cascades."""
         args = self.args
         table = self.data.table.rows(self.data.table.splits != "calibration")
         members = tuple(Member(name=name, runner="table") for name in table.members)
@@ -90,7 +89,7 @@ class ImageNetService:
             batch_wait_s=0.01,
             payload=Payload(request_bytes=JPEG_BYTES, item_bytes=JPEG_BYTES),
         )
-        return PlanningInputs(pool, table, profiles, prices, workload, judge=SimulationJudge(table))
+        return PlanRequest(pool, table, profiles, prices, workload, cascades=())
 
 
 def searched(data: Data, space: Space = SPACE) -> Front:

@@ -32,7 +32,7 @@ from coe.profiling.steps import with_common_step_times
 from coe.profiling.timing_sample import representative
 from coe.project.classifiers.stages.timings import TIMING_S
 from coe.report.money import dollars, monthly
-from coe.scheduler.fleet import SPLIT
+from coe.scheduler.request import SPLIT
 from coe.types import Cascade, Member
 from coe.types.tables import PredictionTable
 from coe.types.workloads import Payload

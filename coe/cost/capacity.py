@@ -209,6 +209,8 @@ def _service_s(profile: Profile, quantile: Quantile = "p50") -> Callable[[float]
 
 SHARES = (1.0, 0.5, 0.25, 0.125)
 """The shares of a device that a replica may have. Powers of two pack exactly: whatever fits by sum fits on the devices."""
+MEMORY_SHARES = (0.875, 0.75, 0.625)
+"""The shares of a GPU for a model that needs over half of its memory. They leave the rest to other models."""
 WIDE_SHARES = (2.0, 4.0, 8.0, 16.0, 32.0)
 """The numbers of vCPUs that one CPU replica may own, for their threads or their memory."""
 MAX_MODEL_THREADS = 8
@@ -228,6 +230,8 @@ def fits(profile: Profile, offer: Offer, share: float = 1.0, batch_size: int = 1
 
 def replica_shares(profile: Profile, offer: Offer) -> tuple[float, ...]:
     """Return the shares worth planning. Several vCPUs are, if the model gains from threads or needs their memory."""
+    if offer.accelerators_per_node and not profile.token_rates and not fits(profile, offer, SHARES[1]):
+        return (*SHARES, *MEMORY_SHARES)
     if offer.accelerators_per_node or offer.market == "simulated" or profile.token_rates:
         return SHARES
 

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 
 from coe.cost.capacity import SHARES, as_served, fits, on_node, replica_shares, service_s
+from coe.cost.node_room import model_vcpus
 from coe.errors import InvalidInput, Problem, similar_names
 from coe.types import CostLine, Offer, PlannedNodes, Prices, Profile, Profiles, RouterPlacement
 from coe.types.sums import HOUR_S
@@ -17,12 +18,33 @@ from coe.types.sums import HOUR_S
 SECONDS_PER_HOUR = int(HOUR_S)
 HOURS_PER_MONTH = 730
 TYPICAL_VCPU_USD_PER_HOUR = 0.045
-"""The price at which the vCPUs of GPU nodes are compared with other devices. It is never billed."""
+"""The price at which the vCPUs of GPU nodes are compared with other devices before there is a plan."""
 
 
 def usd_per_busy_s(offer: Offer, share: float) -> float:
     """Dollars per busy second of a replica that owns `share` of one accelerator of the node."""
     return offer.usd_per_hour / offer.devices_per_node * share / SECONDS_PER_HOUR
+
+
+def price_factor(offer: Offer, gpus: float, vcpus: float, *, on_vcpus: bool) -> float | None:
+    """Return the `Placement.price_factor` of replicas on a GPU node type.
+
+    The node's price is divided between its GPUs and its vCPUs in proportion to the nodes that each would fill alone. So
+    CPU models pay little beside busy GPUs, and most of the rent if the nodes are rented for them.
+
+    Args:
+        offer: The instance type.
+        gpus: The GPUs that all replicas on this type take.
+        vcpus: The vCPUs that its CPU replicas take.
+        on_vcpus: Whether the replicas in question are CPU replicas.
+    """
+    if not offer.accelerators_per_node or not vcpus:
+        return None
+
+    gpu_nodes = gpus / offer.accelerators_per_node
+    vcpu_nodes = vcpus / model_vcpus(offer)
+    vcpu_part = vcpu_nodes / (gpu_nodes + vcpu_nodes)
+    return vcpu_part * offer.accelerators_per_node / model_vcpus(offer) if on_vcpus else 1 - vcpu_part
 
 
 def usd_per_item(profile: Profile, offer: Offer, batch: float) -> float:
@@ -110,10 +132,9 @@ def without_profile(members: Iterable[str], prices: Prices, profiles: Profiles) 
     return problems
 
 
-def usage_line(tier: int, member: str, offer: Offer, device_hours: float) -> CostLine:
-    """Busy accelerator-hours of one member on one node type."""
-    price = offer.usd_per_hour / offer.devices_per_node
-    name = f"tier {tier + 1}: {member} on {offer.node_type}"
+def usage_line(tier: int, member: str, node_type: str, device_hours: float, price: float) -> CostLine:
+    """Busy device-hours of one member on one node type, at a price per device-hour."""
+    name = f"tier {tier + 1}: {member} on {node_type}"
     return CostLine(
         name=name, quantity=device_hours, unit="busy device-h", unit_price_usd=price, usd=device_hours * price
     )

@@ -1,4 +1,4 @@
-"""The vCPUs and memory that a node has left for replicas.
+"""The GPUs, vCPUs and memory that a node has left for replicas.
 
 A CPU replica owns a share of one vCPU, or several whole vCPUs. It runs on a CPU node, or on the vCPUs of a GPU node
 beside that node's GPU replicas. Routers and Ray's head take their part first.
@@ -6,11 +6,13 @@ beside that node's GPU replicas. Routers and Ray's head take their part first.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import TypeVar
 
 import numpy as np
 
+from coe.cost.capacity import MEMORY_SHARES, SHARES
 from coe.types import FloatArray, IntArray, Offer
 
 HEAD_GIB = 2.0
@@ -67,3 +69,37 @@ def nodes_for_vcpus(
         for_replicas = sum(share * np.asarray(count) for share, count in replicas if share >= min_share)
         nodes = np.maximum(nodes, (for_replicas + for_routers) / room)
     return nodes
+
+
+def whole_slots(share: float, slot: float) -> float:
+    """Return the part of a GPU that a replica makes unavailable to those whose share is `slot`, a power of two."""
+    if share < slot:
+        return 0.0
+    return slot * math.ceil(share / slot) if share in MEMORY_SHARES else share
+
+
+def gpus_for(replicas: Sequence[tuple[float, _Count]]) -> FloatArray:
+    """Return the number of GPUs that replicas fill, before rounding up.
+
+    A share is a power of two, or a number of eighths above one half. The replicas therefore fit if, for each size of
+    slot, those at least that large fit by sum in whole slots.
+
+    Args:
+        replicas: The share and the number of replicas of each deployment. The numbers may be arrays of one shape.
+    """
+    gpus = np.zeros(())
+    for slot in gpu_slots([share for share, _ in replicas]):
+        gpus = np.maximum(gpus, sum(whole_slots(share, slot) * np.asarray(count) for share, count in replicas))
+    return gpus
+
+
+def gpu_slots(shares: Sequence[float]) -> list[float]:
+    """Return the sizes of slot that decide whether replicas with these shares fit."""
+    has_memory_share = any(share in MEMORY_SHARES for share in shares)
+    smallest = min(shares, default=1.0)
+    return sorted({smallest, *SHARES[1:]}) if has_memory_share else [smallest]
+
+
+def replicas_in(devices: float, share: float) -> int:
+    """Return the number of replicas with one share that fit on the GPUs or vCPUs of a node."""
+    return int(devices) if share in MEMORY_SHARES else int(devices / share)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from coe.cost.capacity import expected_batch, service_s
-from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
-from coe.cost.node_room import head_gib, model_vcpus
+from coe.cost.model import SECONDS_PER_HOUR, price_factor
+from coe.cost.node_room import gpus_for, head_gib, model_vcpus
 from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem, Solution
 from coe.types import SURVIVING_UTILISATION, Offer
@@ -43,10 +43,29 @@ def fees_usd_per_hour(problem: PlacementProblem, solution: Solution) -> float:
 def usage_usd_per_hour(problem: PlacementProblem, solution: Solution) -> float:
     """Return the usage cost: the price of busy time at the batch sizes that the load produces, plus fees."""
     busy_usd_per_hour = sum(
-        SECONDS_PER_HOUR * usd_per_busy_s(problem.columns[c].device, 1.0) * busy_devices
+        usd_per_device_hour(problem, solution, c) * busy_devices
         for c, busy_devices in busy_device_s_per_s(problem, solution).items()
     )
     return busy_usd_per_hour + fees_usd_per_hour(problem, solution)
+
+
+def column_price_factor(problem: PlacementProblem, solution: Solution, column: int) -> float | None:
+    """Return the `Placement.price_factor` of a column's replicas."""
+    replica = problem.columns[column]
+    taken = {False: 0.0, True: 0.0}
+    for c, count in _replicas_on(problem, solution.replicas, replica.offer).items():
+        taken[problem.columns[c].on_vcpus] += count * problem.columns[c].share
+
+    if replica.api is not None:
+        return None
+    return price_factor(replica.offer, gpus=taken[False], vcpus=taken[True], on_vcpus=replica.on_vcpus)
+
+
+def usd_per_device_hour(problem: PlacementProblem, solution: Solution, column: int) -> float:
+    """Return the price of one of the GPUs or vCPUs that a column's replicas run on."""
+    offer = problem.columns[column].offer
+    factor = column_price_factor(problem, solution, column)
+    return (1.0 if factor is None else factor) * offer.usd_per_hour / offer.devices_per_node
 
 
 # --- Load ---
@@ -355,7 +374,7 @@ def _packing_faults(
     routers = min(nodes, problem.router_replicas) if offer.node_type == solution.router else 0
     on_vcpus = {c: count for c, count in replicas.items() if problem.columns[c].uses_vcpus}
 
-    gpus = sum(count * problem.columns[c].share for c, count in replicas.items() if c not in on_vcpus)
+    gpus = gpus_for([(problem.columns[c].share, count) for c, count in replicas.items() if c not in on_vcpus])
     if gpus > nodes * offer.devices_per_node + TOLERANCE or not _fits_on_vcpus(problem, offer, on_vcpus, nodes, 0):
         yield f"{offer.node_type} is packed beyond its {nodes} nodes"
     elif not _fits_on_vcpus(problem, offer, on_vcpus, nodes, routers):

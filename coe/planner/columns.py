@@ -23,7 +23,7 @@ from coe.cost.capacity import (
 )
 from coe.cost.model import priced_vcpus, usd_per_busy_s, usd_per_item
 from coe.cost.network import within_bandwidth
-from coe.cost.node_room import model_vcpus
+from coe.cost.node_room import model_vcpus, replicas_in
 from coe.errors import InvalidInput, Problem
 from coe.types import Link, Offer, Placement, Plan, Profile, Sites, TokenLengths, TokenRate, Workload
 
@@ -66,7 +66,8 @@ class Column:
         takes_turns: Whether replicas run batches on a real GPU, which divides its time equally among processes.
             `latency_s` then assumes that all replicas on the GPU have equal shares.
         on_vcpus: Whether replicas run on the vCPUs of a GPU node, and not on its GPUs.
-        is_fallback: Whether the column is used only if that lowers the cost: threads, or vCPUs in place of a GPU.
+        is_fallback: Whether the column is used only if that lowers the cost: threads, vCPUs in place of a GPU, or
+            one of `MEMORY_SHARES`.
         memory_gib: The memory that a replica takes of its node, not counting that of a GPU.
         min_latency_s: The time of a single query on an idle replica, at the slow end of an estimate's error.
     """
@@ -119,7 +120,7 @@ class Column:
     @property
     def replicas_per_node(self) -> int:
         """The number of these replicas that fit on one node."""
-        return int(self.devices_per_node / self.share) if self.share else 0
+        return replicas_in(self.devices_per_node, self.share) if self.share else 0
 
     def crowded(self) -> Column:
         """Return the column with its worst-case latency, when busy replicas of the smallest share fill its GPU."""
@@ -216,7 +217,7 @@ def node_columns(
                 host_s_per_item=timing.host_s / batch_size if has_gpu and not is_language_model else 0.0,
                 takes_turns=has_gpu and offer.market != "simulated" and not is_language_model,
                 on_vcpus=on_vcpus,
-                is_fallback=share > 1,
+                is_fallback=share not in SHARES,
                 memory_gib=_node_memory_gib(profile, device, share),
                 min_latency_s=node_profile.timings[0].latency_p50_s * (profile.error_factor or 1.0) / share,
             )

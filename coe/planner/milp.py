@@ -60,7 +60,8 @@ and for each site:
 Constraints (2) and (4) to (7) are disjunctive. They are stated once for each batch size b of the tier, over the columns
 with that size, and their lower bounds are multiplied by z_tb. A member with one class and no fees needs no flows:
 (2) and (3) then collapse into the covering constraint sum_c u q_c x_c >= d_m. Shares are powers of two, so the
-aggregate constraint (9) is enough for the replicas to fit on individual devices.
+aggregate constraint (9) is enough for the replicas to fit on individual devices. A model that needs over half of a
+GPU's memory may also take eighths above one half; (9) then has a row for each size of slot (`coe.cost.node_room`).
 
 The latency SLO is not in the program. It requires sum_t L_t <= SLO over the tiers on the latency path, where L_t is the
 latency of the slowest column that tier t uses. A program covers one `Region`, which caps each L_t by leaving out slower
@@ -75,8 +76,9 @@ from typing import Any
 
 import numpy as np
 
+from coe.cost.capacity import MEMORY_SHARES
 from coe.cost.model import SECONDS_PER_HOUR
-from coe.cost.node_room import head_gib, vcpu_room
+from coe.cost.node_room import gpu_slots, head_gib, vcpu_room, whole_slots
 from coe.errors import Unavailable
 from coe.planner.problem import PlacementProblem
 from coe.planner.regions import Region, shared_batch_size, usable_columns
@@ -480,12 +482,14 @@ class Program:
 
         for node_type in self._n:
             # Constraint (1) already selects one batch size, and `usable_columns` normally leaves one share.
-            has_several_shares = problem.has_one_share or node_type in problem.short_of_memory
+            columns = {c: self._columns[c] for c in self._by_node_type.get(node_type, ())}
+            columns = {c: column for c, column in columns.items() if column.member == member}
+            has_memory_share = any(column.share in MEMORY_SHARES for column in columns.values())
+            has_several_shares = problem.has_one_share or node_type in problem.short_of_memory or has_memory_share
+
             groups: dict[int, list[int]] = {}
-            for c in self._by_node_type.get(node_type, ()):
-                column = self._columns[c]
-                if column.member == member:
-                    groups.setdefault(c if has_several_shares else column.on_vcpus, []).append(self._x[c])
+            for c, column in columns.items():
+                groups.setdefault(c if has_several_shares else column.on_vcpus, []).append(self._x[c])
             if len(groups) <= 1:
                 continue
 
@@ -500,9 +504,9 @@ class Program:
     def _add_packing(self, offer: Offer) -> None:
         """Add constraint (9) for the GPUs and the vCPUs."""
         on_gpus = self._shares_on(offer, vcpus=False)
-        if on_gpus:
+        for slot in gpu_slots([share for _, share in on_gpus]) if on_gpus else ():
             gpus = (self._n[offer.node_type], -float(offer.devices_per_node))
-            self._model.add_constraint([*on_gpus, gpus], upper=0)
+            self._model.add_constraint([*((x, whole_slots(share, slot)) for x, share in on_gpus), gpus], upper=0)
 
         # A share needs a row of its own if it cannot fill the room that smaller shares can.
         on_vcpus = self._shares_on(offer, vcpus=True)

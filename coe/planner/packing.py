@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from coe.cost.node_room import head_gib, model_vcpus, nodes_for_vcpus
+from coe.cost.node_room import gpus_for, head_gib, model_vcpus, nodes_for_vcpus
 from coe.errors import InvalidInput, Problem
 from coe.planner.problem import PlacementProblem, Solution
 from coe.types import Offer, Placement, Plan
@@ -72,7 +72,7 @@ def _nodes_of(
     columns = {c: problem.columns[c] for c in replicas if problem.columns[c].offer.node_type == offer.node_type}
     router_vcpus = problem.router_vcpus(offer)
 
-    gpus = sum(replicas[c] * column.share for c, column in columns.items() if not column.uses_vcpus)
+    gpus = float(gpus_for([(column.share, replicas[c]) for c, column in columns.items() if not column.uses_vcpus]))
     on_vcpus = [(column.share, replicas[c]) for c, column in columns.items() if column.uses_vcpus]
     lower_bounds = [
         float(routers),  # no two routers share a node
@@ -158,7 +158,7 @@ def device_shares(placement: Placement, first: int) -> dict[int, float]:
 def pack_nodes(plan: Plan) -> list[PackedNode]:
     """Assign the plan's replicas to the devices of its nodes, by first fit in decreasing order of share.
 
-    Shares are powers of two, so this succeeds whenever their sum fits. Hosted models need no node.
+    This succeeds whenever `gpus_for` and `nodes_for_vcpus` allow it. Hosted models need no node.
 
     Raises:
         InvalidInput: The replicas do not fit on the plan's nodes.

@@ -12,7 +12,15 @@ from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
 from coe.cost.network import bandwidth_bytes_per_s, router_traffic
 from coe.cost.shared_replicas import shared_models
 from coe.planner.candidates import PlacedCandidate, PlanningInputs
-from coe.planner.check import busy_device_s_per_s, busy_s_per_item, expected_batches, tier_latencies_s, utilisation
+from coe.planner.check import (
+    busy_device_s_per_s,
+    busy_s_per_item,
+    column_price_factor,
+    expected_batches,
+    tier_latencies_s,
+    usd_per_device_hour,
+    utilisation,
+)
 from coe.planner.columns import Column
 from coe.planner.packing import model_nodes
 from coe.types import (
@@ -173,6 +181,7 @@ def _placements(placed: PlacedCandidate, profiles: Profiles) -> tuple[Placement,
             full_batch_s=_full_batch_s(column, share),
             utilisation=min(1.0, utilisation(problem, solution, c)),
             on_vcpus=column.on_vcpus,
+            price_factor=column_price_factor(problem, solution, c),
             shared=shared_models(group, profiles, column.device, share, mean_batch[c]) if group else (),
         )
         placements.append(placement)
@@ -206,8 +215,9 @@ def _usage_lines(placed: PlacedCandidate, placements: Sequence[Placement]) -> tu
     for c, placement in zip(sorted(busy_devices), placements, strict=True):
         column = placed.problem.columns[c]
         if column.api is None:
+            usd = usd_per_device_hour(placed.problem, placed.solution, c)
             for name, share in placement.cost_shares().items():
-                lines.append(usage_line(column.tier, name, column.device, share * busy_devices[c]))
+                lines.append(usage_line(column.tier, name, placement.node_type, share * busy_devices[c], usd))
     return tuple(lines)
 
 

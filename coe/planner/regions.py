@@ -11,6 +11,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from coe.cost.capacity import MEMORY_SHARES
 from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem
 
@@ -173,6 +174,9 @@ def _undominated_columns(problem: PlacementProblem, group: Mapping[int, ServesCl
     throughput = {c: _throughput_per_device(problem.columns[c], serves_class) for c, serves_class in group.items()}
 
     def dominates(a: int, b: int) -> bool:
+        share = problem.columns[a].share
+        if share in MEMORY_SHARES and share != problem.columns[b].share:
+            return False  # the rest of its GPU may stay empty
         return all(of_a >= of_b * (1 - 1e-12) for of_a, of_b in zip(throughput[a], throughput[b], strict=True))
 
     # In this order, a column can be dominated only by an earlier one.

@@ -21,7 +21,7 @@ from typing import NamedTuple, TypeVar
 
 import numpy as np
 
-from coe.cost.node_room import model_vcpus, nodes_for_vcpus
+from coe.cost.node_room import gpus_for, model_vcpus, nodes_for_vcpus, replicas_in
 from coe.types import SURVIVING_UTILISATION, FloatArray, IntArray, Offer, Placement, Plan, RouterPlacement, Scaling
 from coe.types.hardware import ALWAYS_PAID
 
@@ -148,17 +148,21 @@ def nodes_of_type(offer: Offer, router: RouterPlacement, placed: Sequence[tuple[
     routers = router.replicas if offer.node_type == router.node_type else 0
     shape = np.shape(placed[0][1]) if placed else ()
 
-    devices = np.full(shape, routers * router.node_share(offer) * offer.devices_per_node)
+    for_routers = routers * router.node_share(offer) * offer.devices_per_node
+    devices = np.full(shape, for_routers)
+    on_gpus = []
     on_vcpus = []
     for placement, replicas in placed:
         if placement.api is None and placement.node_type == offer.node_type:
-            devices = devices + placement.billed_share * replicas
+            devices = devices + placement.device_share * replicas
+            if offer.accelerators_per_node and not placement.on_vcpus:
+                on_gpus.append((placement.share, replicas))
             if placement.on_vcpus or placement.share > 1:
                 on_vcpus.append((placement.share, replicas))
 
     # Replicas beside GPUs take no device, and those with several vCPUs may leave some of each node's unused.
     for_vcpus = nodes_for_vcpus(offer, on_vcpus, routers, router.vcpus or offer.vcpus)
-    filled = np.maximum(devices / offer.devices_per_node, for_vcpus)
+    filled = np.maximum(np.maximum(devices, gpus_for(on_gpus) + for_routers) / offer.devices_per_node, for_vcpus)
     return np.maximum(routers, _round_up(filled))
 
 
@@ -166,7 +170,7 @@ def replicas_per_node(plan: Plan, placement: Placement) -> int:
     """Return the number of a placement's replicas that fill an empty node."""
     offer = plan.offer(placement.node_type)
     devices = model_vcpus(offer) if placement.on_vcpus else offer.devices_per_node
-    return int(devices / placement.share)
+    return replicas_in(devices, placement.share)
 
 
 def _replicas_lost_with_node(plan: Plan, placement: Placement) -> int:

@@ -51,7 +51,7 @@ class Baselines:
 
 def choose_baselines(best: PlacedCandidate, request: PlanRequest) -> Baselines:
     """Choose the single models that a plan is compared with. Students and variants are never the baseline."""
-    if not request.has_baseline:
+    if request.is_price_only:
         return Baselines()
 
     all_models = request.sample.members

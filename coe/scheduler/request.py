@@ -37,7 +37,7 @@ class PlanRequest(PlanningInputs):
         is_within_bound: Whether plans must also be within that bound, which holds for any number of replicas.
         max_types: The most instance types in a fleet beyond that bound. Fewer make the search quicker.
         prefers_accuracy: Whether the most accurate cascade wins at equal cost. If not, the lowest usage cost does.
-        has_baseline: Whether to compare the plan with a single model.
+        is_price_only: Whether the plan will not be served, and so needs no baseline, standbys or probability scales.
         has_reasons: Whether to add the sources of the saving, and the cost with looser constraints and at other loads.
         is_hypothetical: Whether the request differs from its project's settings. Such plans are not cached.
         name: The plan's name.
@@ -59,7 +59,7 @@ class PlanRequest(PlanningInputs):
     is_within_bound: bool = False
     max_types: int = 3
     prefers_accuracy: bool = True
-    has_baseline: bool = True
+    is_price_only: bool = False
     has_reasons: bool = True
     is_hypothetical: bool = False
 
@@ -83,7 +83,7 @@ class PlanRequest(PlanningInputs):
 
     def for_price_only(self) -> PlanRequest:
         """Return the request for the same plan, without a baseline or explanations."""
-        return replace(self, has_baseline=False, has_reasons=False)
+        return replace(self, is_price_only=True, has_reasons=False)
 
     def with_workload(self, **changes: float | str | None) -> PlanRequest:
         """Return the request in which some fields of the workload have other values."""

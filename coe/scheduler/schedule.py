@@ -31,7 +31,7 @@ def schedule(request: PlanRequest) -> Plan:
     """
     plan = _unmonitored_plan(request)
     plan = with_monitoring(plan, request, _unmonitored_plan)
-    if request.has_reasons:
+    if not request.is_price_only:
         plan = with_standbys(plan, request, request.scaling)
 
     source = {"name": request.name, "inputs": dict(request.fingerprints), "python_path": request.python_path}
@@ -47,7 +47,7 @@ def _unmonitored_plan(request: PlanRequest) -> Plan:
     """Return the cheapest plan of the request's cascades as they are: for the peak, and then for the month."""
     request, best, fleet = _peak_fleet(request)
     plan = with_month(_peak_plan(request, best, fleet), request)
-    if not request.has_baseline:
+    if request.is_price_only:
         return plan
 
     scales = scales_for_workload(plan.cascade, request.sample, request.workload)

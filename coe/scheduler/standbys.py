@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from coe.cost.capacity import expected_batch, service_s, tier_latency_s
+from coe.cost.model import price_factor
 from coe.cost.shared_replicas import placement_profile, shared_models
 from coe.planner.batch_sizes import interpolate_profile
 from coe.planner.candidates import PlanningInputs
@@ -56,17 +57,31 @@ def with_standbys(plan: Plan, inputs: PlanningInputs, scaling: Scaling | None) -
     standbys: list[Standby] = []
     for member in plan.lead_members:
         placements = [placement for placement in plan.placements if placement.member == member]
-        takes_batches = all(placement.calls_at_once is None and placement.api is None for placement in placements)
-        is_on_head = all(
-            p.node_type == plan.router.node_type and fits_beside_router(plan, p, scaling) for p in placements
-        )
-        if (
-            takes_batches
-            and not is_on_head
-            and (standby := _Search(plan, placements, inputs, scaling).cheapest(standbys))
-        ):
+        if not needs_standby(plan, placements, scaling):
+            continue
+
+        if (standby := _Search(plan, placements, inputs, scaling).cheapest(standbys)) is not None:
             standbys.append(standby)
-    return plan.model_copy(update={"standbys": tuple(standbys)})
+    return plan.model_copy(update={"standbys": tuple(_priced(standby, standbys, plan) for standby in standbys)})
+
+
+def needs_standby(plan: Plan, placements: Sequence[Placement], scaling: Scaling) -> bool:
+    """Return whether a model with these placements takes batches on nodes that may not be available."""
+    takes_batches = all(placement.calls_at_once is None and placement.api is None for placement in placements)
+    is_on_head = all(p.node_type == plan.router.node_type and fits_beside_router(plan, p, scaling) for p in placements)
+    return takes_batches and not is_on_head
+
+
+def _priced(standby: Standby, standbys: Sequence[Standby], plan: Plan) -> Standby:
+    """Return a standby with its part of its node's price. Planned replicas on that type decide, if there are any."""
+    node_type = standby.offer.node_type
+    neighbors = [placement for placement in plan.placements if placement.node_type == node_type and not placement.api]
+    neighbors = neighbors or [other.placement for other in standbys if other.offer.node_type == node_type]
+
+    gpus = sum(placement.replicas * placement.device_share for placement in neighbors)
+    vcpus = sum(placement.replicas * placement.share for placement in neighbors if placement.on_vcpus)
+    factor = price_factor(standby.offer, gpus, vcpus, on_vcpus=standby.placement.on_vcpus)
+    return standby.model_copy(update={"placement": standby.placement.model_copy(update={"price_factor": factor})})
 
 
 def on_standbys(plan: Plan, standbys: Sequence[Standby]) -> Plan:

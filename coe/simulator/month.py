@@ -252,7 +252,8 @@ def _self_hosted(plan: Plan) -> list[Placement]:
 
 def _busy_usd_per_query(plan: Plan) -> float:
     return sum(
-        usd_per_busy_s(plan.device(placement), placement.share) * policy.work_per_query_s(plan, placement)
+        usd_per_busy_s(plan.offer(placement.node_type), placement.billed_share)
+        * policy.work_per_query_s(plan, placement)
         for placement in _self_hosted(plan)
     )
 

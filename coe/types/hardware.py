@@ -245,7 +245,7 @@ class Offer(ExtendedModel):
 
     @property
     def cpu_side(self) -> Offer:
-        """The node's vCPUs and memory as a CPU node. On a GPU node they are free, because its GPUs carry the price."""
+        """The node's vCPUs and memory as a CPU node. That of a GPU node has no price; see `Placement.price_factor`."""
         if not self.accelerators_per_node:
             return self
 

@@ -84,7 +84,7 @@ def _of_machines(plan: PlanFields) -> LoadLimit:
         if p.api is None:
             offer = plan.offer(p.node_type)
             busy[p.node_type] += (
-                p.replicas * p.billed_share * p.utilisation / (offer.accelerators_per_node or offer.vcpus)
+                p.replicas * p.device_share * p.utilisation / (offer.accelerators_per_node or offer.vcpus)
             )
     busy[router.node_type] = max(busy[router.node_type], busy_routers)  # no two routers share a node
     ends = [

@@ -37,7 +37,7 @@ class SharedModel(FrozenModel):
 class Placement(ExtendedModel):
     """One Serve deployment: a member on one node type, or several members of a tier that share their preprocessing."""
 
-    added: ClassVar[tuple[str, ...]] = ("shared", "on_vcpus", "min_replicas", "is_standby")
+    added: ClassVar[tuple[str, ...]] = ("shared", "on_vcpus", "min_replicas", "is_standby", "price_factor")
     member: Name
     node_type: Name
     replicas: PositiveCount
@@ -65,6 +65,9 @@ class Placement(ExtendedModel):
     """Whether it runs only while planned replicas cannot. Its replica counts are then those for the model's whole load."""
     shared: tuple[SharedModel, ...] = ()
     """All models of a shared replica. `member` is the first, their *lead*; the others have no placement of their own."""
+    price_factor: NotNegative | None = None
+    """The price of one of its GPUs or vCPUs, relative to the node's price per GPU, if models use both on that node type.
+    None means that the GPUs carry the whole price."""
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -96,9 +99,14 @@ class Placement(ExtendedModel):
         return preprocessing | dict(zip(self.members, shares, strict=True))
 
     @property
-    def billed_share(self) -> float:
-        """The devices that a replica pays for. A GPU node's price is divided among its GPUs, so its vCPUs are free."""
+    def device_share(self) -> float:
+        """The node's devices that a replica takes. Those of a GPU node are its GPUs."""
         return 0.0 if self.on_vcpus else self.share
+
+    @property
+    def billed_share(self) -> float:
+        """The node's devices whose price a replica pays."""
+        return self.device_share if self.price_factor is None else self.share * self.price_factor
 
     @property
     def full_s(self) -> float:
@@ -148,7 +156,7 @@ class RouterPlacement(ExtendedModel):
     def node_share(self, offer: Offer) -> float:
         """Return the fraction of its node's price that is billed to a router instead of to the node's devices.
 
-        The price of a GPU node is divided among its GPUs, so a router on the spare vCPUs adds no cost.
+        The price of a GPU node is divided among its models, so a router on the spare vCPUs adds no cost.
 
         Args:
             offer: The routers' instance type.

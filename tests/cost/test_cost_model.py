@@ -71,7 +71,7 @@ def test_members_that_cannot_be_priced_are_all_named() -> None:
 
 
 def test_a_usage_line_is_hours_times_price() -> None:
-    line = usage_line(1, "m", T4.model_copy(update={"accelerators_per_node": 4}), device_hours=0.5)
+    line = usage_line(1, "m", T4.node_type, device_hours=0.5, price=0.9)
     assert (line.name, line.quantity, line.unit) == ("tier 2: m on t4-node", 0.5, "busy device-h")
     assert line.unit_price_usd == pytest.approx(0.9)
     assert line.usd == pytest.approx(0.45)

@@ -19,7 +19,6 @@ import numpy as np
 from coe.deploy import local_cluster
 from coe.deploy.connection import connect
 from coe.deploy.local_cluster import ClusterState
-from coe.scheduler.fleet import place
 from coe.storage import files
 from coe.types import (
     BatchTiming,
@@ -38,6 +37,7 @@ from coe.types import (
 from coe.types.tables import PredictionTable
 from tests.faults.client import Served, Target, come_first
 from tests.faults.slow_link import NoLink, SlowLink, slow_link
+from tests.plan_case import place
 
 DAY = "2026-11-01"
 MEMBERS = ("one", "two", "three")

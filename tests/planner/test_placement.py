@@ -17,10 +17,10 @@ from coe.planner.problem import PlacementProblem, Solution, build_problem
 from coe.project.classifiers.check.result import Check
 from coe.report.money import monthly
 from coe.scheduler.request import single_model_cascade
-from coe.scheduler.fleet import place
 from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Tier
 from coe.types.cascades import ReferenceComparison
 from tests import factories
+from tests.plan_case import place
 
 
 def make_problem(**workload: float) -> PlacementProblem:
@@ -241,7 +241,7 @@ def test_cheaper_cascade_is_chosen_within_a_shared_delta() -> None:
     plan = make_plan(cascades=[single, ensemble], table=table)
     assert plan.cascade.tiers == ensemble.tiers
     assert plan.solver.candidates == 2
-    assert any(line.startswith("large: $") for line in plan.rejected)
+    assert any(line.startswith("large: costs at least $") for line in plan.rejected)
     full = calibrate(factories.cascade(), table, "large", 0.04, 0.05)
     with pytest.raises(
         InvalidInput, match="deltas of their certificates must sum to at most 0.05 .Bonferroni correction., got 0.075"

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from benchmarks.planning import exhaustive_placement
+from coe.cost.capacity import MEMORY_SHARES
 from coe.planner import branch_and_bound
 from coe.planner.check import check, price
 from coe.planner.dominance import without_dominated_offers
@@ -28,9 +29,10 @@ def with_shared_nodes(seed: int) -> PlacementProblem:
         cpu_only = {"accelerators_per_node": 0, "vcpus": float(rng.integers(1, 4))} if rng.random() < 0.7 else {}
         offers[name] = offers[name].model_copy(update={**cpu_only, "part_of": part_of})
     offers["cpu-node"] = offers["cpu-node"].model_copy(update={"usd_per_hour": float(rng.choice([0.1, 2.0]))})
+    columns = (replace(c, offer=offers[c.offer.node_type]) for c in problem.columns)
     return replace(
         problem,
-        columns=tuple(replace(c, offer=offers[c.offer.node_type]) for c in problem.columns),
+        columns=tuple(c for c in columns if c.offer.accelerators_per_node or c.share not in MEMORY_SHARES),
         offers=tuple(offers.values()),
         routers=tuple(sorted(offers.values(), key=lambda o: o.usd_per_hour)),
         router_replicas=int(rng.integers(1, 3)),

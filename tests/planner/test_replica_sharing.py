@@ -26,7 +26,8 @@ from coe.project.classifiers.serve.local_plan import on_this_machine
 from coe.project.entries import Places
 from coe.report.summarise import summarise
 from coe.router.scaling import replica_bounds
-from coe.scheduler.month import plan_month
+from coe.scheduler.month import with_month
+from coe.scheduler.request import PlanRequest
 from coe.scheduler.standbys import with_standbys
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import records_of, run_compiled
@@ -147,8 +148,11 @@ def test_the_printed_placement_reproduces_the_plan():
 @pytest.mark.slow
 def test_local_and_autoscaled_plans_keep_the_group():
     plan = shared_plan()
-    inputs = PlanningInputs(plan.pool, SAMPLE, PROFILES, PRICES, plan.workload)
-    autoscaled = plan_month(plan, [CASCADE], inputs, LoadCurve.daily(200, 400), Scaling(), simulated=False)
+    load = LoadCurve.daily(200, 400)
+    inputs = (plan.pool, SAMPLE, PROFILES, PRICES, plan.workload)
+    autoscaled = with_month(
+        plan, PlanRequest(*inputs, cascades=(CASCADE,), load=load, scaling=Scaling(), is_simulated=False)
+    )
 
     assert labels(on_this_machine(plan)) == labels(autoscaled) == labels(plan)
     assert len(file_references(plan)["middle+other+small@t4-node"]) == 3

@@ -14,10 +14,11 @@ from coe.planner.packing import pack_nodes
 from coe.planner.problem import build_problem
 from coe.planner.routers import router_cores, router_vcpus
 from coe.scheduler.diff import diff, reasons_to_redeploy
-from coe.scheduler.router_nodes import with_added_router_nodes
+from coe.scheduler.router_nodes import with_router_nodes
 from coe.scheduler.what_if import apply_changes
 from coe.types import Prices
 from tests import factories
+from tests.plan_case import request_for
 from tests.planner.shared_nodes_case import SINGLE_MODEL, cpu, make_plan, make_profiles
 
 GPU = factories.offer("gpu", "T4", 0.5, quota=None)
@@ -148,9 +149,14 @@ def test_what_if_changes_all_parts_of_a_machine():
 
 def test_unlisted_type_is_rented_only_for_more_routers_than_there_are_nodes():
     def fallback(**workload):
-        return with_added_router_nodes(
-            lambda prices: make_plan(*prices.offers, **workload), Prices(offers=(cpu(quota=1),))
+        request = request_for(
+            make_plan(cpu(quota=1), rate_per_s=1),
+            factories.table(),
+            make_profiles("CPU"),
+            Prices(offers=(cpu(quota=1),)),
         )
+        return with_router_nodes(replace(request, is_simulated=False).with_workload(**workload))
 
-    assert nodes(fallback(rate_per_s=50, router_s_per_query=0.02)) == {"cpu": 1, "c6a.large": 2}
+    _, placed, _ = fallback(rate_per_s=50, router_s_per_query=0.02)
+    assert placed.solution.nodes == {"cpu": 1, "c6a.large": 2}
     assert fallback(rate_per_s=110) is None

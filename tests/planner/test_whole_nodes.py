@@ -140,7 +140,7 @@ def test_cpu_replicas_stay_on_the_head_or_spread_over_the_nodes():
 
 
 @pytest.mark.slow
-def test_autoscaled_cpu_replicas_cost_nothing_and_keep_no_gpu_node():
+def test_autoscaled_cpu_replicas_pay_their_part_and_keep_no_gpu_node():
     profiles = (timed(SMALL, "CPU-gpu", 0.02), timed("large", "T4", 0.08))
     plan = make_plan(CASCADE, (GPU,), profiles, rate_per_s=50, latency_s=2.0)
     scaling = Scaling(look_back_s=5, peak_window_s=10, node_idle_s=5)
@@ -149,4 +149,5 @@ def test_autoscaled_cpu_replicas_cost_nothing_and_keep_no_gpu_node():
     run = run_routers(plan, Profiles(profiles=profiles), TABLE, arrival_s, Scenario(scaling=scaling))
 
     assert sum("released" in event for _, event in run.events) == nodes(plan)["gpu"] - 1 > 0
-    assert {call.share for call in run.records if isinstance(call, BatchRun) and call.member == SMALL} == {0}
+    (share,) = {call.share for call in run.records if isinstance(call, BatchRun) and call.member == SMALL}
+    assert 0 < share == plan.placements[0].billed_share < 0.1

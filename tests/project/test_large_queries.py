@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -15,8 +14,7 @@ import coe
 from coe.data.dataset import DataSet
 from coe.project.classifiers.check.bottlenecks import bottleneck_notes
 from coe.project.classifiers.stages.payloads import payload_of
-from coe.project.classifiers.stages.plans import Conditions
-from coe.types import BatchTiming, Cascade, Plan, Prices, Profiles, Tier
+from coe.types import BatchTiming, Cascade, Prices, Profiles, Tier
 from coe.types.workloads import Payload
 from tests import factories, plan_case
 
@@ -77,15 +75,13 @@ def test_preprocessing_is_named_only_if_it_needs_more_nodes(decoding_s: float, i
     timing = BatchTiming(batch_size=1, latency_p50_s=total_s, latency_p99_s=total_s, host_s=decoding_s)
     profiles = Profiles(profiles=(factories.profile("large", "T4", 1.0).model_copy(update={"timings": (timing,)}),))
     workload = factories.workload(rate_per_s=200.0, payload=Payload(request_bytes=10**5, item_bytes=10**5))
-    conditions = Conditions(Prices(offers=(factories.offer(),)), workload, profiles=profiles)
+    prices = Prices(offers=(factories.offer(),))
+    plan = plan_case.planned(
+        Cascade(tiers=(Tier(members=("large",)),)), profiles=profiles, prices=prices, workload=workload
+    )
+    request = plan_case.request_for(plan, factories.table(), profiles, prices)
 
-    def solve(cascades: list[Cascade], given: Conditions) -> Plan:
-        return plan_case.planned(cascades[0], profiles=given.profiles, prices=given.prices, workload=given.workload)
-
-    plans: Any = SimpleNamespace(unsimulated_plan=solve, timings=SimpleNamespace(profiles=lambda: profiles))
-    plan = solve([Cascade(tiers=(Tier(members=("large",)),))], conditions)
-
-    warnings = [note for note in bottleneck_notes(plans, plan, conditions) if isinstance(note, str)]
+    warnings = [note for note in bottleneck_notes(plan, request) if isinstance(note, str)]
     assert [warning.partition(":")[0] for warning in warnings] == ["Preprocessing sets the bill"] * is_named
 
 

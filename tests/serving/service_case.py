@@ -9,11 +9,11 @@ from pathlib import Path
 from benchmarks.service.serving import plan_of
 from coe.deploy.build import serve_config
 from coe.ledger import read_ledger
-from coe.scheduler.fleet import place
 from coe.types import Cascade, Fleet, Member, Plan, Pool, Scaling, Tier
 from coe.types.records import Answer, Record
 from coe.types.tables import PredictionTable
 from tests import factories
+from tests.plan_case import place
 from tests.serving.conftest import fleet
 from tests.stock_cluster import TIMEOUT_S
 

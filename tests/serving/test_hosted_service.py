@@ -18,13 +18,13 @@ from coe.deploy.build import serve_config
 from coe.ledger import read_ledger
 from coe.project.classifiers.serve.load_test import drive
 from coe.report.summarise import summarise
-from coe.scheduler.fleet import place
 from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, ApiPrice, Fleet, Member, Plan, Pool, Profiles
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import PredictionTable
 from tests import factories
 from tests.gateway.provider_case import running
+from tests.plan_case import place
 from tests.replay_endpoint import ReplayEndpoint
 from tests.serving.conftest import Deployed, ServePorts
 

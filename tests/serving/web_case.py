@@ -16,7 +16,6 @@ import numpy as np
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import AnswersCallback, CostTracker, MemberReply, Unanswered, holds_files
-from coe.scheduler.fleet import place
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
@@ -26,6 +25,7 @@ from coe.types.records import Answer
 from coe.types.tables import PredictionTable
 from tests import factories
 from tests.core_case import recorded
+from tests.plan_case import place
 from tests.threaded_server import listening
 
 NAME = "vision/cascade"

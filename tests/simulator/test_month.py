@@ -5,13 +5,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from coe.planner.candidates import PlanningInputs
+import coe
 from coe.report.money import monthly, side_by_side, single_usd_per_hour_at
 from coe.report.views.month import month_lines
 from coe.router.scaling import work_per_query_s
-from coe.scheduler.request import single_model_cascade
 from coe.scheduler.headroom import choose_headroom
-from coe.scheduler.month import plan_month
+from coe.scheduler.month import with_month
+from coe.scheduler.request import single_model_cascade
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
 from coe.simulator.month import price_month, replay_load
@@ -19,7 +19,7 @@ from coe.types import CostLine, Prices, Scaling, Scenario
 from coe.types.loads import LoadCurve
 from tests import factories, hosted_case
 from tests.fleet_case import aws_plan
-from tests.plan_case import planned
+from tests.plan_case import planned, request_for
 
 LARGE = single_model_cascade("large")
 TABLE = factories.table(n=400)
@@ -168,9 +168,9 @@ def test_the_target_is_chosen_only_from_a_trace_and_only_if_it_is_open(load, sca
 
 def month_plan(cascade, load, scaling, offers):
     workload = factories.workload(rate_per_s=load.peak_per_s)
-    peak_plan = planned(cascade, table=TABLE, prices=offers, workload=workload)
-    inputs = PlanningInputs(factories.pool(), TABLE.split("certification"), factories.profiles(), offers, workload)
-    return peak_plan, plan_month(peak_plan, [cascade], inputs, load, scaling)
+    peak_plan = coe.plan(cascade, TABLE, factories.pool(), factories.profiles(), offers, workload, uncertified=True)
+    request = request_for(peak_plan, TABLE, factories.profiles(), offers, load=load, scaling=scaling)
+    return peak_plan, with_month(peak_plan, request)
 
 
 @pytest.mark.slow
@@ -210,9 +210,9 @@ def test_a_hosted_baseline_is_paid_for_the_mean_load():
     profiles = hosted_case.profiles()
     offers = hosted_case.prices(hosted_case.per_call(0.001))
     peak_plan = planned(table=TABLE, pool=pool, profiles=profiles, prices=offers, rate_per_s=load.peak_per_s)
-    inputs = PlanningInputs(pool, TABLE.split("certification"), profiles, offers, peak_plan.workload)
+    request = request_for(peak_plan, TABLE, profiles, offers, pool=pool, scaling=Scaling())
 
-    plan = plan_month(peak_plan, [factories.cascade()], inputs, load, Scaling())
+    plan = with_month(peak_plan, replace(request, load=load))
 
     all_calls_usd = 730 * 3600 * load.mean_per_s * 0.001
     assert monthly(plan).single_usd == pytest.approx(all_calls_usd + 730 * 0.1)

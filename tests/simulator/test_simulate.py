@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import tracemalloc
 from functools import partial
 from pathlib import Path
@@ -13,12 +12,10 @@ import pytest
 
 from coe.cascade.evaluate import evaluate
 from coe.cli.main import run
-from coe.errors import Infeasible, InvalidInput, Unavailable
-from coe.planner.candidates import TargetUtilizations
+from coe.errors import InvalidInput
 from coe.project.traces import read_trace
 from coe.report.summarise import summarise
-from coe.scheduler import api as planning
-from coe.scheduler.api import plan, verified
+from coe.scheduler.api import plan
 from coe.simulator import verify
 from coe.simulator.arrivals import gamma, poisson, replay, stream, summary
 from coe.simulator.compiled_run import records_of, run_compiled
@@ -26,9 +23,9 @@ from coe.simulator.figures import interval
 from coe.simulator.observed import observed
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.trial import simulate as simulation
-from coe.simulator.verify import Verdict, judged, tightened, verdict
+from coe.simulator.verify import judged, verdict
 from coe.storage import files
-from coe.types import Cascade, Failures, Link, NodeLoss, Plan, Profiles, Scenario, Sites, Tier, Workload
+from coe.types import Failures, Link, NodeLoss, Profiles, Scenario, Sites, Workload
 from coe.types.records import Answer
 from tests import factories, hosted_case, plan_case
 
@@ -74,64 +71,12 @@ def test_the_same_seed_gives_the_same_ledger_and_another_seed_another() -> None:
     assert one != other
 
 
-def test_too_much_load_misses_the_promise_and_a_tighter_plan_keeps_it() -> None:
+def test_too_much_load_misses_the_slo() -> None:
     swamped = run_compiled(PLAN, PROFILES, SAMPLE, arrivals(3000.0, 20.0)).figures
     found = verdict([swamped], PLAN.workload)
     assert not found.kept
     assert "MISSES" in str(found)
     assert swamped.goodput < 0.9
-    work = PLAN.workload
-    lower = tightened(work)
-    assert lower is not None
-    assert lower.target_utilisation < work.target_utilisation
-    assert tightened(work.model_copy(update={"target_utilisation": 0.1})) is None
-
-
-@pytest.mark.slow
-def test_only_the_cascade_that_is_too_slow_gets_more_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The single model beside it keeps the promise as it is, so it stays as cheap as planned for itself."""
-    enough = 0.55
-
-    def judgement(plan: Plan, *_: object) -> Verdict:
-        kept = len(plan.cascade.tiers) == 1 or plan.workload.target_utilisation < enough
-        return Verdict(kept, 0.4 if kept else 0.6, 0.5, 0.5)
-
-    monkeypatch.setattr(planning, "judged", judgement)
-    monkeypatch.setattr(planning, "SimulationJudge", lambda _: None)
-    single = Cascade(tiers=(Tier(members=("large",)),))
-    given = (TABLE, factories.pool(), PROFILES, factories.prices(), factories.workload(rate_per_s=800.0))
-    alone = plan(single, *given, uncertified=True, reasons=False)
-    found = plan([factories.cascade(), single], *given, uncertified=True, reasons=False)
-    assert found.workload.target_utilisation == pytest.approx(0.51)
-    assert "target utilization lowered from 60%" in str(found.simulated)
-    assert found.baseline is not None
-    assert found.baseline.cost == alone.cost
-    enough = 0.45  # now the cascade would need so many machines that the single model is cheaper
-    found = plan([factories.cascade(), single], *given, uncertified=True, reasons=False)
-    assert (found.cascade.tiers, found.cost) == (single.tiers, alone.cost)
-    assert "lowered" not in str(found.simulated)
-
-
-@pytest.mark.slow
-def test_a_plan_that_misses_its_latency_promise_is_refused_with_the_promise_that_holds() -> None:
-    fixed = planned(rate_per_s=800.0)
-
-    def plan_at(workload: Workload, utilisations: TargetUtilizations) -> Plan:
-        (target,) = utilisations.values() or [workload.target_utilisation]
-        if not target:
-            raise Infeasible([])
-        return fixed.model_copy(update={"workload": workload.model_copy(update={"target_utilisation": target})})
-
-    work = factories.workload(rate_per_s=800.0, latency_s=0.001)
-    with pytest.raises(Infeasible) as refused:
-        verified(plan_at, work, PROFILES, SAMPLE)
-    (conflict,), (nearest,) = refused.value.conflict, refused.value.nearest
-    needed = float(re.search(r"the best plan needs ([\d.e-]+) s", conflict)[1])
-    assert conflict.startswith("99% of answers within 0.001 s: in simulation")
-    assert needed > 0.001
-    holds = float(re.search(r"a latency SLO of ([\d.e-]+) s instead of 0.001 s", nearest)[1])
-    assert needed < holds < 2 * needed
-    assert "meets" in str(verified(plan_at, work.model_copy(update={"latency_s": holds}), PROFILES, SAMPLE).simulated)
 
 
 @pytest.mark.slow
@@ -153,21 +98,6 @@ def test_the_librarys_simulation_says_whether_the_promise_is_kept() -> None:
     assert "meets its latency SLO" in str(found)
     assert found.figures[0] == run_compiled(PLAN, PROFILES, SAMPLE, arrivals(PLAN.workload.rate_per_s, 30.0)).figures
     assert not simulation(PLAN, PROFILES, SAMPLE, rate_per_s=3000.0, duration_s=20.0).verdict.kept
-
-
-def test_without_time_to_plan_again_there_is_no_plan_that_misses() -> None:
-    plans = iter([planned(rate_per_s=8.0)])
-
-    def plan_at(workload: Workload, _: TargetUtilizations) -> Plan:
-        found = next(plans, None)
-        if found is None:
-            raise Unavailable("no time left")
-        return found.model_copy(update={"workload": workload})
-
-    with pytest.raises(
-        Unavailable, match="timed out before finding a plan that meets the latency SLO; the best plan so far"
-    ):
-        verified(plan_at, factories.workload(rate_per_s=800.0), PROFILES, SAMPLE)
 
 
 def test_profiles_that_end_below_the_plans_batches_are_refused() -> None:

@@ -44,5 +44,10 @@ class Ceiling(Remark):
     """The highest rent of an autoscaled fleet. `coe check` shows it below the nodes."""
 
 
+@dataclass(frozen=True)
+class NoStandby(Remark):
+    """The models that have no standby, and the key that gives them one. `coe check` shows it below the nodes."""
+
+
 Note = str | Remark
 """A plain string is a warning that needs action."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
-from coe.project.classifiers.notes import Ceiling, Note, Remark
+from coe.project.classifiers.notes import Ceiling, NoStandby, Note, Remark
 from coe.report.money import timing_error_factors
 from coe.router.fleet import Fleet
 from coe.router.scaling import (
@@ -14,9 +14,11 @@ from coe.router.scaling import (
     node_bounds,
     planned_rent_usd_per_hour,
     replicas_for,
+    uses_standbys,
     work_per_query_s,
 )
-from coe.types import SURVIVING_UTILISATION, Plan, Scaling
+from coe.scheduler.standbys import needs_standby
+from coe.types import SURVIVING_UTILISATION, Placement, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID
 from coe.types.plan_parts import Standby
 from coe.utils.bisection import bisect
@@ -41,6 +43,38 @@ def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
                 f"At the peak load, the ceiling allows only part of {standby.placement.deployment}, a fallback, or "
                 f"none of it. To allow it all, {_remedy(plan, fleet.rent_usd_per_hour(replicas))}."
             )
+
+
+def standby_notes(plan: Plan, scaling: Scaling, pinned: Collection[str]) -> Iterator[Note]:
+    """Name the models that have nowhere to go if their instance type sells out.
+
+    Args:
+        plan: An autoscaled plan.
+        scaling: Its settings.
+        pinned: The models that the key `placement` names.
+    """
+    covered = {standby.placement.member for standby in plan.standbys}
+    by_remedy: dict[str, list[str]] = {}
+    for member in plan.lead_members:
+        placements = [placement for placement in plan.placements if placement.member == member]
+        is_rented = any(plan.offer(placement.node_type).market in ("on_demand", "spot") for placement in placements)
+        if is_rented and member not in covered and needs_standby(plan, placements, scaling):
+            remedy = _standby_remedy(plan, placements[0], scaling, pinned)
+            by_remedy.setdefault(remedy, []).append(placements[0].label)
+
+    for remedy, models in by_remedy.items():
+        yield NoStandby(f"No standby for {', '.join(models)}, should an instance type sell out: {remedy}.")
+
+
+def _standby_remedy(plan: Plan, placement: Placement, scaling: Scaling, pinned: Collection[str]) -> str:
+    if not uses_standbys(scaling):
+        keys = {"policy: reach": scaling.policy != "reach", "rent_beyond_plan: true": not scaling.rent_beyond_plan}
+        return f"set {' and '.join(f'`{key}`' for key, is_missing in keys.items() if is_missing)} in `service.scaling`"
+    if any(member in pinned for member in placement.members):
+        return "allow another instance type in `placement`, without a number of replicas or nodes"
+
+    hardware = "GPU" if plan.offer(placement.node_type).accelerators_per_node else "CPU"
+    return f"add another {hardware} instance type that meets the SLO to `machines`"
 
 
 def cost_ceiling_line(plan: Plan, scaling: Scaling) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -12,13 +12,12 @@ from coe.cascade.evaluate import route
 from coe.cost.estimate import CoreTimes, gpu_of
 from coe.errors import Infeasible, InvalidInput
 from coe.members.base import BatchReply
-from coe.planner.pins import Pins
 from coe.profiling.estimate import profiles_on
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.report.money import dollars, monthly
-from coe.scheduler.api import plan as cheapest_plan
-from coe.scheduler.request import single_model_cascade
-from coe.types import Cascade, Member, Plan, Pool, Prices, Profiles
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import schedule
+from coe.types import Member, Plan, Pool, Profiles
 from coe.types.tables import PredictionTable
 
 MIN_SAVING = 0.05
@@ -67,52 +66,33 @@ def _with_reruns(table: PredictionTable, reruns: Mapping[str, BatchReply]) -> Pr
 
 
 def float16_saving(
-    plan: Plan,
-    times: Mapping[str, CoreTimes],
-    table: PredictionTable,
-    pool: Pool,
-    profiles: Profiles,
-    prices: Prices,
-    pins: Pins,
-    *,
-    is_explicit: bool = False,
-    monthly_usd: Callable[[Plan], float] = lambda plan: monthly(plan).usd,
+    plan: Plan, times: Mapping[str, CoreTimes], request: PlanRequest, *, is_explicit: bool = False
 ) -> Tip | None:
     """Describe the estimated saving if the plan's networks on GPUs ran in float16. None if it is negligible.
 
     With `is_explicit`, `coe.yaml` has a `cascade`, in which a new variant must be named to be used.
-    `monthly_usd` prices a plan under the project's load.
     """
-    candidates = _float16_candidates(plan, times, pool)
+    candidates = _float16_candidates(plan, times, request.pool)
     if not candidates:
         return None
 
-    other_profiles = [profile for profile in profiles.profiles if profile.member not in candidates]
+    other_profiles = [profile for profile in request.profiles.profiles if profile.member not in candidates]
 
-    def usd_per_month(cascade: Cascade, precision: str, pins: Pins) -> float:
+    def usd_per_month(request: PlanRequest, precision: str) -> float:
         candidate_times = [times[name].model_copy(update={"precision": precision}) for name in candidates]
-        estimates = profiles_on(candidate_times, prices).profiles
-        alternative = cheapest_plan(
-            cascade,
-            table,
-            pool,
-            Profiles(profiles=(*other_profiles, *estimates)),
-            prices,
-            plan.workload,
-            pins=pins,
-            uncertified=True,
-            reasons=False,
-            simulated=False,
-        )
-        return monthly_usd(alternative)
+        profiles = Profiles(profiles=(*other_profiles, *profiles_on(candidate_times, request.prices).profiles))
+        return monthly(schedule(replace(request.for_price_only(), profiles=profiles))).usd
 
-    # Estimate both precisions in the same way, so that the costs are comparable.
+    # Estimate both precisions in the same way. Their ratio then applies to the plan, whose timings may be measured.
+    same_cascade = request.for_cascades(plan.cascade.unmonitored)
     try:
-        float32_usd = usd_per_month(plan.cascade, "float32", pins)
-        float16_usd = usd_per_month(plan.cascade, "float16", pins)
+        estimated_usd = usd_per_month(same_cascade, "float32")
+        float32_usd = monthly(plan).usd
+        scale = float32_usd / estimated_usd if estimated_usd else 0.0
+        float16_usd = scale * usd_per_month(same_cascade, "float16")
     except (Infeasible, InvalidInput):
         return None
-    if float16_usd > (1 - MIN_SAVING) * float32_usd:
+    if float16_usd >= (1 - MIN_SAVING) * float32_usd:
         return None
 
     # The reference model gains from float16 too, and may then beat the cascade.
@@ -120,7 +100,7 @@ def float16_saving(
     rival = ""
     if reference in candidates and plan.cascade.members != (reference,):
         with suppress(Infeasible, InvalidInput):
-            alone_usd = usd_per_month(single_model_cascade(reference), "float16", pins=())
+            alone_usd = scale * usd_per_month(request.for_single_models(reference), "float16")
             if alone_usd <= float16_usd:
                 rival = f" But {reference} alone in float16 would cost only {dollars(alone_usd)} a month."
 

@@ -20,7 +20,7 @@ from coe.project.classifiers.check.instance_notes import CheaperTypes
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines
 from coe.project.classifiers.check.simpler_option import SimplerOption
-from coe.project.classifiers.notes import Ceiling, Note, Tip, UnusedGpu
+from coe.project.classifiers.notes import Ceiling, NoStandby, Note, Tip, UnusedGpu
 from coe.report.money import against_cheapest_single, monthly, usd_range
 from coe.report.savings import saving_breakdown
 from coe.report.views.month import (
@@ -246,7 +246,7 @@ class Check:
             yield f"Nodes, autoscaled: {node_ranges(month.autoscaled)}."
         else:
             yield f"Nodes, running 24/7: {node_list(plan)}."
-        yield from (note.text for note in self.notes if isinstance(note, Ceiling))
+        yield from (note.text for note in self.notes if isinstance(note, Ceiling | NoStandby))
 
         if self.cheaper_types is not None and (tip := self.cheaper_types.tip(plan)) != self.best_tip:
             yield str(tip)

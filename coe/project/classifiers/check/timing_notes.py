@@ -10,20 +10,18 @@ from coe.members.devices import local_hardware
 from coe.planner.columns import HOSTED
 from coe.profiling.timing_sample import SAMPLE_ROWS
 from coe.project.classifiers.check.gpu_notes import changed_decisions, float16_saving
-from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.notes import Note, Remark
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.pricing import PROFILES_FILE
 from coe.project.classifiers.stages.unused_gpus import UnusedGpus, hidden_gpus
-from coe.project.folder import ProjectFolder, location
+from coe.project.folder import ProjectFolder
 from coe.project.offers import named_offers
-from coe.report.money import monthly
-from coe.simulator.month import price_month
+from coe.scheduler.request import PlanRequest
 from coe.types import Plan
 from coe.types.base import significant
 
 
-def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
+def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Yield the notes. Those about a model are limited to the plan's models and the reference model."""
     used_models = {*plan.cascade.members, plan.workload.reference}
     nodes = stages.timings.node_profiles()
@@ -48,7 +46,8 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator
                 )
         yield from nodes.variant_notes(used_models)
         yield from _changed_decision_notes(stages, plan)
-        yield from _float16_note(project, stages, plan)
+        if tip := float16_saving(plan, nodes.cpu_times, request, is_explicit=bool(project.file.cascade)):
+            yield tip
 
     for profile in stages.timings.profiles().profiles:
         if profile.member in used_models and profile.accelerator == HOSTED and profile.row_length is None:
@@ -92,27 +91,3 @@ def _changed_decision_notes(stages: Stages, plan: Plan) -> Iterator[Note]:
                     replies[member] = reply
         if replies:
             yield changed_decisions(plan, reruns.certified, replies, gpu)
-
-
-def _float16_note(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
-    """Report what running the networks in float16 would save, if anything."""
-    prices = stages.pricing.prices
-    profiles = stages.timings.profiles()
-    cpu_times = stages.timings.node_profiles().cpu_times
-    pins = parse_placement(project.file.placement, prices, profiles, location(project, "placement"))
-
-    table = stages.predictions.table()
-    pool = stages.students.pool
-
-    def monthly_usd(alternative: Plan) -> float:
-        if plan.month is None:
-            return monthly(alternative).usd
-        load = stages.requirements.load.with_peak(plan.workload.rate_per_s)
-        return price_month(alternative, load, project.file.service.scaling).usd
-
-    is_explicit = bool(project.file.cascade)
-    note = float16_saving(
-        plan, cpu_times, table, pool, profiles, prices, pins, is_explicit=is_explicit, monthly_usd=monthly_usd
-    )
-    if note:
-        yield note

@@ -16,7 +16,7 @@ from coe.errors import Infeasible
 from coe.planner.cpu_time import planned_cpu_time
 from coe.project.classifiers.check.bottlenecks import bottleneck_notes
 from coe.project.classifiers.check.cheaper_model import CheaperModel
-from coe.project.classifiers.check.fleet_notes import fleet_notes
+from coe.project.classifiers.check.fleet_notes import fleet_notes, standby_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
@@ -75,7 +75,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
         notes=(
-            *_notes(project, stages, plan, has_audits=forecast is not None),
+            *_notes(project, stages, plan, request, has_audits=forecast is not None),
             *bottleneck_notes(plan, request),
             *image_notes(stages.plans, plan, request),
         ),
@@ -92,7 +92,9 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
     )
 
 
-def _notes(project: ProjectFolder, stages: Stages, plan: Plan, *, has_audits: bool) -> Iterator[Note]:
+def _notes(
+    project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest, *, has_audits: bool
+) -> Iterator[Note]:
     """Yield the notes on what the plan rests on, in the order of the stages."""
     file = project.file
     unused = [model for model in file.placement if model not in plan.cascade.members]
@@ -103,7 +105,7 @@ def _notes(project: ProjectFolder, stages: Stages, plan: Plan, *, has_audits: bo
     yield from stages.inputs.notes()
     yield from stages.students.notes()
     yield from stages.predictions.notes()
-    yield from timing_notes(project, stages, plan)
+    yield from timing_notes(project, stages, plan, request)
     yield from int8_notes(stages.plans, plan)
 
     planned_offers = [plan.offer(node.node_type) for node in plan.nodes]
@@ -114,6 +116,7 @@ def _notes(project: ProjectFolder, stages: Stages, plan: Plan, *, has_audits: bo
 
     if (scaling := file.service.scaling) is not None:
         yield from fleet_notes(plan, scaling)
+        yield from standby_notes(plan, scaling, pinned=file.placement)
         yield Remark(ceiling_line(plan, scaling))
         yield from ceiling_notes(plan, scaling)
         yield from cold_start_notes(plan, scaling, stages.timings.profiles(), has_audits=has_audits)

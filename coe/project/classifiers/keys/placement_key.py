@@ -18,7 +18,7 @@ import yaml
 
 from coe.cost import accelerators, instance_types, machines
 from coe.cost.capacity import SHARES, fits, replica_shares
-from coe.cost.node_room import vcpu_room
+from coe.cost.node_room import replicas_in, vcpu_room
 from coe.errors import Command, InvalidInput, Problem, gathered
 from coe.planner.columns import HOSTED
 from coe.planner.pins import Pin, Pins
@@ -109,7 +109,7 @@ def _pin(member: str, place: Place, prices: Prices, profiles: Profiles, location
 
         offer = prices.offer(offers[0].node_type)
         per_node = offers[0].accelerators_per_node or vcpu_room(offer, share or 1.0)
-        replicas = round(place.nodes * per_node / (share or 1.0))
+        replicas = place.nodes * replicas_in(per_node, share or 1.0)
 
     allowed_types = frozenset(offer.node_type for offer in offers)
     return Pin(member, allowed_types, replicas, share, place.batch_size, on_vcpus, place.shared)

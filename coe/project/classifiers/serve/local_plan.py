@@ -136,7 +136,7 @@ def _merged(placements: Sequence[Placement], node_type: str) -> list[Placement]:
     for parts in by_member.values():
         totals = {"replicas": sum(p.replicas for p in parts), "traffic": min(1.0, sum(p.traffic for p in parts))}
         largest = max(parts, key=lambda p: p.share)
-        merged.append(largest.model_copy(update={"node_type": node_type, **totals}))
+        merged.append(largest.model_copy(update={"node_type": node_type, "price_factor": None, **totals}))
     return merged
 
 
@@ -178,8 +178,8 @@ def _priced(plan: Plan, offers: Sequence[Offer], moved: dict[str, list[Placement
     """Divide the plan's rent among offers, in proportion to the price of the devices that each one replaces."""
 
     def devices_usd_per_hour(placement: Placement) -> float:
-        planned = plan.device(placement)
-        return placement.replicas * placement.share * planned.usd_per_hour / planned.devices_per_node
+        planned = plan.offer(placement.node_type)
+        return placement.replicas * placement.billed_share * planned.usd_per_hour / planned.devices_per_node
 
     weights = [sum(map(devices_usd_per_hour, moved.get(offer.node_type, ()))) for offer in offers]
     if not any(weights):

@@ -88,7 +88,7 @@ class UnusedGpus:
                 continue
 
             machine = offer.part_of or offer.node_type
-            busy = math.ceil(sum(p.replicas * p.billed_share for p in self.plan.placements if self._runs_on(p, offer)))
+            busy = math.ceil(sum(p.replicas * p.device_share for p in self.plan.placements if self._runs_on(p, offer)))
             nodes = sum(node.count for node in self.plan.nodes if node.node_type == offer.node_type)
             if not busy:
                 yield _note(offer.accelerators_per_node, offer.accelerator, machine, self._why_unused(offer))

@@ -10,9 +10,9 @@ from coe.planner.pins import Pin
 from coe.report.money import monthly
 from coe.report.savings import saving_breakdown
 from coe.scheduler.request import single_model_cascade
-from coe.scheduler.fleet import place
 from coe.types import Cascade, Profiles, Tier
 from tests import factories
+from tests.plan_case import place
 
 pytestmark = pytest.mark.slow
 

@@ -6,9 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-import coe
-from benchmarks.planning import opponent
-from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, TABLE, SmallProject, small_project
+from benchmarks.planning.small_projects import TABLE, SmallProject, small_project
 from coe.cost.capacity import on_node, service_s
 from coe.planner.batch_sizes import interpolate_profile, with_shared_batch_sizes
 from coe.planner.branch_and_bound import solve
@@ -16,10 +14,10 @@ from coe.planner.candidates import PlanningInputs, build_candidate
 from coe.planner.check import check, price
 from coe.planner.pins import Pin
 from coe.planner.wider_search import solve_widely
-from coe.scheduler.acceptance import SimulationJudge
-from coe.scheduler.request import single_model_cascade
+from coe.scheduler.acceptance import Judge
 from coe.scheduler.floors import with_simulated_floor
-from coe.scheduler.month import plan_month
+from coe.scheduler.month import with_month
+from coe.scheduler.request import single_model_cascade
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.month import price_month
 from coe.simulator.router_run import run_routers
@@ -120,7 +118,7 @@ def test_estimated_timings_keep_their_margin():
 
 def test_plan_beyond_the_bound_scales_down_only_while_it_meets_the_slo():
     project = slow_model(rate_per_s=300, latency_s=0.16)
-    plan = with_simulated_floor(project.plan(), Scaling(), project.profiles, SimulationJudge(TABLE))
+    plan = with_simulated_floor(project.plan(), Scaling(), Judge(project.request))
     (placement,) = plan.placements
 
     # At 60% utilization, five replicas make a quarter of the queries wait.
@@ -131,36 +129,14 @@ def test_plan_beyond_the_bound_takes_a_lower_target_if_it_then_shrinks_further()
     project = slow_model(rate_per_s=100, latency_s=0.125)
     (offer,) = project.prices.offers
     project = replace(project, prices=Prices(offers=(offer.model_copy(update={"vcpus": 2}),)))
-    judge = SimulationJudge(TABLE)
-    inputs = PlanningInputs(factories.pool(), TABLE, project.profiles, project.prices, project.workload, judge=judge)
 
     day = np.concatenate([np.full(200, 10.0), np.geomspace(10, 100, 30), np.geomspace(100, 10, 30)])
     load = LoadCurve(np.tile(day, 2), 300.0)
     peak_plan = project.plan()
-    floored = with_simulated_floor(peak_plan, Scaling(), project.profiles, judge)
+    floored = with_simulated_floor(peak_plan, Scaling(), Judge(project.request))
 
-    plan = plan_month(peak_plan, [LARGE], inputs, load, Scaling())
+    plan = with_month(peak_plan, replace(project.request, load=load, scaling=Scaling()))
 
     assert plan.month.autoscaled.usd < 0.9 * price_month(floored, load, Scaling()).usd
     assert plan.month.headroom.late <= 0.01
     assert "meets its latency SLO" in plan.simulated
-
-
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 30))])
-def test_more_choice_or_less_demand_never_raises_the_rent(seed):
-    project = small_project(seed)
-    limit = rent(project) + 1e-6
-
-    assert rent(replace(project, prices=coe.machines([*CPU_TYPES, *GPU_TYPES]))) <= limit
-    assert rent(with_workload(project, latency_s=1.2 * project.workload.latency_s)) <= limit
-    assert rent(with_workload(project, rate_per_s=0.8 * project.workload.rate_per_s)) <= limit
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_plain_search_finds_a_costlier_plan_but_no_cheaper_one(seed):
-    project = small_project(seed)
-    plan = project.plan()
-    usd_per_hour = plan.cost.usd_per_hour_allocation
-
-    assert opponent.search(project, plan, 1.5 * usd_per_hour) is not None
-    assert opponent.search(project, plan, 0.95 * usd_per_hour) is None
