@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from coe.cost import machines
+from coe.cost.catalog import Catalog
 from coe.cost.estimate import VNNI_SPEEDUP
 from coe.cost.instance_types import full_type, has_vnni
 from coe.errors import CoeError, Command
@@ -14,7 +15,7 @@ from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.pricing import Hardware
-from coe.project.offers import allows_spot, is_cluster
+from coe.project.offers import allows_spot, catalog_of, is_cluster
 from coe.report.money import dollars, monthly
 from coe.scheduler.month import cheapest_plan
 from coe.scheduler.request import PlanRequest
@@ -52,7 +53,7 @@ def find_cheaper_types(plans: Plans, plan: Plan, request: PlanRequest) -> Cheape
     if request.is_hypothetical or has_fixed_replicas or is_cluster(project.file):
         return None
 
-    unlisted = _unlisted_offers(request.prices.offers, spot=allows_spot(project.file))
+    unlisted = _unlisted_offers(request.prices.offers, catalog_of(project.file), spot=allows_spot(project.file))
     if not unlisted:
         return None
 
@@ -70,13 +71,14 @@ def find_cheaper_types(plans: Plans, plan: Plan, request: PlanRequest) -> Cheape
     return cheaper if cheaper.names else None
 
 
-def _unlisted_offers(offers: Sequence[Offer], *, spot: bool) -> list[Offer]:
+def _unlisted_offers(offers: Sequence[Offer], catalog: Catalog, *, spot: bool) -> list[Offer]:
     listed = [offer for offer in offers if not offer.for_routers]
     regions = {(offer.provider, offer.region) for offer in listed}
     names = {offer.node_type for offer in listed}
     types = {(full_type(offer), offer.market) for offer in listed}
 
-    nearby = [offer for offer in machines.current_offers() if (offer.provider, offer.region) in regions]
+    candidates = filter(catalog.is_candidate, catalog.current())
+    nearby = [offer for offer in candidates if (offer.provider, offer.region) in regions]
     allowed = [offer for offer in nearby if spot or offer.market != "spot"]
     return [
         offer for offer in allowed if offer.node_type not in names and (full_type(offer), offer.market) not in types
