@@ -92,10 +92,8 @@ def search(project: SmallProject, usd_per_hour: float) -> tuple[Fleet, Plan] | N
         fleets = [fleet for fleet in fleets if len(fleet) == 1] + rng.sample(fleets, MAX_FLEETS)
 
     for fleet in fleets:
-        draws = ((plan, draw_layout(project, plan, fleet, rng)) for plan in rng.choices(templates, k=DRAWS))
-        for template, placements in itertools.islice((draw for draw in draws if draw[1]), SIMULATIONS):
-            plan = template.model_copy(update={"placements": placements})
-            if is_fast_enough(plan, judge):
+        for plan in itertools.islice(plausible_plans(project, templates, fleet, rng), SIMULATIONS):
+            if judge.test(plan, judge.error_factors(plan)):
                 return fleet, plan
     return None
 
@@ -107,19 +105,24 @@ def template_plan(project: SmallProject, cascade: Cascade) -> Plan:
     return plan.model_copy(update={"workload": project.workload, "offers": project.prices.offers})
 
 
-def is_fast_enough(plan: Plan, judge: Judge) -> bool:
-    """Return whether the simulator accepts a plan whose routers are within the target utilization."""
-    workload = plan.workload
-    sizes = {placement.member: placement.batch_size for placement in plan.placements}
-    loads = [(workload.rate_per_s * plan.stats.calls[member], size) for member, size in sizes.items()]
-    if routers_needed(workload, loads) > plan.router.replicas:
-        return False
+def plausible_plans(project: SmallProject, templates: list[Plan], fleet: Fleet, rng: random.Random) -> Iterator[Plan]:
+    """Yield distinct random plans on a fleet, without those that are too slow for one query or overload the routers."""
+    workload = project.workload
+    error_factor = project.profiles.profiles[0].error_factor or 1.0
 
-    # Most draws fail for one query alone, which needs no simulation.
-    slowdowns = judge.error_factors(plan)
-    if any(p.traffic > 0.1 and p.batch_s(1) * slowdowns[p.deployment] > workload.latency_s for p in plan.placements):
-        return False
-    return judge.test(plan, slowdowns) is not None
+    seen = set()
+    for template in rng.choices(templates, k=DRAWS):
+        placements = draw_layout(project, template, fleet, rng)
+        if placements is None or placements in seen:
+            continue
+        seen.add(placements)
+
+        tiers = template.cascade.tiers
+        alone_s = sum(max(p.expected_busy_s for p in placements if p.member in tier.members) for tier in tiers)
+        sizes = {placement.member: placement.batch_size for placement in placements}
+        loads = [(workload.rate_per_s * template.stats.calls[member], size) for member, size in sizes.items()]
+        if error_factor * alone_s <= workload.latency_s and routers_needed(workload, loads) <= template.router.replicas:
+            yield template.model_copy(update={"placements": placements})
 
 
 def largest_fleets(offers: tuple[Offer, ...], usd_per_hour: float) -> Iterator[Fleet]:
@@ -140,13 +143,13 @@ def draw_layout(
     placements = []
 
     for tier in template.cascade.tiers:
-        batch_size = rng.choice([largest, rng.randint(1, largest), rng.randint(1, min(8, largest))])
+        batch_size = rng.choice([1, rng.randint(1, 4), rng.randint(1, 8), rng.randint(1, largest), largest])
         for member in tier.members:
             load_per_s = project.workload.rate_per_s * template.stats.calls[member]
             needed_per_s = load_per_s / project.workload.target_utilisation
 
             # The last model takes whatever is left of the devices that it uses.
-            spare = 100 if tier.always_answers else rng.choice([1, 1, 2])
+            spare = 100 if tier.always_answers else rng.choice([1, 2, 3])
             drawn = draw_member(project, member, batch_size, needed_per_s, spare, rooms, rng)
             if not drawn:
                 return None

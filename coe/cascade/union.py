@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import math
+
 from coe.cascade.candidates import evenly_spaced, min_safety_margin
 from coe.types import Front, FrontPoint
 
 _MAX_ADDED = 8
+_SAFE_MARGIN = 4.0
+"""The safety margin, in standard errors, beyond which a cascade is hardly more likely to be certified."""
 
 
 def united_front(first: Front, second: Front) -> Front:
     """Return a front with candidates for every combination of models that either search proposes.
 
     Other thresholds of the same models add little, but would make every test stricter. So a front that has all
-    combinations is returned unchanged, and `first` is preferred. Otherwise `second` is extended, at its own prices.
+    combinations, with thresholds about as safe, is returned unchanged, and `first` is preferred. Otherwise `second` is
+    extended, at its own prices.
 
     Both fronts must have the same reference model, guarantee and searched items. The result then depends on those items
     alone, so the certificate stays valid.
@@ -34,9 +39,17 @@ def united_front(first: Front, second: Front) -> Front:
 
 
 def _missing_in(front: Front, other: Front) -> list[FrontPoint]:
-    """Return the proposals of another front whose combination of models a front does not test."""
-    tested = {_models(point) for point in (*front.candidates, *front.path, front.alone)}
-    return [point for point in (*other.candidates, *other.path) if _models(point) not in tested]
+    """Return the proposals of another front that are clearly safer than all that a front has with the same models."""
+
+    def margin(point: FrontPoint) -> float:
+        return min(_SAFE_MARGIN, min_safety_margin(point, front.claim, front.epsilon))
+
+    safest = {_models(front.alone): _SAFE_MARGIN}
+    for point in (*front.candidates, *front.path):
+        safest[_models(point)] = max(margin(point), safest.get(_models(point), -math.inf))
+
+    proposals = (*other.candidates, *other.path)
+    return [point for point in proposals if margin(point) > 1 + safest.get(_models(point), -math.inf)]
 
 
 def _models(point: FrontPoint) -> tuple[frozenset[str], ...]:

@@ -105,7 +105,8 @@ class Place(FrozenModel):
     nodes: Annotated[int, Field(ge=1, le=MAX_REPLICAS)] | None = None
     """Alternative to `replicas`: the number of nodes of one instance type to fill."""
     share: float | None = None
-    """Fraction of a GPU or vCPU per replica: 1, 0.5, 0.25 or 0.125. A CPU replica may also own 2, 4, 8, 16 or 32
+    """Fraction of a GPU or vCPU per replica: 1, 0.5, 0.25 or 0.125; also 0.625, 0.75 or 0.875 of a GPU for a model
+    that needs over half of its memory. A CPU replica may also own 2, 4, 8, 16 or 32
     vCPUs, for their threads or their memory.
     """
     device: Literal["CPU"] | None = None

@@ -73,7 +73,7 @@ def test_a_plan_is_proved_only_if_no_cheaper_fleet_has_the_throughput():
 
 def test_equal_rent_buys_the_most_accurate_cascade_within_the_target_utilization():
     cascades = [behind("small", threshold=threshold) for threshold in (0.4, 0.6, 0.7, 0.99)]
-    project = project_of(cascades[0], timed("small", 0.0005), timed("large", 0.01), rate_per_s=50, latency_s=2.0)
+    project = project_of(cascades[0], timed("small", 0.0005), timed("large", 0.01), rate_per_s=80, latency_s=2.0)
     plans = [replace(project, cascade=cascade).plan() for cascade in cascades]
     cheapest = [plan for plan in plans if plan.nodes == plans[0].nodes]
 
