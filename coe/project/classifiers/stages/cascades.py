@@ -14,7 +14,6 @@ from pathlib import Path
 import numpy as np
 
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
-from coe.cascade.guarantee import Guarantee, attempt_fingerprint
 from coe.cascade.rules import rule_of
 from coe.cascade.search import SPLIT, search
 from coe.cascade.space import Space, last_tier_rule
@@ -137,16 +136,9 @@ class Cascades:
         in_full_batches = self._call_costs(table, workload, batch=None)
 
         front = self._search_at(in_small_batches)
-        if _are_proportional(in_small_batches, in_full_batches) or self._has_been_tested(front):
+        if _are_proportional(in_small_batches, in_full_batches):
             return front
         return united_front(front, self._search_at(in_full_batches))
-
-    def _has_been_tested(self, front: Front) -> bool:
-        """Return whether testing a front repeats a recorded attempt, which is free. Testing more would not be."""
-        cascades = [point.cascade for point in (*front.candidates, *front.path)]
-        sample = self._predictions.table().split(CERTIFICATION_SPLIT)
-        attempt = attempt_fingerprint(cascades, sample, Guarantee.from_front(front))
-        return attempt in self._error_budget().looks.questions
 
     def _search_at(self, costs: CallCosts) -> Front:
         project = self._project
