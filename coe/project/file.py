@@ -399,6 +399,10 @@ class ProjectFile(FrozenModel):
     from `coe import profiles` or `coe import speeds`. Others are measured by `coe plan --measure`, or estimated from
     the latency on one CPU core (accelerator `core`). Entries for GPUs that are not in `machines` are not used.
     """
+    memory_gib: dict[Name, Annotated[float, Field(gt=0, allow_inf_nan=False)]] = Field(default_factory=dict)
+    """The memory of one replica with its largest batch, by model, such as `{large: 26}`. It replaces the measured or
+    estimated figure on every device, for example for a function that loads its own weights onto a GPU.
+    """
     promise: Promise | None = None
     """Accuracy guarantee, latency SLO and load."""
     cascade: Annotated[tuple[TierEntry, ...], BeforeValidator(as_tuple)] = ()
@@ -511,6 +515,7 @@ class ProjectFile(FrozenModel):
                 f"models.{taken[0]}: names that begin with {STUDENT} are reserved for students; choose another"
             )
         named = {f"timings.{name}": name for name in self.timings if isinstance(self.timings, dict)}
+        named |= {f"memory_gib.{name}": name for name in self.memory_gib}
         named |= {f"placement.{name}": name for name in self.placement}
         if self.service.scaling is not None:
             named |= {f"service.scaling.{key}": name for key, name in self.service.scaling.named_models.items()}
