@@ -204,18 +204,20 @@ def test_a_router_admits_a_parsed_file_by_its_decoding_time(kind: str, preproces
     plan = planned(is_picture=True)
     members = tuple(member.model_copy(update={"preprocessing": preprocessing}) for member in plan.pool.members)
     pool = plan.pool.model_copy(update={"members": members})
-    placements = tuple(placement.model_copy(update={"full_batch_s": 0.001}) for placement in plan.placements)
-    workload = plan.workload.model_copy(update={"latency_s": 0.01})
-    plan = plan.model_copy(update={"pool": pool, "placements": placements, "workload": workload})
+    plan = plan.model_copy(update={"pool": pool})
 
     file = io.BytesIO()
-    Image.new("L", (2000, 2000)).save(file, kind)
+    Image.new("L", (100, 100)).save(file, kind)
     items = {"a": image_items.PictureReader().item("body", file.getvalue())}
+
+    # As for 700 megapixels, which only scaled decoding finishes within the SLO of 2 s.
+    items["a"][0].decoding_s *= 70_000
+    items["a"][0].fast_decoding_s *= 70_000
 
     async def is_admitted() -> bool:
         active = ActivePlan(plan, None, FakeRouter(plan).call, "router", clock=asyncio.get_running_loop().time)
         try:
-            await active.predict(items, 1.0)
+            await active.predict(items, 10.0)
         except TooMuchWork:
             return False
         finally:

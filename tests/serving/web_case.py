@@ -43,7 +43,7 @@ def planned(*, is_text: bool = False, columns: tuple[Column, ...] = (), is_pictu
         inputs = {"input_dtype": "record", "columns": columns}
     if is_picture:
         inputs = {"input_dtype": "picture"}
-    return place(
+    plan = place(
         factories.pool(**inputs),
         [cascade],
         TABLE,
@@ -53,8 +53,8 @@ def planned(*, is_text: bool = False, columns: tuple[Column, ...] = (), is_pictu
         inputs={},
         uncertified=True,
         reasons=False,
-        name=NAME,
     )
+    return plan.model_copy(update={"name": NAME})
 
 
 class FakeRouter:
