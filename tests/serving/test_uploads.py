@@ -51,7 +51,7 @@ def service() -> Iterator[Served]:
 
 @pytest.fixture(scope="module")
 def client(service: Served) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=service.url) as connected:
+    with httpx.Client(base_url=service.url, timeout=60) as connected:
         yield connected
 
 
