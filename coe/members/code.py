@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
@@ -235,14 +236,21 @@ _parsing = threading.Lock()
 """In some releases of Python 3.11, `ast.parse` raises `SystemError` when two threads call it at once."""
 
 
+@lru_cache(maxsize=256)
+def _import_statements(code: bytes) -> tuple[ast.AST, ...]:
+    """Return the imports anywhere in a module. Many models may share one, and each needs its fingerprint often."""
+    with _parsing:
+        tree = ast.parse(code)
+    return tuple(node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom))
+
+
 def _imports(source: Path, folder: Path) -> Iterator[Path]:
     """Files of the folder that a module imports anywhere in its code."""
     try:
-        with _parsing:
-            code = ast.parse(source.read_bytes())
+        statements = _import_statements(source.read_bytes())
     except (OSError, SyntaxError, ValueError):  # reported when the file is loaded
         return
-    for node in ast.walk(code):
+    for node in statements:
         if isinstance(node, ast.Import):
             names, start = [alias.name for alias in node.names], folder
         elif isinstance(node, ast.ImportFrom):
