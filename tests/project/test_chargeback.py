@@ -5,6 +5,12 @@ import pytest
 from coe.cli.main import run
 from coe.project.file import read_project
 from coe.report.views.statement import render_statement
+from coe.router.queries import Answers, QueryCost
+from coe.storage import files
+from coe.types import Access, BearerTokens
+from coe.web.access import AccessPolicy
+from coe.web.request_context import RequestContext
+from coe.web.tokens import token_entry
 from tests.project.month_case import november, serve, usd
 
 THREE_DAYS = range(72)
@@ -66,6 +72,18 @@ def test_queries_without_a_recorded_cost_count_as_average_ones(tmp_path):
     shares = [usd(result, team=team) / usd(result) for team in ("old", "easy", "hard")]
     assert shares == pytest.approx([0.5, 0.05, 0.45])
     assert "240 of the teams' queries have no recorded cost, and count as average ones." in result.notes
+
+
+def test_a_requests_cost_is_counted_for_its_token(tmp_path):
+    files.write(tmp_path / "tokens.yaml", BearerTokens(tokens=(token_entry("search", "secret"),)))
+    counted = []
+    policy = AccessPolicy(Access(tokens=str(tmp_path / "tokens.yaml")), lambda: 0.0, lambda *row: counted.append(row))
+    answers = Answers([TimeoutError(), TimeoutError()])
+    answers.spent = (QueryCost(usd=0.25), QueryCost(usd=0.5))
+
+    policy.release(RequestContext("id", "search", answers=answers))
+
+    assert counted == [("search", 2, 0.75)]
 
 
 def test_coe_init_proposes_the_split_by_work(tmp_path):
