@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from coe.errors import Unavailable
-from coe.planner.branch_and_bound import USD_TOLERANCE, integer_bound_usd_per_hour, solve
+from coe.planner.branch_and_bound import USD_TOLERANCE, integer_bound_usd_per_hour, lower_bound_usd_per_hour, solve
 from coe.planner.candidates import Candidate, PlacedCandidate, build_candidate, describe_infeasibility, place_candidate
 from coe.planner.check import utilisation
 from coe.planner.problem import PlacementProblem
@@ -125,7 +125,17 @@ def _entries(request: PlanRequest) -> Iterator[_Entry]:
         problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
         for problem in problems:
             in_cluster = replace(candidate, problem=problem, other_clusters=())
-            yield _Entry(in_cluster, precedence, integer_bound_usd_per_hour(_relaxation(problem, request)))
+            yield _Entry(in_cluster, precedence, _lower_bound_usd_per_hour(problem, request))
+
+
+def _lower_bound_usd_per_hour(problem: PlacementProblem, request: PlanRequest) -> float:
+    """Return a bound on a problem's rent and fees. One in whole nodes takes longer, but saves simulations."""
+    relaxed = _relaxation(problem, request)
+    if request.is_simulated:
+        return integer_bound_usd_per_hour(relaxed)
+
+    usd_per_hour = lower_bound_usd_per_hour(relaxed)
+    return math.inf if usd_per_hour is None else usd_per_hour
 
 
 def _relaxation(problem: PlacementProblem, request: PlanRequest) -> PlacementProblem:

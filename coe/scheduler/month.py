@@ -359,7 +359,8 @@ class _Search:
         offers = request.prices.offers
         on_nodes = {member for member in request.sample.members if can_run(member, request.profiles, offers)}
         runnable = on_nodes.union(hosted_model_names(request.pool, request.prices))
-        cascades = {cascade.tiers: cascade for cascade in request.cascades if runnable.issuperset(cascade.members)}
+        cascades = {cascade.tiers: cascade for cascade in _rivals(request) if runnable.issuperset(cascade.members)}
+        cascades[peak_cascade.tiers] = peak_cascade
 
         # At equal rent, the cascade with the least work has the most to gain from autoscaling.
         request = replace(request.for_cascades(*cascades.values()), is_simulated=False, prefers_accuracy=False)
@@ -415,6 +416,20 @@ def cheapest_plan(request: PlanRequest) -> Plan | None:
     if fleet.best is None:
         return None
     return _with_shared_router(build_plan(fleet.best, request, fleet.solver), fleet.best)
+
+
+def _rivals(request: PlanRequest) -> list[Cascade]:
+    """Return the cascades that may be cheapest at some load.
+
+    Unless mistakes have a price, only the first of those with the same models is, since it has the cheapest calls.
+    """
+    if request.workload.mistake_usd:
+        return list(request.cascades)
+
+    first_by_models: dict[tuple[str, ...], Cascade] = {}
+    for cascade in request.cascades:
+        first_by_models.setdefault(cascade.members, cascade)
+    return list(first_by_models.values())
 
 
 def _without_gpu_node_vcpus(request: PlanRequest) -> PlanRequest:

@@ -25,7 +25,7 @@ class PlanRequest(PlanningInputs):
     """The solver's inputs, the cascades to choose from, and the conditions under which the plan will run.
 
     Attributes:
-        cascades: The cascades to choose from.
+        cascades: The cascades to choose from, with the cheapest calls first.
         baseline_profiles: The models' profiles as their owner runs them, if coe serves some in a faster engine.
         load: The load over time, whose peak is the workload's rate. None is a constant load.
         scaling: The autoscaling settings, or None for a fixed fleet.

@@ -13,4 +13,5 @@ timings:                                        # latency by batch size on one c
   conv:      {core: {1: 0.3 ms, 64: 1.5 ms}}
   recurrent: {core: {1: 0.7 ms, 64: 3 ms}}
   large:     {core: {1: 5 ms, 4: 14 ms, 64: 220 ms}}
+memory_gib: {dense: 2, conv: 6, recurrent: 6, large: 13}    # as if they were models of the usual size
 promise: {accuracy: within 2.5% of large, p99: 700 ms, load: 50/s}

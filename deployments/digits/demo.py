@@ -18,6 +18,7 @@ from pathlib import Path
 
 import coe
 from coe.cli.console import quiet_solver
+from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.deploy.profile import device_clock
 from coe.members.base import make_runner
 from coe.members.devices import local_hardware
@@ -28,6 +29,7 @@ from coe.project.classifiers import bills
 from coe.project.classifiers.serve import bench
 from coe.project.opening import kind_of
 from coe.report import formatting
+from coe.report.money import dollars
 from coe.report.types import Report
 from coe.report.views.html import render_html
 from coe.report.views.plots import report_plots
@@ -103,6 +105,16 @@ def on_own_gpu(project: coe.Project, card: str) -> str:
     )
 
 
+def rent_by_gpu(plan: coe.Plan, report: Report) -> list[str]:
+    """Return a line for each GPU type, with its models and the monthly rent at the rate that the report billed."""
+    lines = []
+    for row in report.nodes:
+        usd_per_month = HOURS_PER_MONTH * SECONDS_PER_HOUR * row.usd / report.window.seconds
+        models = ", ".join(placement.label for placement in plan.placements if placement.node_type == row.node_type)
+        lines.append(f"{row.planned} x {row.accelerator:<4} {dollars(usd_per_month):>6} a month  {models}")
+    return lines
+
+
 def screen(
     project: coe.Project, report: Report, by_hand: str, page: Path, url: str, own: list[str], *, kept_up: bool
 ) -> str:
@@ -115,6 +127,7 @@ def screen(
     paragraphs = [
         f"{report.month.sentence} {report.month.basis}",
         check.tiers(cards=True),
+        rent_by_gpu(check.plan, report),
         check.accuracy(),
         f"Served over HTTP: {served.answered:,} of {served.requests:,} held-out digits, accuracy {right:.1%}; "
         f"{latency.quantile:.0%} within {formatting.seconds(latency.observed_s)} (SLO: "

@@ -48,7 +48,8 @@ def test_the_demo_prints_one_screen_and_keeps_its_promises(demo: subprocess.Comp
     lines = demo.stdout.splitlines()
     assert "a month saved" in demo.stdout
     assert "if they agree" in demo.stdout
-    assert re.search(r"Your placement: \$1,739 a month\. Cheapest: \$588, with", text)
+    assert re.search(r"Your placement: \$1,739 a month\. Cheapest: \$971, with", text)
+    assert re.search(r"1 x T4 \$\d+ a month conv, recurrent 1 x L4 \$\d+ a month dense, large", text), text
     assert len(lines) <= 25
     assert max(map(len, lines)) <= 80
     assert "<svg" in (EXAMPLE / ".coe/report.html").read_text()
@@ -61,7 +62,8 @@ def test_three_small_models_answer_where_they_agree_and_the_large_one_elsewhere(
     assert {project.pool.member(name).runner for name in first.members} == {"torch"}
     assert (first.rule, first.quorum) == ("vote", 3)
     assert last.members == ("large",)
-    assert [(node.node_type, node.count) for node in plan.nodes] == [("g6.xlarge", 1)], "all share one GPU"
+    assert {p.node_type for p in plan.placements if p.member in first.members} == {"g4dn.xlarge", "g6.xlarge"}
+    assert plan.solver.status == "proved"
     assert plan.cascade.certificate is not None
     assert plan.cascade.certificate.reference == "large"
     saved = coe.monthly(plan).saved

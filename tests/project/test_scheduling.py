@@ -92,3 +92,14 @@ def test_check_names_the_key_that_gives_a_model_a_standby(tmp_path, machines, sc
     assert bool(check.plan.standbys) == (remedy is None)
     assert ("No standby for large" in str(check)) == (remedy is not None)
     assert (remedy or "") in str(check)
+
+
+def test_stated_memory_decides_which_gpus_can_run_a_model(tmp_path):
+    settings = {"load": "10/s", "machines": ("aws/g6.xlarge",), "cascade": ["large"]}
+    fitting = open_project(tmp_path, memory_gib={"large": 13}, **settings).plan()
+
+    assert fitting.placements[0].share * fitting.offers[0].accelerator_memory_gib > 13
+    with pytest.raises(coe.CoeError, match="large"):
+        open_project(tmp_path, memory_gib={"large": 300}, **settings).plan()
+    with pytest.raises(coe.InvalidInput, match=r"memory_gib\.larg"):
+        open_project(tmp_path, memory_gib={"larg": 1}, **settings)

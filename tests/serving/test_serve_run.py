@@ -48,6 +48,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     shutil.copytree(EXAMPLE, folder, ignore=shutil.ignore_patterns(".coe"))
     changes = {"machines": ["aws/g4dn.xlarge", "aws/g6.xlarge"], "placement": PLACEMENT, "service": {"port": PORT}}
     file = yaml.safe_load((folder / "coe.yaml").read_text()) | changes
+    del file["memory_gib"]
     file["promise"]["p99"] = "10 s"  # a busy machine must not make the router give up on a vote
     (folder / "coe.yaml").write_text(yaml.safe_dump(file))
     (folder / "serve.yaml").write_text((folder / "serve.yaml").read_text().replace("8000", str(PORT)))

@@ -50,6 +50,8 @@ Kernel launches can hide a small model's advantage in small batches. Both sizes 
 another load needs no new certification. The scheduler then decides which of the certified cascades is cheapest."""
 SAME_COST_RATIO = 1.5
 """One search is enough if no two models' costs change relative to each other by more than this factor."""
+MAX_CONFIGURATIONS = 2e8
+"""The size of a search, which allows about a dozen models. Of more, it tries large tiers only for the most useful."""
 
 _COSTS = "costs of calls"
 
@@ -160,7 +162,12 @@ class Cascades:
         # A cascade that costs more than the reference model alone cannot save anything.
         is_searched = table.splits == SPLIT
         reference_cost = costs.rows(is_searched).of([workload.reference], int(is_searched.sum())).mean()
-        space = Space(rules=self._allowed_rules, tiers=project.file.most_tiers, most_cost=float(reference_cost))
+        space = Space(
+            rules=self._allowed_rules,
+            tiers=project.file.most_tiers,
+            most_cost=float(reference_cost),
+            most_cells=MAX_CONFIGURATIONS,
+        )
 
         front = search(
             table,

@@ -73,10 +73,20 @@ class NodeProfiles:
                 profiles[profile.member, profile.accelerator] = profile
 
         real_gpus = self.hardware.real_gpus
-        return [
+        counted = (
             with_activations(profile, self.cpu_times[profile.member]) if profile.accelerator in real_gpus else profile
             for profile in profiles.values()
-        ]
+        )
+        return [self._with_stated_memory(profile) for profile in counted]
+
+    def _with_stated_memory(self, profile: Profile) -> Profile:
+        """Apply the key `memory_gib`, which holds for every batch size."""
+        memory_gib = self.project.file.memory_gib.get(profile.member)
+        if memory_gib is None:
+            return profile
+
+        timings = tuple(timing.model_copy(update={"memory_gib": None}) for timing in profile.timings)
+        return profile.model_copy(update={"memory_gib": memory_gib, "timings": timings})
 
     def _with_call_overhead(self, profile: Profile) -> Profile:
         """Add the replica's own time per call. Given timings are taken as complete, and simulated nodes are exact."""

@@ -278,6 +278,8 @@ class Timings:
         inputs["machines"] = digest(*(f"{offer.accelerator} {offer.vcpus} {offer.market}" for offer in offers))
         inputs["CPUs"] = digest(*(offer.cpu_side.accelerator for offer in offers))
         inputs["timings"] = digest(project.file.timings, *(p.fingerprint() for p in imported_profiles(project)))
+        if project.file.memory_gib:
+            inputs["memory"] = digest(project.file.memory_gib)
 
         return project.cache.get(
             PROFILES_FILE,
