@@ -120,15 +120,18 @@ def lower_bound_usd_per_hour(problem: PlacementProblem) -> float | None:
     return program.solve_relaxation(program.cost_objective())
 
 
-def integer_bound_usd_per_hour(problem: PlacementProblem) -> float:
-    """Return the cost of the root region's program, which is a lower bound. It is infinite if there is no solution."""
+def solve_root(problem: PlacementProblem) -> Solution | None:
+    """Solve only the root region's program. The result may exceed the SLO in total, but its lower bound is valid."""
     region = root_region(problem)
     if region is None:
-        return math.inf
+        return None
 
     program = Program(problem, region)
-    solution = program.solve(program.cost_objective(), math.inf)
-    return math.inf if solution is None else solution.bound_usd_per_hour
+    root = program.solve(program.cost_objective(), math.inf)
+    if root is None:
+        return None
+    solution = on_cheapest_nodes(problem, root.replicas, root.flows_per_s)
+    return replace(solution, bound_usd_per_hour=root.bound_usd_per_hour)
 
 
 def least_latency_s(problem: PlacementProblem) -> float:

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from coe.errors import Unavailable
-from coe.planner.branch_and_bound import USD_TOLERANCE, integer_bound_usd_per_hour, lower_bound_usd_per_hour, solve
+from coe.planner.branch_and_bound import USD_TOLERANCE, lower_bound_usd_per_hour, solve, solve_root
 from coe.planner.candidates import Candidate, PlacedCandidate, build_candidate, describe_infeasibility, place_candidate
 from coe.planner.check import utilisation
 from coe.planner.problem import PlacementProblem
@@ -132,7 +132,8 @@ def _lower_bound_usd_per_hour(problem: PlacementProblem, request: PlanRequest) -
     """Return a bound on a problem's rent and fees. One in whole nodes takes longer, but saves simulations."""
     relaxed = _relaxation(problem, request)
     if request.is_simulated:
-        return integer_bound_usd_per_hour(relaxed)
+        root = solve_root(relaxed)
+        return math.inf if root is None else root.bound_usd_per_hour
 
     usd_per_hour = lower_bound_usd_per_hour(relaxed)
     return math.inf if usd_per_hour is None else usd_per_hour

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from coe.cost import machines
@@ -10,6 +10,8 @@ from coe.cost.catalog import Catalog
 from coe.cost.estimate import VNNI_SPEEDUP
 from coe.cost.instance_types import full_type, has_vnni
 from coe.errors import CoeError, Command
+from coe.planner.branch_and_bound import solve_root
+from coe.planner.candidates import build_candidate
 from coe.project.cache import digest
 from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.notes import Note, Remark, Tip
@@ -17,7 +19,7 @@ from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.pricing import Hardware
 from coe.project.offers import allows_spot, catalog_of, is_cluster
 from coe.report.money import dollars, monthly
-from coe.scheduler.month import cheapest_plan
+from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.storage import files
@@ -27,6 +29,7 @@ from coe.types.provenance import timing_estimates
 MIN_SAVING = 0.1
 """An unlisted instance type is named if it would save more than this fraction of the monthly cost."""
 CHEAPER_TYPES_FILE = "cheaper-types.json"
+_SHORTLIST_GAP = 0.02
 
 
 class CheaperTypes(FrozenModel):
@@ -107,17 +110,18 @@ class _TypeSearch:
         return CheaperTypes()
 
     def _shortlist(self, unlisted: Sequence[Offer]) -> list[Offer]:
-        """Return the unlisted types of the cheapest fleet at the peak, with the largest rent first."""
+        """Return the unlisted types of a cheap fleet for the peak, with the largest rent first."""
         request = self._request_with(unlisted).within_budget(self.plan.cost.usd_per_hour_allocation)
 
         # A plan beyond the latency bound may have rivals that only a simulation accepts.
-        fleet = cheapest_plan(replace(request, is_simulated=bool(self.plan.backlog_s), max_types=1))
-        if fleet is None:
-            return []
+        if self.plan.backlog_s:
+            best = cheapest_fleet(replace(request, max_types=1)).best
+            nodes = {} if best is None else best.solution.nodes
+        else:
+            nodes = _promising_nodes(request)
 
-        rent = {node.node_type: node.count * node.usd_per_hour for node in fleet.nodes}
-        chosen = [offer for offer in unlisted if offer.node_type in rent]
-        return sorted(chosen, key=lambda offer: rent[offer.node_type], reverse=True)
+        chosen = [offer for offer in unlisted if offer.node_type in nodes]
+        return sorted(chosen, key=lambda offer: nodes[offer.node_type] * offer.usd_per_hour, reverse=True)
 
     def _request_with(self, added: Sequence[Offer]) -> PlanRequest:
         """Return the project's request with more instance types, and the models' profiles on them."""
@@ -132,6 +136,16 @@ class _TypeSearch:
 
         pins = parse_placement(self.plans.project.file.placement, prices, profiles, "placement")
         return replace(self.request, prices=prices, profiles=profiles, pins=pins)
+
+
+def _promising_nodes(request: PlanRequest) -> Mapping[str, int]:
+    """Return the nodes that the solver's first step chooses. Solving a whole cloud exactly would take much longer."""
+    candidates = (build_candidate(cascade, request) for cascade in request.cascades)
+    problems = (problem for candidate in candidates for problem in (candidate.problem, *candidate.other_clusters))
+    roots = filter(None, (solve_root(replace(problem, gap=_SHORTLIST_GAP)) for problem in problems))
+
+    cheapest = min(roots, key=lambda root: root.bound_usd_per_hour, default=None)
+    return {} if cheapest is None else cheapest.nodes
 
 
 def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:
