@@ -25,4 +25,6 @@ def without_queues(problem: PlacementProblem) -> PlacementProblem:
             takes_turns=False,
         )
         columns.append(column)
-    return replace(problem, columns=tuple(columns))
+
+    counted = tuple(replace(pin, batch_size=None) for pin in problem.counted)
+    return replace(problem, columns=tuple(columns), counted=counted)
