@@ -47,6 +47,7 @@ timings: {small: {core: {1: 0.2 ms, 64: 0.5 ms}}, large: {core: {1: 50 ms, 4: 20
 promise: {accuracy: within 2% of large, p99: 5 s, load: 100/s}
 """
 NOT_MONITORED = "Live accuracy is not monitored."
+ONE_MODEL = "cascade: [small]\n"
 GATED = "cascade: [{ask: small, answer_if: confidence >= 0.55}, large]\n"
 
 
@@ -75,13 +76,13 @@ def serve(project: coe.Project, queries: int):
 
 
 def test_one_cheap_model_is_audited_only_on_request_and_at_the_stated_price(tmp_path: Path) -> None:
-    project = open_project(tmp_path, "")
+    project = open_project(tmp_path, ONE_MODEL)
     before = project.check()
     assert before.plan.cascade.members == ("small",)
     assert NOT_MONITORED in str(before)
     assert NOT_MONITORED in " ".join(summarise(before.plan, serve(project, 10).records).notes)
 
-    project = open_project(tmp_path, "monitoring: audits\n")
+    project = open_project(tmp_path, f"{ONE_MODEL}monitoring: audits\n")
     plan = project.plan()
     assert plan.cascade.unmonitored == before.plan.cascade
     assert plan.audit_tier_usd_per_month == pytest.approx(coe.monthly(plan).usd - coe.monthly(before.plan).usd)
@@ -92,7 +93,7 @@ def test_one_cheap_model_is_audited_only_on_request_and_at_the_stated_price(tmp_
     assert summarise(plan, records).audits.verdict == "drift"
 
 
-@pytest.mark.parametrize("cascade", ["", GATED], ids=["one-model", "gated"])
+@pytest.mark.parametrize("cascade", [ONE_MODEL, GATED], ids=["one-model", "gated"])
 def test_shadow_mode_has_the_capacity_and_reports_the_changed_answers(tmp_path: Path, cascade: str) -> None:
     live = open_project(tmp_path, f"{cascade}monitoring: audits\n").plan()
     project = open_project(tmp_path, f"{cascade}monitoring: shadow\n")
@@ -154,7 +155,7 @@ def test_a_hosted_reference_detects_drift_for_the_stated_fees(tmp_path: Path, mo
 
 def test_an_audit_tier_that_scales_to_zero_is_not_called_monitoring(tmp_path: Path) -> None:
     def monitoring_with(min_replicas: str) -> str:
-        settings = f"monitoring: audits\nservice: {{scaling: {{min_replicas: {min_replicas}}}}}\n"
+        settings = f"{ONE_MODEL}monitoring: audits\nservice: {{scaling: {{min_replicas: {min_replicas}}}}}\n"
         return open_project(tmp_path, settings).check().monitoring
 
     assert monitoring_with("0").startswith(NOT_MONITORED)
