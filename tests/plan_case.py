@@ -9,9 +9,10 @@ from coe.types.tables import PredictionTable
 from tests import factories
 
 
-def place(pool, cascades, table, profiles, prices, workload, **options) -> Plan:
+def place(pool, cascades, table, profiles, prices, workload, name="plan", **options) -> Plan:
     """The cheapest plan within the analytic latency bound, without a simulation."""
-    return coe.plan(cascades, table, pool, profiles, prices, workload, simulated=False, **options)
+    plan = coe.plan(cascades, table, pool, profiles, prices, workload, simulated=False, **options)
+    return plan.model_copy(update={"name": name})
 
 
 def request_for(plan: Plan, table: PredictionTable, profiles: Profiles, prices: Prices, **fields) -> PlanRequest:
