@@ -45,8 +45,6 @@ class PlanningInputs:
     pins: Pins = ()
     model_utilization: float | None = None
     """Replaces the workload's target utilization for the models, but not for the routers."""
-    gap: float = 0.0
-    """The relative optimality gap that is acceptable. With one, other batch sizes are tried only if need be."""
 
 
 class Acceptance(NamedTuple):
@@ -182,7 +180,7 @@ def _problems_with(
     workload = inputs.workload.model_copy(update=changes)
 
     return [
-        replace(problem, shared=groups, gap=inputs.gap)
+        replace(problem, shared=groups)
         for offers in _usable_clusters(leads, inputs, workload, hosted)
         for problem in _cluster_problems(leads, stats, inputs, workload, offers, hosted)
     ]

@@ -43,9 +43,6 @@ def solve_widely(
         return _solve_any_batch_size(problem, below_usd_per_hour, remaining)
 
     solution = solution.renumbered(numbers)
-    if problem.gap:
-        return problem, solution
-
     try:
         cheaper = _solve_any_batch_size(problem, price(problem, solution) - 10 * USD_TOLERANCE, remaining)
     except Unavailable:

@@ -19,7 +19,6 @@ from coe.types import LoadPoint, Plan, Sensitivity
 
 LOAD_FACTORS = (1 / 100, 1 / 32, 1 / 10, 1 / 3.2, 1.0, 3.2, 10.0)
 """The multiples of the planned load at which the cascade is compared with the baseline."""
-_LARGE_FLEET_GAP = 0.02
 
 
 class _Relaxation(NamedTuple):
@@ -87,8 +86,7 @@ def _cost_at(request: PlanRequest, factor: float, planned_usd_per_hour: float) -
     if all(offer.quota is None for offer in request.prices.offers):
         request = request.within_budget(math.ceil(factor) * planned_usd_per_hour)
 
-    # Larger fleets take long to solve exactly. No bill is compared with them.
-    placed = cheapest_fleet(replace(request, is_simulated=False, gap=_LARGE_FLEET_GAP if factor > 1 else 0.0)).best
+    placed = cheapest_fleet(replace(request, is_simulated=False)).best
     if placed is None and request.is_simulated:
         placed = cheapest_fleet(replace(request, max_types=1)).best
 
