@@ -1,6 +1,6 @@
 """Check that an easier project never costs more.
 
-    python -m benchmarks.planning.monotonicity [--pairs 500] [--first-seed 7000] [--json OUT]
+    python -m benchmarks.planning.monotonicity [--pairs 500] [--first-seed 100] [--json OUT]
 
 Each pair is a seeded project and one relaxation of it. Half of the projects have an SLO within twice the fastest one.
 """
@@ -29,7 +29,7 @@ def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--pairs", type=int, default=500)
-    parser.add_argument("--first-seed", type=int, default=7000)
+    parser.add_argument("--first-seed", type=int, default=100)
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 

@@ -150,7 +150,12 @@ def path_points_to_test(
 
 
 def is_path_worth_testing(
-    candidates: Sequence[tuple[float, float]], path: Sequence[tuple[float, float]], reference_cost: float, delta: float
+    candidates: Sequence[tuple[float, float]],
+    path: Sequence[tuple[float, float]],
+    reference_cost: float,
+    delta: float,
+    *,
+    were_models_selected: bool = True,
 ) -> bool:
     """Return whether the pooled path is expected to yield a cheaper certified cascade than the candidates.
 
@@ -161,8 +166,11 @@ def is_path_worth_testing(
         path: The same for each point of the pooled path.
         reference_cost: The cost if nothing passes.
         delta: The significance level.
+        were_models_selected: Whether the search chose among several combinations of models. If it chose only a gate,
+            as the path does, its candidates look no safer than the path's.
     """
-    debiased_candidates = [(margin - _SELECTION_BIAS, cost) for margin, cost in candidates]
+    bias = _SELECTION_BIAS if were_models_selected else 0.0
+    debiased_candidates = [(margin - bias, cost) for margin, cost in candidates]
     candidates_cost = _expected_certified_cost(debiased_candidates, reference_cost, delta)
     path_cost = _expected_certified_cost(path, reference_cost, delta)
     return path_cost < candidates_cost

@@ -230,7 +230,8 @@ def _build_front(
     path_points = path_points_to_test(path, evaluate, claim, epsilon)
     candidate_outlook = [(safety_margin(point), point.cost_per_1k) for point in candidates]
     path_outlook = [(safety_margin(point), point.cost_per_1k) for point in path_points]
-    if not is_path_worth_testing(candidate_outlook, path_outlook, reference_point.cost_per_1k, delta):
+    outlooks = (candidate_outlook, path_outlook, reference_point.cost_per_1k, delta)
+    if not is_path_worth_testing(*outlooks, were_models_selected=len(singles) > 2):
         path_points = ()
 
     cost_unit = prepared.costs.unit
