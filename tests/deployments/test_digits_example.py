@@ -49,7 +49,7 @@ def test_the_demo_prints_one_screen_and_keeps_its_promises(demo: subprocess.Comp
     assert "a month saved" in demo.stdout
     assert "if they agree" in demo.stdout
     assert re.search(r"Your placement: \$1,739 a month\. Cheapest: \$971, with", text)
-    assert re.search(r"1 x T4 \$\d+ a month conv, recurrent 1 x L4 \$\d+ a month dense, large", text), text
+    assert re.search(r"1 x L4 \$\d+ a month dense, large 1 x T4 \$\d+ a month conv, recurrent", text), text
     assert len(lines) <= 25
     assert max(map(len, lines)) <= 80
     assert "<svg" in (EXAMPLE / ".coe/report.html").read_text()

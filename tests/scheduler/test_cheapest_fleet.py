@@ -1,11 +1,10 @@
-"""The one function that finds fleets: monotonicity, an independent opponent, ties, proofs and GPU memory."""
+"""The one function that finds fleets: an independent opponent, ties, proofs and GPU memory."""
 
-import math
 from dataclasses import replace
 
 import pytest
 
-from benchmarks.planning import monotonicity, opponent
+from benchmarks.planning import opponent
 from benchmarks.planning.small_projects import TABLE, SmallProject, contested_project, small_project
 from coe.errors import Infeasible
 from coe.planner.packing import pack_nodes
@@ -36,13 +35,6 @@ def behind(*members, threshold=0.7):
 def project_of(cascade, *profiles, **workload):
     workload = factories.workload(max_accuracy_loss=0.001, **workload)
     return SmallProject(cascade, Profiles(profiles=profiles), Prices(offers=(GPU,)), workload)
-
-
-@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 40))])
-def test_an_easier_project_never_costs_more(seed):
-    before, after = monotonicity.rents_usd_per_hour(seed, monotonicity.RELAXATIONS[(seed + 1) % 5])
-
-    assert after <= before + 1e-6 < math.inf
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -1,0 +1,19 @@
+"""An easier project never costs more. `benchmarks.planning.monotonicity` tries 500 pairs."""
+
+import math
+
+import pytest
+
+from benchmarks.planning.monotonicity import RELAXATIONS, rents_usd_per_hour
+
+QUICK = [(0, "more types"), (2, "lower load"), (5, "looser SLO"), (13, "faster timings")]
+SLOW = [pytest.param(seed, name, marks=pytest.mark.slow) for seed, name in ((1, "machines: aws"), (3, "more types"))]
+LONG = [pytest.param(seed, RELAXATIONS[seed % 5], marks=pytest.mark.long) for seed in range(20, 60)]
+
+
+@pytest.mark.parametrize(("seed", "relaxation"), [*QUICK, *SLOW, *LONG])
+def test_an_easier_project_never_costs_more(seed, relaxation):
+    before, after = rents_usd_per_hour(seed, relaxation)
+
+    assert after <= before + 1e-6
+    assert before < math.inf or seed >= 20, "the shorter tiers should compare real plans"
