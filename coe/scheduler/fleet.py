@@ -215,7 +215,14 @@ class _Search:
         """Try the fleets on which a candidate would beat the best so far."""
         candidate = entry.candidate
         budget_usd_per_hour = self._budget_usd_per_hour(entry)
-        if entry.bound_usd_per_hour == math.inf or entry.bound_usd_per_hour > budget_usd_per_hour:
+        if entry.bound_usd_per_hour == math.inf:
+            return
+
+        # The solver's reason covers only the placements within the latency bound.
+        is_too_expensive = entry.bound_usd_per_hour > budget_usd_per_hour
+        if isinstance(entry.result, str):
+            entry.result = _describe_bound(entry) if is_too_expensive else _describe_miss(budget_usd_per_hour)
+        if is_too_expensive:
             return
 
         easier = (other for other in self._entries if _has_more_load(candidate.problem, other.candidate.problem))
@@ -258,9 +265,12 @@ class _Search:
             return math.inf
 
         best = self._best.result
-        wins_ties = entry.precedence <= self._best.precedence and entry.candidate.cascade is not best.cascade
+        wins_ties = not self._loses_ties(entry) and entry.candidate.cascade is not best.cascade
         margin_usd_per_hour = USD_TOLERANCE if wins_ties else -_CHEAPER_USD_PER_HOUR
         return best.total_usd_per_hour + margin_usd_per_hour - entry.candidate.mistakes_usd_per_hour
+
+    def _loses_ties(self, entry: _Entry) -> bool:
+        return self._best is not None and entry.precedence > self._best.precedence
 
     def _record(self, entry: _Entry, result: PlacedCandidate | str) -> None:
         entry.result = result
@@ -288,8 +298,7 @@ class _Search:
             lowered = replace(candidate, problem=candidate.problem.at_utilization(utilization))
             placed = place_candidate(lowered, budget_usd_per_hour, remaining)
 
-        fleets = "" if budget_usd_per_hour == math.inf else f" on the fleets up to ${budget_usd_per_hour:.3f} per hour"
-        return f"misses the latency SLO in simulation{fleets}", bound_usd_per_hour
+        return _describe_miss(budget_usd_per_hour), bound_usd_per_hour
 
     def _rejections(self, best: PlacedCandidate) -> tuple[str, ...]:
         """Return the distinct reasons why the other cascades were not chosen."""
@@ -299,6 +308,8 @@ class _Search:
             reason = entry.result
             if isinstance(reason, PlacedCandidate):
                 reason = f"{reason.describe_cost()}, versus {best.describe_cost()} for the chosen plan"
+            elif abs(entry.total_bound_usd_per_hour - best.total_usd_per_hour) <= USD_TOLERANCE:
+                reason += ", and is not more accurate" if self._loses_ties(entry) else ""
             reasons.setdefault(id(cascade), f"{cascade.in_words}: {reason}")
 
         del reasons[id(best.cascade)]
@@ -339,6 +350,11 @@ def _with_lowered_target(placed: PlacedCandidate, target: float) -> PlacedCandid
 
     summary = f"{placed.acceptance.summary}; target utilization lowered from {target:.0%}"
     return replace(placed, acceptance=placed.acceptance._replace(summary=summary))
+
+
+def _describe_miss(budget_usd_per_hour: float) -> str:
+    fleets = "" if budget_usd_per_hour == math.inf else f" on the fleets up to ${budget_usd_per_hour:.3f} per hour"
+    return f"misses the latency SLO{fleets}"
 
 
 def _describe_bound(entry: _Entry) -> str:

@@ -25,6 +25,7 @@ from itertools import chain, combinations
 
 import numpy as np
 
+from coe.cost.model import SECONDS_PER_HOUR
 from coe.planner.branch_and_bound import USD_TOLERANCE
 from coe.planner.candidates import Candidate, PlacedCandidate
 from coe.planner.problem import PlacementProblem
@@ -91,6 +92,9 @@ class FleetSearch:
         self._work = 0
         self._misses: dict[Hashable, list[tuple[Layout, float]]] = defaultdict(list)
 
+        max_fee_usd = max(column.fee_usd_per_item for column in self._problem.columns)
+        self._max_fees_usd_per_hour = SECONDS_PER_HOUR * max_fee_usd * sum(self._problem.demand_per_s.values())
+
         region = root_region(without_queues(self._problem))
         assert region is not None
         self._budgets_s = region.max_latency_s
@@ -147,7 +151,8 @@ class FleetSearch:
         def passes(count: int) -> bool:
             completed = (*fleet, (machine, count))
             nodes = _nodes(completed)
-            if _usd_per_hour(completed) < self._min_usd_per_hour or _supply_of(completed).min() < 1:
+            is_too_cheap = _usd_per_hour(completed) + self._max_fees_usd_per_hour < self._min_usd_per_hour
+            if is_too_cheap or _supply_of(completed).min() < 1:
                 return False
             if not self._layouts.is_promising(nodes):
                 return False
