@@ -1,12 +1,13 @@
 """The scheduler as a project sees it: the search's costs, upgrades, the target utilization, and explanations."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.project.classifiers.stages import cascades
+from coe.project.classifiers.stages import cascades, predictions
 from coe.report.money import monthly
 
 pytestmark = pytest.mark.slow
@@ -56,6 +57,22 @@ def test_an_upgrade_keeps_the_front_and_the_error_budget_but_later_changes_searc
 
     (tmp_path / "coe.yaml").write_text((tmp_path / "coe.yaml").read_text().replace("70 ms", "75 ms"))
     assert len(coe.open(tmp_path).cascades()) > len(before)
+
+
+@pytest.mark.parametrize(("change", "expected"), [(1e-6, 1), (0.05, 2)], ids=["rounding", "other-outputs"])
+def test_an_upgrade_tests_again_only_if_the_predictions_really_change(tmp_path, monkeypatch, change, expected):
+    open_project(tmp_path).cascades()
+    pretend_an_older_release(tmp_path)
+    run_models = predictions.predict
+
+    def run_differently(*arguments):
+        table = run_models(*arguments)
+        return replace(table, probs=(1 - change) * table.probs + change / 2)
+
+    monkeypatch.setattr(predictions, "predict", run_differently)
+    coe.open(tmp_path).cascades()
+
+    assert len(attempts(tmp_path)) == expected
 
 
 def test_a_higher_target_utilization_rents_fewer_nodes(tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
@@ -54,6 +55,21 @@ def asked_again(member: Member, pool: Pool, folder: Path, data: DataSet, stored:
     if not from_itself.any() or excess.mean() > 3 * excess.std() / np.sqrt(len(excess)):
         return "changed"
     return "random" if (first[0] != second[0]).any() else "same"
+
+
+def without_rounding_changes(new: PredictionTable, stored: PredictionTable) -> PredictionTable:
+    """Return new predictions with the stored outputs, if rounding explains every difference between the two."""
+    if new.probs is None or stored.probs is None or new.probs.shape != stored.probs.shape:
+        return new
+    if new.members != stored.members or not np.array_equal(new.items, stored.items):
+        return new
+
+    for column in range(len(new.members)):
+        new_outputs = (new.answers[:, column], np.nan_to_num(new.probs[:, column]))
+        stored_outputs = (stored.answers[:, column], np.nan_to_num(stored.probs[:, column]))
+        if _distances(new_outputs, stored_outputs).any():
+            return new
+    return replace(new, answers=stored.answers, probs=stored.probs)
 
 
 def _places(data: DataSet, stored: PredictionTable) -> IntArray:

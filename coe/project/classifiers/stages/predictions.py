@@ -13,6 +13,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -23,10 +24,10 @@ from numpy.typing import NDArray
 from coe.data.dataset import DataSet
 from coe.data.images import has_16_bits
 from coe.data.records import as_dicts
-from coe.errors import InvalidInput, gathered
+from coe.errors import CoeError, InvalidInput, gathered
 from coe.members.checks import library_answers
 from coe.members.checks.majority import no_better_than_majority
-from coe.members.checks.staleness import asked_again
+from coe.members.checks.staleness import asked_again, without_rounding_changes
 from coe.members.code import fingerprint
 from coe.members.packaged.mlflow_models import is_mlflow_uri
 from coe.members.predict import predict
@@ -158,6 +159,7 @@ class Predictions:
     def _predict_missing(self, fingerprints: Mapping[str, str]) -> PredictionTable:
         """Return all predictions, after running the models that have no valid ones."""
         pool = self._students.pool
+        before_upgrade = self._load_from_other_release(fingerprints)
         table = self._load_reusable(fingerprints)
 
         from_teacher = self._students.held_out_predictions()
@@ -175,7 +177,10 @@ class Predictions:
                 self._mark_verified(member)
 
         assert table is not None
-        return table.only(list(fingerprints))
+        table = table.only(list(fingerprints))
+
+        # Other last digits would count as other predictions, and their certificate would spend error budget.
+        return table if before_upgrade is None else without_rounding_changes(table, before_upgrade)
 
     def _run_models(self, pool: Pool, checkpoint: Callable[[PredictionTable], None]) -> PredictionTable:
         """Run the models on all rows. If one is from the Hub, they first run on a sample for early results."""
@@ -230,6 +235,14 @@ class Predictions:
         """Replace the cached predictions with those of some of the models."""
         inputs = self._cache_inputs({name: fingerprints[name] for name in table.members})
         self._project.cache.store(PREDICTIONS_FILE, inputs, lambda path: files.write_predictions(path, table))
+
+    def _load_from_other_release(self, fingerprints: Mapping[str, str]) -> PredictionTable | None:
+        """Return the cached predictions of the same models and rows, which only an upgrade can have made stale."""
+        cache = self._project.cache
+        if cache.is_fresh(PREDICTIONS_FILE, self._cache_inputs(fingerprints), survives_upgrade=True):
+            with suppress(CoeError):
+                return files.read_predictions(cache.path(PREDICTIONS_FILE))
+        return None
 
     def _load_reusable(self, fingerprints: Mapping[str, str]) -> PredictionTable | None:
         """Return the cached predictions of unchanged models for the same rows, or None if there are none."""
