@@ -1,4 +1,4 @@
-# Written by coe from plan d2dc0ea43170 (digits): disruption budget that lets Kubernetes drain one node at a time
+# Written by coe from plan 3ced1dd6cb60 (digits): disruption budget that lets Kubernetes drain one node at a time
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# Written by coe from plan d2dc0ea43170 (digits): entry point for kubectl apply -k .
+# Written by coe from plan 3ced1dd6cb60 (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-# Written by coe from plan d2dc0ea43170 (digits): settings for coe report in this folder
+# Written by coe from plan 3ced1dd6cb60 (digits): settings for coe report in this folder
 name: digits
 models:
   dense: deployed

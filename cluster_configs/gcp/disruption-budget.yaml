@@ -1,4 +1,4 @@
-# Written by coe from plan ac9cb7cb64b1 (digits): disruption budget that lets Kubernetes drain one node at a time
+# Written by coe from plan 69e79bdbb9ad (digits): disruption budget that lets Kubernetes drain one node at a time
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

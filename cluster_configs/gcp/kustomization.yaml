@@ -1,4 +1,4 @@
-# Written by coe from plan ac9cb7cb64b1 (digits): entry point for kubectl apply -k .
+# Written by coe from plan 69e79bdbb9ad (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
