@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -25,7 +26,8 @@ from benchmarks.figures import publish
 ROOT = Path(__file__).parents[2]
 SIZES = ((4, 5_000), (40, 5_000), (4, 50_000))
 """The numbers of models and of rows."""
-LIMIT_S = 240
+LIMIT_S = 90
+"""The CPU seconds after which a check is stopped."""
 
 MODELS = '''import numpy as np
 
@@ -44,9 +46,10 @@ def noisy(seed, noise):
 '''
 
 TIMER = """
-import sys, time, coe
+import signal, sys, time, coe
 project = coe.open(sys.argv[1])
 project.predictions(), project.profiles()
+signal.setitimer(signal.ITIMER_PROF, float(sys.argv[2]))
 start_s = time.process_time()
 str(project.check())
 print(time.process_time() - start_s)
@@ -97,12 +100,13 @@ def check_s(checkout: Path, project: Path) -> float | None:
     """Return the CPU seconds of a project's first check; None if it does not end within `LIMIT_S`."""
     shutil.rmtree(project / ".coe", ignore_errors=True)
     environment = os.environ | {"PYTHONPATH": str(checkout), "COE_AGREE": "1", "OMP_NUM_THREADS": "1"}
-    try:
-        command = [sys.executable, "-c", TIMER, str(project)]
-        output = subprocess.check_output(command, cwd=project, env=environment, timeout=LIMIT_S, text=True)
-    except subprocess.TimeoutExpired:
+    command = [sys.executable, "-c", TIMER, str(project), str(LIMIT_S)]
+    process = subprocess.run(command, cwd=project, env=environment, stdout=subprocess.PIPE, text=True, check=False)
+    if process.returncode == -signal.SIGPROF:
         return None
-    return round(float(output.split()[-1]), 1)
+
+    process.check_returncode()
+    return round(float(process.stdout.split()[-1]), 1)
 
 
 def main() -> None:
