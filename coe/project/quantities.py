@@ -73,7 +73,7 @@ def increase(value: object) -> float:
 
 def in_numbers(what_if: Mapping[str, str | float]) -> dict[str, str | float]:
     """Changes with loads per second and latencies in seconds, whatever their units."""
-    read = {"load": per_second, **dict.fromkeys(LATENCIES, seconds)}
+    read = {"load": per_second, "target_utilization": share, **dict.fromkeys(LATENCIES, seconds)}
     try:
         return {key: read[key](value) if key in read else value for key, value in what_if.items()}
     except ValueError as error:

@@ -20,7 +20,14 @@ from coe.types.workloads import LATENCIES
 
 _WHERE = "what if"
 _QUOTA_PREFIX = "quota."
-_ALIASES = {"load": "rate_per_s", "rate": "rate_per_s", "latency": "latency_s"}
+_ALIASES = {
+    "load": "rate_per_s",
+    "rate": "rate_per_s",
+    "latency": "latency_s",
+    "target_utilization": "target_utilisation",
+}
+UTILIZATION_KEYS = frozenset({"target_utilization", "target_utilisation"})
+"""The spellings of `coe.yaml` and of the workload."""
 
 _CERTIFIED_KEYS = (
     "accuracy",

@@ -81,6 +81,13 @@ def test_a_higher_target_utilization_rents_fewer_nodes(tmp_path):
 
     assert busier.nodes[0].count < usual.nodes[0].count
     assert 0.6 < busier.placements[0].utilisation <= 0.85
+    assert coe.open(tmp_path / "usual").plan(what_if={"target_utilization": "85%"}).nodes == busier.nodes
+
+
+def test_the_plan_that_a_placement_is_compared_with_has_its_explanations(tmp_path):
+    check = open_project(tmp_path, "100/s", cascade=["large"], placement={"large": "L4"}).check()
+
+    assert check.cheapest.loads == check.plan.loads != ()
 
 
 def test_an_autoscaled_plan_has_its_break_even_load_and_its_alternatives(tmp_path):

@@ -27,7 +27,7 @@ from coe.scheduler.month import has_nodes_to_release, with_daily_cycle
 from coe.scheduler.plot_candidates import candidates_to_plot
 from coe.scheduler.request import SPLIT, PlanRequest
 from coe.scheduler.schedule import PINNED_UTILIZATIONS, peak_plan, schedule
-from coe.scheduler.what_if import apply_changes
+from coe.scheduler.what_if import UTILIZATION_KEYS, apply_changes
 from coe.storage import files
 from coe.types import Cascade, Plan, Prices
 
@@ -90,7 +90,7 @@ class Plans:
         if scaling is not None:
             # The ceiling is a reserve for surprises, and has no part in the plan or its forecast.
             scaling = scaling.model_copy(update={"max_cost": None})
-        if scaling is not None and "target_utilisation" in (what_if or {}):
+        if scaling is not None and not UTILIZATION_KEYS.isdisjoint(what_if or {}):
             scaling = scaling.model_copy(update={"target_utilization": workload.target_utilisation})
 
         return PlanRequest(
@@ -125,7 +125,7 @@ class Plans:
         if not self.project.file.placement:
             return None
         try:
-            return self._cached_plan(UNPINNED_PLAN_FILE, replace(request, pins=(), has_reasons=False))
+            return self._cached_plan(UNPINNED_PLAN_FILE, replace(request, pins=()))
         except Infeasible:
             return None
 
