@@ -28,6 +28,7 @@ from coe.cost.machines import laptop
 from coe.types import BatchTiming, Offer, Profile
 from coe.types.base import ExtendedModel
 from coe.types.provenance import GIVEN_MACHINE as GIVEN_MACHINE
+from coe.types.sizes import WorkBySize
 from coe.types.variants import Engine, Precision, Variant
 
 T4_CORES = 50.0
@@ -107,12 +108,15 @@ class CoreTimes(ExtendedModel):
     """See `Profile.thread_speedups`."""
     step_shares: dict[str, float] | None = None
     """Each preprocessing step's share of the seconds, by its key. They are part of `host_share`."""
+    by_size: WorkBySize | None = None
+    """How the times depend on an item's size; None if all rows have about the same size, or if it was not examined."""
 
     added: ClassVar[tuple[str, ...]] = (
         *("host_share", "network_share", "wait_s", "slowest"),
         *("precision", "engine", "work", "host_item_s", "decodes_in_threads", "left_on_cpu", "used_vnni"),
         "thread_speedups",
         "step_shares",
+        "by_size",
     )
 
     @property

@@ -207,6 +207,18 @@ class Runner(ABC):
         del batch
         return None
 
+    def token_counts(self, batch: Batch) -> IntArray | None:
+        """Count the tokens that the model reads of each item. This must work before `load`.
+
+        Args:
+            batch: The inputs to count.
+
+        Returns:
+            The counts after truncation, of shape (n,), or None if the model has no known tokenizer.
+        """
+        del batch
+        return None
+
     def left_on_cpu(self, batch: Batch) -> str:
         """Find a tensor that would stay on the CPU if the network were moved to a GPU.
 

@@ -20,6 +20,7 @@ from coe.types.base import (
     PositiveCount,
     refuse_repeats,
 )
+from coe.types.sizes import WorkBySize
 from coe.types.variants import Engine, Precision
 
 TimingOrigin = Literal["measured", "interpolated", "estimated", "given"]
@@ -81,6 +82,7 @@ class Profile(ExtendedModel):
         "timed_on",
         "thread_speedups",
         "step_s",
+        "by_size",
     )
     member: Name
     accelerator: Name
@@ -116,6 +118,8 @@ class Profile(ExtendedModel):
     """For a CPU: the measured speedup over one thread, by number of threads. None if the model uses one thread."""
     step_s: dict[str, NotNegative] | None = None
     """The seconds per item, within `timings`, of each preprocessing step that other models could share, by its key."""
+    by_size: WorkBySize | None = None
+    """How an item's time depends on its size. `timings` hold for the mean item of the data."""
 
     @property
     def is_timed_locally(self) -> bool:

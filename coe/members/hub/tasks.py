@@ -31,7 +31,7 @@ from coe.members.hub.source import Source
 from coe.members.images.steps import ImagePipeline
 from coe.members.preprocessing import Step
 from coe.members.scores import score_cut
-from coe.types import Pool, Probabilities
+from coe.types import IntArray, Pool, Probabilities
 
 Tokens = Mapping[str, list[list[int]]]
 
@@ -277,6 +277,14 @@ class Texts(Task):
         self._pad_id: int | None = getattr(inner, "pad_token_id", None)
         self._longest = checkpoint.NO_LIMIT
         self._may_pad = self._may_group = True
+
+        stated_limit = checkpoint.most_tokens(self.config, self._tokenizer, None)
+        self._counted_limit = min(stated_limit, source.options.max_length or stated_limit)
+
+    def token_counts(self, texts: Sequence[Any]) -> IntArray:
+        """Return the tokens of each text alone, up to the model's stated limit. This needs no weights."""
+        token_ids = self._tokenizer(list(texts), truncation=True, max_length=self._counted_limit)["input_ids"]
+        return np.array([len(ids) for ids in token_ids], dtype=np.int64)
 
     def made_up(self) -> list[Any]:
         words = SENTENCE.split()

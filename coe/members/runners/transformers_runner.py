@@ -30,7 +30,7 @@ from coe.members.hub.source import Source
 from coe.members.preprocessing import Step
 from coe.members.scores import not_a_score
 from coe.storage.proposed_keys import ModelKeys
-from coe.types import Member, Pool, Probabilities
+from coe.types import IntArray, Member, Pool, Probabilities
 
 try:
     import torch
@@ -159,6 +159,11 @@ class TransformersRunner(Runner):
         """The operations of the network, without the steps before and after it."""
         with reading(self._source):
             return self._inspected().work(self._items(batch))
+
+    def token_counts(self, batch: Batch) -> IntArray | None:
+        """Count the tokens of texts. Images have none."""
+        task = self._inspected()
+        return task.token_counts(self._items(batch)) if isinstance(task, Texts) else None
 
     def _items(self, batch: Batch) -> list[Any]:
         items = np.asarray(batch)
