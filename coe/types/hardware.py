@@ -149,7 +149,7 @@ class Profile(ExtendedModel):
         return listed.origin or ("given" if self.origin == "imported" else "measured")
 
     def provenance_at(self, batch: float) -> str:
-        """`origin_at` with the error of an estimate, the source and the date, in one line."""
+        """`origin_at` with the error of an estimate, the source and the date of a measurement, in one line."""
         origin: str = self.origin_at(batch)
         if origin == "interpolated":
             sizes = [t.batch_size for t in self.timings if t.origin != "interpolated"]
@@ -157,7 +157,10 @@ class Profile(ExtendedModel):
             known = self.origin_at(above[0])
             origin = f"interpolated between {known} batches of {below[-1]} and {above[0]}" if below else known
         error = f" within a factor of {self.error_factor:g}" if self.error_factor else ""
-        return f"{origin}{error}, {self.source} ({self.date})"
+
+        # The date of a derived profile is the day of planning, which must not change a plan.
+        is_derived = self.origin == "estimated" or self.is_timed_locally or not is_dated(self.source)
+        return f"{origin}{error}, {self.source}" + ("" if is_derived else f" ({self.date})")
 
 
 class Profiles(FrozenModel):

@@ -151,7 +151,7 @@ class Plans:
         inputs = self._input_fingerprints(request)
 
         def compute() -> Plan:
-            return self._schedule(replace(request, fingerprints=inputs))
+            return self._schedule(replace(request, fingerprints=inputs | self._undated_fingerprints(request)))
 
         if request.is_hypothetical or request.cascades[0].certificate is None:
             return compute()
@@ -192,6 +192,18 @@ class Plans:
         if request.pins:
             inputs["placement"] = digest(self.project.file.placement)
         return inputs
+
+    def _undated_fingerprints(self, request: PlanRequest) -> dict[str, str]:
+        """Return fingerprints without dates and load times, so that equal inputs give an equal plan in any checkout."""
+        timings = {PROFILES_FILE: self.timings.profiles(), "timings of the baseline": self.timings.baseline_profiles()}
+        fingerprints = {
+            name: digest(profiles.model_dump_json(exclude={"profiles": {"__all__": {"date", "load_s"}}}))
+            for name, profiles in timings.items()
+            if profiles is not None
+        }
+        return fingerprints | {
+            "prices": digest(request.prices.model_dump_json(exclude={"apis": {"__all__": {"date"}}}))
+        }
 
     def _schedule(self, request: PlanRequest) -> Plan:
         """Run the scheduler. If there is no plan, the error names the keys of `coe.yaml` that are involved."""
