@@ -27,6 +27,7 @@ from numpy.typing import NDArray
 
 from coe.errors import CoeError, Unavailable
 from coe.members.devices.assignment import compute_threads
+from coe.members.devices.float16_on_cpu import evaluation_mode
 from coe.members.devices.local_hardware import cpu_name
 from coe.members.hub.source import in_a_line
 from coe.members.remote import cache_folder, locked
@@ -91,17 +92,19 @@ def in_torch(network: Any, *, compiled: bool = False) -> Engine:
     """A module from named tensors to one, on the device of its weights."""
     weight = next(network.parameters())
     call = torch.compile(network, dynamic=True) if compiled else network
+    name = "compile" if compiled else "torch"
+    mode = evaluation_mode(weight.device.type, weight.dtype, name)
 
     def to_device(values: Any) -> Any:
         tensor = torch.from_numpy(values) if isinstance(values, np.ndarray) else values
         return tensor.to(weight.device, weight.dtype if tensor.is_floating_point() else None)
 
     def run(inputs: Inputs) -> NDArray[np.float32]:
-        with torch.inference_mode():
+        with torch.inference_mode(), mode():
             tensors = {name: to_device(values) for name, values in inputs.items()}
             return np.asarray(call(tensors).float().cpu().numpy())
 
-    return Engine("compile" if compiled else "torch", run)
+    return Engine(name, run)
 
 
 def in_onnxruntime(graph: Path, member: str = "", *, tensorrt: bool = False) -> Engine:

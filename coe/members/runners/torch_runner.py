@@ -36,6 +36,7 @@ try:
     from safetensors.torch import load_file
 
     from coe.members.devices import torch_device, torch_work
+    from coe.members.devices.float16_on_cpu import evaluation_mode
     from coe.members.hub import engines
     from coe.members.images.torch_images import Normalization
     from coe.members.runners import torch_files
@@ -97,6 +98,7 @@ class TorchRunner(Runner):
             module = module.to(self._dtype)
         self._module = torch_files.for_inference(module.to(self._device), self._where)
         self._call = self._in_engine()
+        self._mode = evaluation_mode(self._device, self._dtype, self.variant.engine)
 
     def module(self, device: str = "cpu") -> Any:
         """A new module with its weights, on the CPU; one that is saved whole is loaded onto `device`."""
@@ -192,7 +194,7 @@ class TorchRunner(Runner):
 
     def _run(self, inputs: Any) -> Probabilities:
         assert self._module is not None, "call load() first"
-        with torch.inference_mode():
+        with torch.inference_mode(), self._mode():
             logits = self._call(inputs)
             if self._cut is not None:
                 return self._cut.probabilities(torch.atleast_1d(logits).float().cpu().numpy())
