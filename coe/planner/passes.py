@@ -17,9 +17,6 @@ from coe.types.jobs import BATCH_API, Pass
 
 MAX_NODES = 256
 
-BOOT_S = 180.0
-"""The assumed time from renting a node until it has joined the cluster."""
-
 BATCH_WINDOW_S = 24 * SECONDS_PER_HOUR
 """The time within which a provider's batch API completes a batch."""
 

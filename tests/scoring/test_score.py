@@ -214,14 +214,30 @@ def test_a_small_table_goes_to_the_reference_alone(log: Path) -> None:
 
 
 @pytest.mark.usefixtures("log")
+def test_a_deadline_allows_for_the_start_up_times_of_the_service() -> None:
+    timings = "timings: {small: {core: {1: 1 ms}}, large: {core: {1: 9 s}, L4: {1: 1 ms}}}\n"
+    write_parts(Path("reviews"), ROWS)
+
+    def gpu_pass_s(service: str) -> float:
+        case.write_project(Path(), f"machines: [gcp/e2-standard-2, gcp/g2-standard-4]\n{timings}{service}")
+        estimate = coe.score("reviews", "scored/", **OPTIONS, deadline="6h", dry_run=True).estimate
+        return estimate.passes[-1].seconds
+
+    by_default_s = gpu_pass_s("")
+    stated_s = gpu_pass_s("service: {scaling: {gpu_node_start_s: 100}}\n")
+
+    assert by_default_s - stated_s == pytest.approx(600 - 100, abs=5)
+
+
+@pytest.mark.usefixtures("log")
 def test_a_deadline_is_planned_on_the_cheapest_nodes_without_a_cluster() -> None:
     timings = (
-        "timings: {small: {core: {1: 1 ms, 64: 64 ms}}, large: {core: {1: 9 s, 64: 576 s}, L4: {1: 1 s, 64: 64 s}}}\n"
+        "timings: {small: {core: {1: 1 ms, 64: 64 ms}}, large: {core: {1: 30 s, 64: 1920 s}, L4: {1: 1 s, 64: 64 s}}}\n"
     )
     case.write_project(Path(), f"machines: [gcp/e2-standard-2, gcp/g2-standard-4, gcp/g2-standard-4-spot]\n{timings}")
     write_parts(Path("reviews"), ROWS)
     slow, fast = (
-        coe.score("reviews", "scored/", **OPTIONS, deadline=t, dry_run=True).estimate for t in ("6h", "20min")
+        coe.score("reviews", "scored/", **OPTIONS, deadline=t, dry_run=True).estimate for t in ("6h", "30min")
     )
     assert [(p.node_type, p.nodes) for p in slow.passes] == [("e2-standard-2", 1), ("g2-standard-4-spot", 1)]
     assert fast.passes[1].nodes > 2

@@ -22,7 +22,7 @@ from coe.members.base import make_runner
 from coe.members.devices import local_hardware
 from coe.members.predict import REQUESTS
 from coe.planner.hosted import hosted_model
-from coe.planner.passes import BATCH_WINDOW_S, BOOT_S, MAX_NODES, node_options
+from coe.planner.passes import BATCH_WINDOW_S, MAX_NODES, node_options
 from coe.profiling.estimate import ON_GPU, one_thread
 from coe.profiling.quote import check_priceable
 from coe.project.classifiers.keys.placement_key import parse_placement
@@ -37,6 +37,7 @@ from coe.scoring.store import OutputStore
 from coe.scoring.workers import LocalLoader, ModelCall, WorkerPool
 from coe.types import ApiPrice, Member, Offer, Pool, Profile, Profiles
 from coe.types.jobs import API, BATCH_API, Pass
+from coe.types.scenarios import ScalingSettings
 
 TASK_S = 2.0
 """The intended duration of a task, and so the work that a worker loses in a crash."""
@@ -257,11 +258,13 @@ class Backends:
     # --- A Ray cluster ------------------------------------------------------------------------------------------------
 
     def _cluster_options(self, model: str, rows: int, read_s: float) -> list[Pass]:
+        scaling = self.project.file.service.scaling or ScalingSettings()
+
         options: list[Pass] = []
         for offer, profile, node_counts in self._node_choices(model):
             batch_size = _largest_batch(profile, offer)
             node_row_s = service_s(on_node(profile, offer), batch_size) / batch_size / offer.devices_per_node
-            startup_s = profile.load_s + (BOOT_S if self.options.deadline_s else 0.0)
+            startup_s = profile.load_s + (scaling.start_s_of(offer) if self.options.deadline_s else 0.0)
             options += node_options(model, rows, offer, node_counts, node_row_s, startup_s, read_s)
         return options
 
