@@ -41,6 +41,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "roofline": ("throughput_timm", "throughput_mlperf"),
     "score_certificate": ("vision_imagenet",),
     "students": ("text_banking77", "text_teachers", "tabular_letter", "tables"),
+    "text_costs": ("text_teachers", "text_headlines"),
 }
 """The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""
 PACKAGES: Mapping[str, tuple[str, ...]] = {
@@ -48,6 +49,7 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),
     "students": ("lightgbm",),
+    "text_costs": ("sentence_transformers",),
 }
 """Packages that a benchmark needs beyond those of `make demo`."""
 
