@@ -1,169 +1,205 @@
-"""Compare the estimated GPU times of image models with published measurements at the same precision.
+"""Fit the GPUs' sustained rates to published times of image and text models, and test them on sources left out.
 
     python -m benchmarks.planning.gpu_estimates --data DATA [--json OUT]
-    PYTHONPATH=.venv/timm python -m benchmarks.planning.gpu_estimates --data DATA --count      # regenerates counted_networks.json
+    PYTHONPATH=.venv/timm python -m benchmarks.planning.gpu_estimates --data DATA --count   # counts the networks again
 
-The networks are timm's: a seeded sample of 60, those that NVIDIA has timed, and the ImageNet pool.
-`coe.members.devices.torch_work` counts their operations, as it does for a user's model. The constants of `coe.cost.gpu_time`
-were fitted on ResNet-50 alone, on T4, V100, RTX 3090 and RTX 4090. The published times are for torch in mixed
-precision, or in float32 without TF32. They exclude decoding and copying the batch.
+Each source is judged with constants that were fitted without it. A ratio is the published time divided by the
+estimate, so a ratio above 1 overloads a fleet. The last table has the fit on all sources, which is `coe.cost.gpu_rates`.
 """
 
 from __future__ import annotations
 
 import argparse
 import csv
-import json
-import random
-from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
+from statistics import median
 
 import numpy as np
+from numpy.typing import NDArray
+from scipy.optimize import least_squares
 
 from benchmarks.figures import publish
-from benchmarks.planning.hardware import COUNTED, counted_networks, gunzipped_rows
+from benchmarks.planning.hardware import counted_networks
+from benchmarks.planning.published_gpu_times import MATRIX_PRODUCT_TFLOPS, Published, published_times
 from coe.cost import gpu_time
 from coe.cost.accelerators import accelerator
+from coe.cost.gpu_rates import Bits, GpuRates, bits_of
 from coe.cost.gpu_time import Work
 from coe.cost.machines import price_list
-from coe.types.variants import Variant
 
-SAMPLE = 60
-NVIDIA_SIZES = (1, 4, 16, 64, 128)
-NVIDIA = {
-    ("resnet50@224", "T4", "float32"): (98, 325, 409, 428, 426),
-    ("resnet50@224", "T4", "float16"): (79, 317, 1050, 1165, 1190),
-    ("resnet50@224", "V100-16GB", "float32"): (96, 386, 1023, 1200, 1229),
-    ("resnet50@224", "V100-16GB", "float16"): (78, 300, 1178, 2984, 3249),
-    ("efficientnet_b0@224", "V100-16GB", "float32"): (83, 332, 1289, 2743, 2908),
-    ("efficientnet_b0@224", "V100-16GB", "float16"): (62, 238, 945, 3480, 5759),
-    ("efficientnet_b0@224", "A100-80GB", "float16"): (105, 412, 1584, 6315, 9311),
-    ("efficientnet_b4@380", "V100-16GB", "float32"): (45, 160, 341, 374, 376),
-    ("efficientnet_b4@380", "V100-16GB", "float16"): (34, 129, 488, 809, 843),
-    ("efficientnet_b4@380", "A100-80GB", "float16"): (53, 212, 816, 1332, 1418),
-}
-"""Images per second at these batch sizes, from the READMEs of resnet50v1.5 and efficientnet in
-github.com/NVIDIA/DeepLearningExamples, PyTorch/Classification/ConvNets."""
-RTX_5090 = {
-    "ecaresnet50d_pruned@224": 8874, "rexnet_150@224": 8541, "repvgg_b1g4@224": 8137, "vit_tiny_r_s16_p8_384@384": 7833,
-    "sedarknet21@256": 7813, "poolformer_s12@224": 7687, "mixnet_m@224": 7654, "efficientnet_cc_b0_8e@224": 7231,
-    "ecaresnet101d_pruned@224": 7076, "mobilenetv4_conv_large@256": 7049, "fastvit_s12@256": 6791,
-    "fastvit_sa12@256": 6597, "vgg11@224": 6391, "convnextv2_pico@224": 6217, "botnet26t_256@256": 6086,
-    "mobilenetv4_hybrid_large_075@256": 5918, "regnety_032@224": 5713, "densenet121@224": 5369, "pvt_v2_b3@224": 3160,
-    "edgenext_base@320": 3100, "vgg16_bn@224": 3037, "resnetv2_152@224": 3005, "regnetz_d8@256": 2974,
-    "resnet152@224": 2946, "vit_base_patch16_reg4_gap_256@256": 2907, "legacy_xception@299": 2878,
-    "regnetz_040_h@256": 2873, "regnety_040_sgn@224": 2577, "densenet161@224": 2542, "tf_efficientnet_el@300": 2542,
-    "xception41@299": 2364, "dm_nfnet_f0@256": 2296, "ecaresnet101d@288": 2088,
-}  # fmt: skip
-"""Images per second in batches of 1,024, from timm's benchmark-infer-amp-nchw-pt291-cu130-5090.csv: all counted networks in a
-third of that file."""
-UNSEEN = ("A100-80GB", "RTX-5090")
-"""GPUs of which no time was used to set a constant."""
+ABSORBED = 1 / 0.6
+"""The ratio that the default target utilization absorbs."""
+BITS: tuple[Bits, ...] = (32, 16)
+DATASHEET = GpuRates(
+    tflops={32: {}, 16: {}},
+    datasheet_share={32: 0.85, 16: 0.85},
+    bandwidth_share=0.85,
+    depthwise_share=0.15 / 0.85,
+    launch_s=57e-6,
+    unfused={"torch": 1.0, "compile": 0.5, "onnxruntime": 1.0, "tensorrt": 0.5},
+)
+"""The starting point of the fit, and the alternative that it is compared with: 85% of every datasheet."""
+PRIOR_WEIGHT = 0.3
+"""The pull of a constant toward its prior, relative to one table of times. It decides what the times leave open."""
+
+Works = Mapping[str, Work]
+Ratios = NDArray[np.float64]
 
 
-@dataclass(frozen=True)
-class Published:
-    """One published time."""
+def fit(times: Sequence[Published], works: Works) -> GpuRates:
+    """Return the constants with the least squared error of the log times.
 
-    group: str
-    network: str
-    gpu: str
-    variant: Variant
-    items: int
-    seconds: float
+    Each table, that is, each source's times for one GPU and variant, has the same weight. A GPU's rate is a common
+    share of its rate in matrix products, times a factor of its own that only its networks' times can move from 1.
+    It never exceeds the rate in matrix products.
+    """
+    table_sizes = Counter((time.source, time.gpu, time.variant) for time in times)
+    weights = np.array([table_sizes[time.source, time.gpu, time.variant] ** -0.5 for time in times])
+    timed = sorted({(bits_of(time.variant.precision), time.gpu) for time in times})
+    launch_s = slowest_launch_s(times, works)
+    common_count = 6
 
-    def estimate_s(self, works: Mapping[str, Work]) -> float:
-        """Our time for the same batch."""
-        return gpu_time.batch_s(works[self.network], accelerator(self.gpu), self.variant, self.items)
+    def rates_at(log_factors: NDArray[np.float64]) -> GpuRates:
+        factors = np.exp(log_factors).tolist()
+        share_32, share_16, bandwidth, depthwise, compiled, tensorrt = factors[:common_count]
 
+        rates = _from_matrix_products({32: share_32, 16: share_16})
+        tflops = {bits: dict(rates.tflops[bits]) for bits in BITS}
+        for (bits, gpu), factor in zip(timed, factors[common_count:], strict=True):
+            prior = rates.flops_per_s(accelerator(gpu), "float32" if bits == 32 else "float16")
+            assert prior is not None
+            tflops[bits][gpu] = min(factor * prior / 1e12, _matrix_product_tflops(bits).get(gpu, np.inf))
 
-def timm_rows(data: Path) -> tuple[list[dict[str, str]], list[str]]:
-    """timm's rows for torch 2.4 with the usual layout, and the sample of networks that all three of its tables have."""
-    rows = gunzipped_rows(data / "throughput_timm" / "timm_infer.csv.gz")
-    rows = [r | {"network": f"{r['model']}@{r['img_size']}"} for r in rows if r["hw"].startswith("rtx") and r["gmacs"]]
-    rows = [r for r in rows if (r["torch"], r["layout"]) == ("pt240", "nchw")]
-    tables = defaultdict(set)
-    for row in rows:
-        if float(row["params_m"]) < 100 and float(row["gmacs"]) < 25:  # so that a CPU counts each in a second
-            tables[row["network"]].add((row["hw"], row["compile"]))
-    others = sorted(
-        n for n, own in tables.items() if len(own) == 3 and not n.startswith(("resnet50@", "efficientnet_b"))
-    )
-    return rows, random.Random(0).sample(others, SAMPLE)
+        unfused = DATASHEET.unfused
+        return replace(
+            rates,
+            tflops=tflops,
+            bandwidth_share=bandwidth * DATASHEET.bandwidth_share,
+            depthwise_share=depthwise * DATASHEET.depthwise_share,
+            launch_s=launch_s,
+            unfused={**unfused, "compile": compiled * unfused["compile"], "tensorrt": tensorrt * unfused["tensorrt"]},
+        )
 
+    def residuals(log_factors: NDArray[np.float64]) -> NDArray[np.float64]:
+        errors = np.log(ratios(times, works, rates_at(log_factors)))
+        return np.concatenate([weights * errors, PRIOR_WEIGHT * log_factors])
 
-def published(data: Path) -> Iterator[Published]:
-    """All times, each in its group."""
-    for (network, gpu, precision), rates in NVIDIA.items():
-        group = "ResNet-50" if network.startswith("resnet") else f"{'held out: ' * (gpu in UNSEEN)}{gpu}, {precision}"
-        for items, rate in zip(NVIDIA_SIZES, rates, strict=True):
-            yield Published(group, network, gpu, Variant(precision), items, items / rate)
-    for network, rate in RTX_5090.items():
-        yield Published("held out: RTX-5090, float16", network, "RTX-5090", Variant("float16"), 1024, 1024 / rate)
-    rows, sample = timm_rows(data)
-    for row in (row for row in rows if row["network"] in sample):
-        items, gpu = int(float(row["batch_size"])), accelerator(row["hw"]).name
-        variant = Variant("float16", "compile" if row["compile"] == "1" else "torch")
-        yield Published(f"{gpu}, {variant}", row["network"], gpu, variant, items, items / float(row["samples_per_s"]))
+    return rates_at(least_squares(residuals, np.zeros(common_count + len(timed)), ftol=1e-6).x)
 
 
-def errors(group: str, times: Sequence[Published], works: Mapping[str, Work]) -> dict[str, object]:
-    """The median error, the bias, and the factor that nine of ten estimates keep."""
-    ratios = np.array([each.estimate_s(works) / each.seconds for each in times])
+def slowest_launch_s(times: Sequence[Published], works: Works) -> float:
+    """Return the time per operation for single items in torch, in the source whose median is the slowest.
+
+    It depends on the host's CPU, which is unknown when planning, and differs by a factor of three between the sources.
+    """
+    by_source = defaultdict(list)
+    for time in times:
+        if time.items == 1 and time.variant.engine == "torch":
+            by_source[time.source].append((time.seconds - gpu_time.CALL_S) / works[time.network].calls)
+    return max(map(median, by_source.values()))
+
+
+def _matrix_product_tflops(bits: Bits) -> dict[str, float]:
+    return {gpu: rate for gpu, rates in MATRIX_PRODUCT_TFLOPS.items() if (rate := rates[BITS.index(bits)])}
+
+
+def _from_matrix_products(shares: Mapping[Bits, float]) -> GpuRates:
+    """Return rates that are these shares of the measured matrix products. Other GPUs get the median GPU's share."""
+    tflops: dict[Bits, dict[str, float]] = {}
+    datasheet_share: dict[Bits, float] = {}
+    for bits in BITS:
+        tflops[bits] = {gpu: shares[bits] * rate for gpu, rate in _matrix_product_tflops(bits).items()}
+        datasheet_share[bits] = median(rate / _peak_tflops(gpu, bits) for gpu, rate in tflops[bits].items())
+    return replace(DATASHEET, tflops=tflops, datasheet_share=datasheet_share)
+
+
+def _peak_tflops(gpu: str, bits: Bits) -> float:
+    peak = accelerator(gpu).fp32_tflops if bits == 32 else accelerator(gpu).fp16_tflops
+    assert peak is not None
+    return peak
+
+
+def ratios(times: Sequence[Published], works: Works, rates: GpuRates) -> Ratios:
+    """Return each published time divided by its estimate."""
+    gpus = {name: accelerator(name) for name in {time.gpu for time in times}}
+    estimates_s = [gpu_time.batch_s(works[t.network], gpus[t.gpu], t.variant, t.items, rates) for t in times]
+    return np.array([time.seconds for time in times]) / np.array(estimates_s, dtype=float)
+
+
+def held_out_ratios(times: Sequence[Published], works: Works) -> tuple[Ratios, Ratios]:
+    """Return each time's ratio with constants from the other sources, and the same as if its GPU had no measurement."""
+    held_out = np.zeros(len(times))
+    unmeasured = np.zeros(len(times))
+    for source in sorted({time.source for time in times}):
+        rates = fit([time for time in times if time.source != source], works)
+        is_own = np.array([time.source == source for time in times])
+        held_out[is_own] = ratios(times, works, rates)[is_own]
+        unmeasured[is_own] = ratios(times, works, replace(rates, tflops=DATASHEET.tflops))[is_own]
+    return held_out, unmeasured
+
+
+def errors(own: Ratios) -> dict[str, object]:
+    """Return the median ratio, the share that would overload a fleet, and the factor that nine of ten stay within."""
     return {
-        "group": group,
-        "times": len(times),
-        "median_error": float(np.median(abs(ratios - 1))),
-        "median_ratio": float(np.median(ratios)),
-        "factor_90": float(np.exp(np.quantile(abs(np.log(ratios)), 0.9))),
+        "times": len(own),
+        "median": round(float(np.median(own)), 2),
+        "over 1.67": f"{np.mean(own > ABSORBED):.1%}",
+        "90% within": round(float(np.exp(np.quantile(abs(np.log(own)), 0.9))), 2),
     }
 
 
-def cheapest(times: Sequence[Published], works: Mapping[str, Work]) -> dict[str, object]:
-    """The number of cases in which the estimates pick the cheapest GPU type, among batches timed on several rentable types."""
-    usd: dict[str, float] = {}
+def print_groups(
+    title: str, group_of: Callable[[Published], str], times: Sequence[Published], held_out: Ratios, datasheet: Ratios
+) -> None:
+    """Print the held-out errors by group, beside the median ratio from the datasheets."""
+    groups = np.array([group_of(time) for time in times])
+    rows = [
+        {title: group, **errors(held_out[groups == group]), "datasheet": errors(datasheet[groups == group])["median"]}
+        for group in sorted(set(groups.tolist()))
+    ]
+    publish(f"held out, by {title}", rows, None)
+
+
+def cheapest(times: Sequence[Published], own: Ratios) -> dict[str, object]:
+    """Return how often the estimates pick the cheapest GPU type, among batches timed on several rentable types."""
+    usd: dict[str, float] = defaultdict(lambda: np.inf)
     for offer in price_list().offers:
         if offer.accelerators_per_node and offer.market == "on_demand" and offer.provider in ("aws", "gcp"):
-            usd[offer.accelerator] = min(
-                usd.get(offer.accelerator, np.inf), offer.usd_per_hour / offer.devices_per_node
-            )
+            usd[offer.accelerator] = min(usd[offer.accelerator], offer.usd_per_hour / offer.devices_per_node)
+
+    # Each choice has the estimated and the published cost on each GPU type.
     choices = defaultdict(list)
-    for each in (each for each in times if each.gpu in usd):
-        choices[each.network, each.variant, each.items].append(each)
-    paid = []
-    for own in (own for own in choices.values() if len(own) > 1):
-        named = min(own, key=lambda t: usd[t.gpu] * t.estimate_s(works))
-        paid.append(usd[named.gpu] * named.seconds / min(usd[t.gpu] * t.seconds for t in own))
+    for time, ratio in zip(times, own, strict=True):
+        if time.gpu in usd:
+            cost = usd[time.gpu] * time.seconds
+            choices[time.source, time.network, time.variant, time.items].append((cost / ratio, cost))
+
+    paid = [min(costs)[1] / min(cost for _, cost in costs) for costs in choices.values() if len(costs) > 1]
     return {"choices": len(paid), "right": paid.count(1), "mean_overpaid": np.mean(paid) - 1, "worst": max(paid) - 1}
 
 
+def print_constants(rates: GpuRates) -> None:
+    """Print the constants in the form of `coe.cost.gpu_rates`."""
+    gpus = sorted({*rates.tflops[32], *rates.tflops[16]})
+    rows = [{"GPU": gpu, **{f"{bits} bits": rates.tflops[bits].get(gpu, "") for bits in BITS}} for gpu in gpus]
+    publish("sustained TFLOP/s, from all sources", rows, None)
+    print(*(f"{name}: {value}" for name, value in vars(rates).items() if name != "tflops"), sep="\n")
+
+
 def count(data: Path) -> None:
-    """Count the operations of all networks, and write them down."""
-    import torch
-
-    if "+cpu" in torch.__version__:  # torchvision's build for CUDA lacks its operators beside a CPU build of torch
-        for name in ("nms", "qnms"):
-            torch.library.define(f"torchvision::{name}", "(Tensor dets, Tensor scores, float iou_threshold) -> Tensor")
-    import timm
-
-    from coe.members.devices.torch_work import counted
+    """Count the published networks and those of the ImageNet pool."""
+    from benchmarks.planning.count_networks import write_counts  # imports torch
 
     with open(data / "vision_imagenet" / "models.csv", newline="") as file:
-        pool = [f"{r['timm_arch']}@{r['input_px']}" for r in csv.DictReader(file) if r["timm_arch"]]
-    lines = []
-    for network in sorted({*timm_rows(data)[1], *pool, *(network for network, _, _ in NVIDIA)}):
-        name, _, size = network.partition("@")
-        module, image = timm.create_model(name).eval(), torch.rand(1, 3, int(size), int(size))
-        with torch.inference_mode():
-            work = counted(module, lambda: module(image), 1)  # noqa: B023
-        lines.append(f"{json.dumps(network)}: {json.dumps({key: round(value) for key, value in work})}")
-    COUNTED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+        pool = {f"{row['timm_arch']}@{row['input_px']}" for row in csv.DictReader(file) if row["timm_arch"]}
+    write_counts(pool | {time.network for time in published_times(data)})
 
 
 def main() -> None:
-    """Compare and publish."""
+    """Print the held-out errors and the fitted constants."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, required=True, help="holds throughput_timm and vision_imagenet")
     parser.add_argument("--count", action="store_true", help="count the networks again; needs timm")
@@ -171,11 +207,29 @@ def main() -> None:
     args = parser.parse_args()
     if args.count:
         count(args.data)
-    works, times = counted_networks(), list(published(args.data))
-    groups = {group: [t for t in times if t.group == group] for group in sorted({t.group for t in times})}
-    groups["all held out"] = [t for t in times if t.group.startswith("held out")]
-    publish("gpu_estimates", [errors(group, own, works) for group, own in groups.items()], args.json)
-    publish("the cheapest GPU type", [cheapest(times, works)], None)
+
+    works = counted_networks()
+    times = published_times(args.data)
+    held_out, unmeasured = held_out_ratios(times, works)
+    datasheet = ratios(times, works, DATASHEET)
+
+    print_groups("GPU", lambda time: time.gpu, times, held_out, datasheet)
+    print_groups("source", lambda time: time.source, times, held_out, datasheet)
+    print_groups("input", lambda time: "text" if time.is_text else "images", times, held_out, datasheet)
+
+    def limit(time: Published) -> str:
+        """Return what decides the time of a batch, according to the estimate from the datasheet."""
+        batch = (works[time.network], accelerator(time.gpu), time.variant, time.items)
+        without_launches_s = gpu_time.batch_s(*batch, replace(DATASHEET, launch_s=0.0))
+        return time.gpu if without_launches_s == gpu_time.batch_s(*batch, DATASHEET) else "launches"
+
+    print_groups("limit", limit, times, held_out, datasheet)
+
+    methods = {"sustained rates": held_out, "without the GPU's own rate": unmeasured, "85% of the datasheet": datasheet}
+    publish("gpu_estimates", [{"estimate": name, **errors(own)} for name, own in methods.items()], args.json)
+    choices = [{"estimate": name, **cheapest(times, own)} for name, own in methods.items()]
+    publish("the cheapest GPU type", choices, None)
+    print_constants(fit(times, works))
 
 
 if __name__ == "__main__":

@@ -22,6 +22,7 @@ from typing import ClassVar, Literal
 import numpy as np
 
 from coe.cost import accelerators, gpu_time
+from coe.cost.gpu_rates import RATES
 from coe.cost.gpu_time import Work
 from coe.cost.instance_types import has_vnni
 from coe.cost.machines import laptop
@@ -45,8 +46,8 @@ GPU_BATCH_SIZES = (1, 4, 16, 64)
 _FINER_BATCH_SIZES = (2, 8, 32, 6, 12, 24, 48, 10, 20, 40)
 _INTERPOLATION_ERROR = 1.02
 COUNTED_ERROR = 2.0
-"""The error factor of an estimate from counted operations. `python -m benchmarks.planning.gpu_estimates` finds 1.5 for
-nine of ten networks; the rest is for the host's part, which published times leave out."""
+"""The error factor of an estimate from counted operations. On sources that it leaves out of the fit,
+`python -m benchmarks.planning.gpu_estimates` finds 1.8 for nine of ten times; the rest is for the host's part."""
 HOP_S = 0.003
 """The overhead of a call to a replica on another machine of the same zone."""
 HEADROOM = 1.5
@@ -227,12 +228,18 @@ def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, da
         hop_p99_s=HOP_S,
         origin="estimated",
         error_factor=COUNTED_ERROR,
-        source=f"counted operations in {times.variant}, and the {gpu.source}",
+        source=f"counted operations in {times.variant}, and {_basis_of_rate(gpu, times.precision)}",
         date=date,
         code=times.code,
         decodes_in_threads=times.decodes_in_threads,
     )
     return with_activations(profile, times)
+
+
+def _basis_of_rate(gpu: accelerators.Accelerator, precision: Precision) -> str:
+    if RATES.is_measured(gpu, precision):
+        return f"the sustained rate of the {gpu.name} in published measurements"
+    return f"the {gpu.source}, for lack of a published measurement"
 
 
 def _device_times_s(work: Work, gpu: accelerators.Accelerator, variant: Variant) -> dict[int, float]:

@@ -1,32 +1,26 @@
-"""The time of a network on a GPU, from its counted operations and the GPU's datasheet.
+"""The time of a network on a GPU, from its counted operations and the GPU's sustained rates.
 
-    seconds(n) = max(calls * LAUNCH_S, (n * flops / peak + (weights + n * activations) / bandwidth) / EFFICIENCY)
+    seconds(n) = max(calls * launch_s, n * flops / rate + (weights + n * activations) / bandwidth)
 
 Kernels are launched while earlier ones run, so a batch takes the longer of the two. Nothing here depends on the speed of the
-machine that counted. The constants come from published times of ResNet-50;
-`python -m benchmarks.planning.gpu_estimates` compares the result with published times of other models on other GPUs.
+machine that counted. `coe.cost.gpu_rates` has the constants and their sources.
 """
 
 from __future__ import annotations
 
 from coe.cost.accelerators import Accelerator
+from coe.cost.gpu_rates import RATES, GpuRates
 from coe.types.base import FrozenModel, NotNegative
-from coe.types.variants import Engine, Precision, Variant
+from coe.types.variants import Precision, Variant
 
 GIB = 2**30
 BYTES: dict[Precision, int] = {"float32": 4, "float16": 2, "bfloat16": 2}
 LEAST_CAPABILITY: dict[Precision, float] = {"float32": 0.0, "float16": 7.0, "bfloat16": 8.0}
 """The CUDA compute capability from which a GPU has tensor cores for a precision."""
 
-EFFICIENCY = 0.85
-"""The share of the datasheet's rates that kernels reach."""
-DEPTHWISE_EFFICIENCY = 0.15
-"""The same for depthwise convolutions, of the float32 rate: they use no tensor cores."""
-LAUNCH_S: dict[Engine, float] = {"torch": 57e-6, "compile": 57e-6, "onnxruntime": 16e-6, "tensorrt": 16e-6}
-"""The host's time for each operation. NVIDIA publishes 10 ms for the 175 of ResNet-50 in eager torch; ONNX Runtime is 3.5 times
-as fast on one short text (transformer-deploy)."""
-UNFUSED: dict[Engine, float] = {"torch": 1.0, "compile": 0.5, "onnxruntime": 1.0, "tensorrt": 0.5}
-"""The share of launches and of activation traffic that an engine leaves when it fuses operations (TensorRT: assumed)."""
+GRAPH_LAUNCH_S = 16e-6
+"""The host's time for each operation in ONNX Runtime, which is 3.5 times as fast as torch on one short text
+(github.com/ELS-RD/transformer-deploy)."""
 CALL_S = 0.0003
 """The fixed time of copying a batch to the device and its result back (assumed)."""
 WORKSPACE = 1.5
@@ -60,14 +54,21 @@ def supports(gpu: Accelerator, variant: Variant) -> bool:
     return gpu.capability >= LEAST_CAPABILITY[variant.precision]
 
 
-def batch_s(work: Work, gpu: Accelerator, variant: Variant, items: int) -> float | None:
-    """Seconds for a batch that has the GPU to itself; None where the maker publishes no rates."""
-    plain, bandwidth = gpu.peak_flops_per_s("fp32"), gpu.bandwidth_bytes_per_s
-    peak = plain if variant.precision == "float32" else gpu.peak_flops_per_s("fp16")
-    if not (plain and peak and bandwidth):
+def batch_s(work: Work, gpu: Accelerator, variant: Variant, items: int, rates: GpuRates = RATES) -> float | None:
+    """Return the seconds for a batch that has the GPU to itself, or None if the GPU's rates are unknown."""
+    float32_rate = rates.flops_per_s(gpu, "float32")
+    rate = rates.flops_per_s(gpu, variant.precision)
+    bandwidth = gpu.bandwidth_bytes_per_s
+    if not (float32_rate and rate and bandwidth):
         return None
-    unfused = UNFUSED[variant.engine]
-    moved = BYTES[variant.precision] * (work.weights + items * work.activations * unfused)
-    kernels_s = (items * work.flops / peak + moved / bandwidth) / EFFICIENCY
-    kernels_s += items * work.depthwise_flops / plain / DEPTHWISE_EFFICIENCY
-    return CALL_S + max(work.calls * unfused * LAUNCH_S[variant.engine], kernels_s)
+
+    unfused = rates.unfused[variant.engine]
+    moved_bytes = BYTES[variant.precision] * (work.weights + items * work.activations * unfused)
+    kernels_s = (
+        items * work.flops / rate
+        + items * work.depthwise_flops / (rates.depthwise_share * float32_rate)
+        + moved_bytes / (rates.bandwidth_share * bandwidth)
+    )
+
+    launch_s = rates.launch_s if variant.engine in ("torch", "compile") else GRAPH_LAUNCH_S
+    return CALL_S + max(work.calls * unfused * launch_s, kernels_s)

@@ -17,6 +17,8 @@ from coe.cost.gpu_time import Work
 from coe.errors import InvalidInput
 from coe.members.base import BatchReply
 from coe.members.devices import onnx_session, torch_work
+from coe.members.devices.assignment import CPU, placed_on
+from coe.members.devices.float16_on_cpu import evaluation_mode
 from coe.members.runners.torch_runner import TorchRunner
 from coe.profiling import estimate, stopwatch
 from coe.profiling.importers import import_profiles
@@ -157,3 +159,33 @@ def test_measuring_reports_changed_decisions_and_keeps_no_simulated_times(
     monkeypatch.setattr("coe.deploy.profile.profile_members", on_the_cluster)
     assert opened.measure("cluster").find("net", "T4").origin == ("measured" if timed_on is None else "estimated")
     assert "With net on T4, 3 of " in " ".join(str(opened.check()).split())
+
+
+def test_check_names_a_gpu_without_published_measurements(tmp_path):
+    def notes(gpu):
+        box = {"vcpus": 8, "memory_gib": 32, "accelerators": {gpu: 1}, "usd_per_hour": 1.0}
+        opened = project(tmp_path, SIGN, machines=[{"box": box}], placement={"net": gpu})
+        return " ".join(map(str, opened.check().notes))
+
+    assert "no published measurement of the A5000 in float32" in notes("A5000")
+    assert "no published measurement" not in notes("A10G")
+
+
+def test_float16_is_evaluated_on_a_cpu_with_the_results_of_its_own_kernels():
+    torch.manual_seed(0)
+    net = torch.nn.Sequential(torch.nn.Conv2d(3, 8, 3), torch.nn.Flatten(), torch.nn.Linear(288, 16)).half()
+    images = torch.rand(64, 3, 8, 8).half()
+    mode = evaluation_mode("cpu", torch.float16, "torch")
+
+    with torch.inference_mode():
+        native = net(images)
+        with mode():
+            emulated = net(images)
+            with pytest.raises(RuntimeError):
+                net(images.float())
+    with placed_on(CPU):
+        assert evaluation_mode("cpu", torch.float16, "torch") is not mode, "a served model keeps torch's kernels"
+
+    assert emulated.dtype == torch.float16
+    assert (emulated == native).float().mean() > 0.9
+    assert torch.allclose(emulated, native, atol=1e-3)

@@ -1,8 +1,8 @@
-"""The notes in `coe check` on a plan's GPUs: decisions that change on them, and what float16 would save."""
+"""The notes in `coe check` on a plan's GPUs: changed decisions, unmeasured rates, and what float16 would save."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -10,7 +10,8 @@ import numpy as np
 
 from coe.cascade.evaluate import route
 from coe.cost.estimate import CoreTimes, gpu_of
-from coe.errors import Infeasible, InvalidInput
+from coe.cost.gpu_rates import RATES
+from coe.errors import Command, Infeasible, InvalidInput
 from coe.members.base import BatchReply
 from coe.profiling.estimate import profiles_on
 from coe.project.classifiers.notes import Note, Remark, Tip
@@ -18,6 +19,7 @@ from coe.report.money import dollars, monthly
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.types import Member, Plan, Pool, Profiles
+from coe.types.provenance import timing_estimates
 from coe.types.tables import PredictionTable
 
 MIN_SAVING = 0.05
@@ -63,6 +65,24 @@ def _with_reruns(table: PredictionTable, reruns: Mapping[str, BatchReply]) -> Pr
         if probs is not None:
             probs[:, column] = reply.probs
     return replace(table, answers=answers, probs=probs)
+
+
+def unmeasured_gpus(plan: Plan, times: Mapping[str, CoreTimes]) -> Iterator[str]:
+    """Yield a warning for each of the plan's GPU types and precisions whose estimates rest on a datasheet alone."""
+    estimates = timing_estimates(plan.profile_origins)
+
+    unmeasured = set()
+    for placement in plan.placements:
+        gpu = gpu_of(plan.device(placement)) if placement.deployment in estimates and not placement.api else None
+        if gpu is not None:
+            precisions = {times[member].precision for member in placement.members}
+            unmeasured |= {(gpu.name, precision) for precision in precisions if not RATES.is_measured(gpu, precision)}
+
+    for name, precision in sorted(unmeasured):
+        yield (
+            f"coe has no published measurement of the {name} in {precision}, so its speed is estimated from its "
+            f"datasheet alone. To time the models on it, run: {Command('plan', '--measure', 'auto')}"
+        )
 
 
 def float16_saving(

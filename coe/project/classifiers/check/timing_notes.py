@@ -9,7 +9,7 @@ from coe.errors import Command
 from coe.members.devices import local_hardware
 from coe.planner.columns import HOSTED
 from coe.profiling.timing_sample import SAMPLE_ROWS
-from coe.project.classifiers.check.gpu_notes import changed_decisions, float16_saving
+from coe.project.classifiers.check.gpu_notes import changed_decisions, float16_saving, unmeasured_gpus
 from coe.project.classifiers.notes import Note, Remark
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.pricing import PROFILES_FILE
@@ -45,6 +45,7 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
                     "on the input's device. (Ignore this if your code moves it to the GPU.)"
                 )
         yield from nodes.variant_notes(used_models)
+        yield from unmeasured_gpus(plan, nodes.cpu_times)
         yield from _changed_decision_notes(stages, plan)
         if tip := float16_saving(plan, nodes.cpu_times, request, is_explicit=bool(project.file.cascade)):
             yield tip
