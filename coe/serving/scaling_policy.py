@@ -9,11 +9,13 @@ The policies run in Serve's controller, so `coe` must be installed on the head n
 
 from __future__ import annotations
 
+import math
 import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
+from ray.serve.autoscaling_policy import replica_queue_length_autoscaling_policy
 from ray.serve.config import AutoscalingConfig
 
 from coe.router import balancing
@@ -21,6 +23,7 @@ from coe.router.fleet import Fleet, needs_fleet_policy
 from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, replica_bounds, replicas_for
 from coe.serving.fleet_state import Observation, decide_in_fleet
 from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE, store_work, stored_work
+from coe.serving.takeover import Progress, takeover_of
 
 if TYPE_CHECKING:
     from ray.serve.config import AutoscalingContext
@@ -36,6 +39,7 @@ ROUTER_WORK = "coe_work_s:router"
 """In a router's report: its CPU seconds so far, divided by the target utilization."""
 
 MODEL_POLICY = "coe.serving.scaling_policy:models"
+TAKEOVER_POLICY = "coe.serving.scaling_policy:models_after_takeover"
 ROUTER_POLICY = "coe.serving.scaling_policy:routers"
 
 Decision = tuple[int, dict[str, Any]]
@@ -95,6 +99,35 @@ def models(context: AutoscalingContext) -> Decision:
     return policy.decide(now_s, context.target_num_replicas, work, bounds), {"policy": policy}
 
 
+def models_after_takeover(context: AutoscalingContext) -> Decision:
+    """Keep a model's planned replicas until its cluster has taken over the traffic, and then follow the load."""
+    settings = context.config.policy.policy_kwargs
+    if "has_taken_over" not in context.policy_state and (replicas := _held_replicas(context)) is not None:
+        return replicas, {"is_taking_over": True}
+
+    policy = models if "sizing" in settings else replica_queue_length_autoscaling_policy
+    desired, state = policy(context)
+    return math.ceil(desired), state | {"has_taken_over": True}
+
+
+def _held_replicas(context: AutoscalingContext) -> int | None:
+    application = context.app_name or ""
+    name = context.deployment_name
+    now_s = context.current_time or 0.0
+
+    obtainable = stored_work(application, OBTAINABLE + name, now_s)
+    progress = Progress(
+        target=context.target_num_replicas,
+        ready=context.current_num_replicas,
+        has_queries=bool(stored_work(application, name, now_s) or context.total_num_requests),
+        obtainable=None if obtainable is None else int(obtainable),
+    )
+
+    fleet_json = context.config.policy.policy_kwargs["takeover"]
+    is_new = "is_taking_over" not in context.policy_state
+    return takeover_of(application, name, fleet_json, now_s, is_new=is_new).decide(now_s, name, progress)
+
+
 def reach(
     contexts: dict[DeploymentID, AutoscalingContext],
 ) -> tuple[dict[DeploymentID, int], dict[DeploymentID, dict[str, Any]]]:
@@ -132,7 +165,7 @@ def member_options(
         placement: One of its placements.
         scaling: The autoscaling settings; None for a fixed fleet.
         build_id: A value that makes Serve register the policy again if it changes. No replica restarts.
-        starts_at_plan: Whether to start with the planned replicas instead.
+        starts_at_plan: Whether to start with the planned replicas instead, and keep them until queries arrive.
     """
     if scaling is None or placement.api is not None:
         return {"num_replicas": placement.replicas}
@@ -143,15 +176,19 @@ def member_options(
         start["initial_replicas"] = Bounds(minimum, maximum).clamp(placement.replicas)
 
     settings: dict[str, Any] = {"build_id": build_id}
+    policy: dict[str, Any] = {"policy_kwargs": settings}
+    if starts_at_plan:
+        settings["takeover"] = Fleet.of(plan, scaling).model_dump_json()
+        policy["policy_function"] = TAKEOVER_POLICY
     if scaling.policy == "ongoing":
-        return _autoscaling_options(scaling, minimum, maximum, policy={"policy_kwargs": settings}, **start)
+        return _autoscaling_options(scaling, minimum, maximum, policy=policy, **start)
 
     settings["sizing"] = asdict(Sizing.of(plan, placement, scaling))
     settings["upscale_delay_s"] = scaling.upscale_delay_s
     settings["peak_window_s"] = scaling.effective_peak_window_s
     if needs_fleet_policy(plan, scaling):
         settings["fleet"] = Fleet.of(plan, scaling).model_dump_json()
-    policy = {"policy_function": MODEL_POLICY, "policy_kwargs": settings}
+    policy.setdefault("policy_function", MODEL_POLICY)
 
     # `ReplicaPolicy` applies the delays itself.
     return _autoscaling_options(
