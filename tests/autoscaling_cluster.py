@@ -115,10 +115,13 @@ class AutoscalingCluster(StockCluster):
                 member.kill()
 
     @contextmanager
-    def sold_out(self, node_type: str) -> Iterator[None]:
-        """Fail every launch of an instance type while the context lasts."""
+    def sold_out(self, node_type: str, *, after: int = 0) -> Iterator[None]:
+        """Fail the launches of an instance type while the context lasts, except for the first `after` nodes.
+
+        As on EC2, a launch that gets at least one of its nodes succeeds.
+        """
         marker = self.folder / f"sold-out-{node_type}"
-        marker.touch()
+        marker.write_text(str(after))
         yield
         marker.unlink()
 
@@ -216,13 +219,14 @@ def _start_head(cluster: AutoscalingCluster, head: dict, config: dict) -> None:
 
 def _start_node(folder: Path, group: str, resources, labels, role: list[str], environment) -> subprocess.Popen:
     """Start `ray start --block` in a folder whose name is the node's instance ID."""
-    custom = {name: count for name, count in resources.items() if name not in ("CPU", "GPU")}
+    custom = {name: count for name, count in resources.items() if name not in ("CPU", "GPU", "memory")}
     command = [
         *RAY,
         *("start", "--block", "--disable-usage-stats", "--include-log-monitor=false", *role),
         f"--temp-dir={folder}",
         f"--num-cpus={resources.get('CPU', 0)}",
         f"--num-gpus={resources.get('GPU', 0)}",
+        *([f"--memory={resources['memory']}"] if "memory" in resources else []),
         f"--resources={json.dumps(custom)}",
         f"--labels={','.join(f'{key}={value}' for key, value in labels.items())}",
         f"--object-store-memory={OBJECT_STORE_BYTES}",
@@ -265,8 +269,13 @@ class LocalProvider(NodeProvider):
 
     def create_node_with_resources_and_labels(self, node_config, tags, count, resources, labels):
         del node_config
-        if (self._folder / f"sold-out-{labels.get(NODE_TYPE_LABEL)}").exists():
-            raise NodeLaunchException("InsufficientInstanceCapacity", "no capacity in this zone", None)
+        marker = self._folder / f"sold-out-{labels.get(NODE_TYPE_LABEL)}"
+        with self._lock, suppress(FileNotFoundError):
+            available = int(marker.read_text() or 0)
+            if not available:
+                raise NodeLaunchException("InsufficientInstanceCapacity", "no capacity in this zone", None)
+            count = min(count, available)
+            marker.write_text(str(available - count))
 
         group = tags[TAG_RAY_USER_NODE_TYPE]
         role = [f"--address={(self._folder / HEAD / JOINED).read_text().strip()}"]

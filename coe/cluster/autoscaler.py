@@ -20,6 +20,9 @@ TIMEOUT_S = 10.0
 MAX_REASON_CHARS = 200
 RECENT_FAILURE_S = 120.0
 """Ray keeps listing failed launches, but retries within seconds. An older failure is therefore over."""
+UNGRANTED_S = 30.0
+"""The time after which a requested node counts as refused. Clouds grant or refuse nodes within seconds, but if they
+grant only some, Ray reports no failure and waits ten minutes for the others."""
 
 NO_AUTOSCALER = "the cluster cannot grow, because Ray's autoscaler (v2) is not running"
 
@@ -32,7 +35,7 @@ class GroupState:
         name: The group's name.
         labels: The labels of one of its nodes; empty if it has never had any.
         booting: The nodes that the cloud has granted, and that have not joined yet.
-        failed_s: The time of the latest failed launch.
+        failed_s: The time of the latest failed launch; the present while the cloud withholds a requested node.
     """
 
     name: str
@@ -102,14 +105,22 @@ def parse_cluster_status(status: Any) -> AutoscalerState | None:
         for request in state.infeasible_resource_requests
         for selector in request.label_selectors
     )
-    starting = (*state.pending_instance_requests, *state.pending_instances)
+    now_s = time.time()
+
+    # A request that is still queued in Ray has no time.
+    requests = state.pending_instance_requests
+    ungranted = [request for request in requests if 0 < request.request_ts < now_s - UNGRANTED_S]
+    starting = (*(request for request in requests if request not in ungranted), *state.pending_instances)
+
     failed = sorted(state.failed_instance_requests, key=lambda request: request.failed_ts)
-    recent = [request for request in failed if time.time() - request.failed_ts < RECENT_FAILURE_S]
-    failures = {request.ray_node_type_name: request.reason[:MAX_REASON_CHARS] for request in recent}
+    recent = [request for request in failed if now_s - request.failed_ts < RECENT_FAILURE_S]
+    failures = {request.ray_node_type_name: "" for request in ungranted}
+    failures |= {request.ray_node_type_name: request.reason[:MAX_REASON_CHARS] for request in recent}
 
     labels = {node.ray_node_type_name: node.labels for node in status.cluster_resource_state.node_states if node.labels}
     booting = Counter(node.ray_node_type_name for node in state.pending_instances)
     failed_s = {request.ray_node_type_name: request.failed_ts for request in failed}
+    failed_s |= {request.ray_node_type_name: now_s for request in ungranted}
     groups = tuple(
         GroupState(name, dict(labels.get(name, {})), booting[name], failed_s.get(name, -math.inf))
         for name in sorted({*booting, *failed_s})

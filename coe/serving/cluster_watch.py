@@ -88,8 +88,8 @@ class ClusterWatch:
 
     async def _update(self) -> None:
         snapshot = await asyncio.to_thread(self._cluster.read_snapshot)
-        self.pending.update(snapshot, self._clock())
         self.shortages.update(snapshot, self._clock())
+        self.pending.update(snapshot, self._clock(), self.shortages.obtainable)
         self.startups.update(snapshot, self._clock())
 
         if self._meter is not None:

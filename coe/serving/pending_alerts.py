@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from typing import NamedTuple
 
 from coe.cluster.pending import describe_missing_node, next_step
@@ -15,7 +16,7 @@ from coe.types import Plan, Scaling
 log = logging.getLogger("coe.router")
 
 MIN_WAIT_S = 30.0
-"""The shortest wait that raises an alert. It applies if the autoscaler has reported that it cannot add the node."""
+"""The shortest wait that raises an alert. It applies if the cluster cannot add the node, or the cloud refuses it."""
 
 
 class OverdueReplicas(NamedTuple):
@@ -44,15 +45,17 @@ class PendingAlerts:
         self.overdue: dict[str, OverdueReplicas] = {}
         self.waiting: dict[str, int] = {}
 
-    def update(self, snapshot: ClusterSnapshot, now_s: float) -> None:
-        """Update the alerts from the cluster's current state."""
+    def update(self, snapshot: ClusterSnapshot, now_s: float, short: Collection[str] = ()) -> None:
+        """Update the alerts from the cluster's current state, and the deployments that are `short` of nodes."""
         pending = (replica for deployment in snapshot.deployments.values() for replica in deployment.pending)
         self._since_s = {replica: self._since_s.get(replica, now_s) for replica in pending}
         self.waiting = {name: len(state.pending) for name, state in snapshot.deployments.items() if state.pending}
 
         previous = self.overdue
         alerts = (
-            self._find_overdue(name, snapshot, now_s) for name in snapshot.deployments if name in self._node_type_of
+            self._find_overdue(name, snapshot, now_s, is_short=name in short)
+            for name in snapshot.deployments
+            if name in self._node_type_of
         )
         self.overdue = {alert.deployment: alert for alert in alerts if alert is not None}
 
@@ -61,14 +64,16 @@ class PendingAlerts:
         for name in previous.keys() - self.overdue.keys():
             log.warning("%s no longer has overdue replicas", name)
 
-    def _find_overdue(self, name: str, snapshot: ClusterSnapshot, now_s: float) -> OverdueReplicas | None:
+    def _find_overdue(
+        self, name: str, snapshot: ClusterSnapshot, now_s: float, *, is_short: bool
+    ) -> OverdueReplicas | None:
         deployment = snapshot.deployments[name]
         autoscaler = snapshot.autoscaler
         node_type = self._node_type_of[name]
 
         is_infeasible = autoscaler is not None and autoscaler.cannot_add(deployment.selector)
         start_s = self._scaling.start_s_of(self._plan.offer(node_type))
-        limit_s = MIN_WAIT_S if is_infeasible else max(MIN_WAIT_S, START_MARGIN * start_s)
+        limit_s = MIN_WAIT_S if is_infeasible or is_short else max(MIN_WAIT_S, START_MARGIN * start_s)
 
         starts_s = [self._since_s[replica] for replica in deployment.pending]
         overdue = [start_s for start_s in starts_s if now_s - start_s > limit_s]
