@@ -16,22 +16,76 @@ from coe.cost.capacity import MEMORY_SHARES, SHARES
 from coe.types import FloatArray, IntArray, Offer
 
 HEAD_GIB = 2.0
-"""The memory reserved on the head node for Ray, Serve, one router and the operating system.
-
-`python -m benchmarks.service.head_memory` measures all but the last.
-"""
+"""The least memory reserved on the head node for Ray, Serve, one router and the system."""
+HEAD_PROCESSES_GIB = 1.3
+"""The part of it that `python -m benchmarks.service.head_memory` measures, which excludes the system."""
 
 _MAX_DRIVER_FRACTION = 0.25
+_EVICTION_GIB = 100 / 1024
+"""The free memory below which the kubelet evicts pods."""
+_EKS_MAX_PODS = ((1, 8), (2, 35), (8, 58), (48, 234), (math.inf, 737))
+"""The usual limit on pods, by the most vCPUs that it applies to. EKS reserves memory for each."""
+_GKE_TIERS = ((4, 0.25), (4, 0.2), (8, 0.1), (112, 0.06), (math.inf, 0.02))
+"""Successive amounts of memory in GiB, and the fraction of each that GKE reserves. AKS reserves no more."""
 
 _Count = TypeVar("_Count", int, IntArray)
 
 
+def system_gib(offer: Offer) -> float:
+    """Return the memory that a node's kernel and system services keep from Ray.
+
+    On the clouds it follows the rules of their Kubernetes services, so that one plan holds for all cluster files.
+    """
+    if offer.market == "simulated":
+        return 0.0
+
+    memory_gib = offer.memory_gib
+    provider = (offer.provider or "").lower()
+    if provider == "aws":
+        pods = next(pods for vcpus, pods in _EKS_MAX_PODS if offer.vcpus <= vcpus)
+        reserve_gib = 0.075 * memory_gib + (255 + 11 * pods) / 1024 + _EVICTION_GIB
+    elif provider in ("gcp", "azure"):
+        reserve_gib = 0.03 * memory_gib + _gke_reserve_gib(memory_gib) + _EVICTION_GIB
+    else:
+        reserve_gib = min(0.5 + 0.02 * memory_gib, 0.25 * memory_gib)
+    return min(reserve_gib, 0.75 * memory_gib)
+
+
+def _gke_reserve_gib(memory_gib: float) -> float:
+    reserve_gib = 0.0
+    for tier_gib, fraction in _GKE_TIERS:
+        within_gib = min(tier_gib, memory_gib)
+        reserve_gib += fraction * within_gib
+        memory_gib -= within_gib
+    return reserve_gib
+
+
+def usable_gib(offer: Offer) -> float:
+    """Return the memory that a node has for replicas and for Ray's head."""
+    return offer.memory_gib - system_gib(offer)
+
+
+def without_system_reserve(offer: Offer) -> Offer:
+    """Return the offer with only its usable memory, to ask whether a model fits."""
+    return offer.model_copy(update={"memory_gib": usable_gib(offer)})
+
+
 def head_gib(offer: Offer) -> float:
-    """Return the memory to reserve on a node that is Ray's head. A tiny machine that is the only one must share it."""
+    """Return the usable memory that Ray's head takes. A tiny machine that is the only one must share it."""
     is_only_tiny_machine = offer.quota == 1 and offer.memory_gib <= HEAD_GIB
     if offer.market == "simulated" or is_only_tiny_machine:
         return 0.0
-    return min(HEAD_GIB, offer.memory_gib)
+    if offer.memory_gib <= HEAD_GIB:
+        return usable_gib(offer)
+    return min(max(HEAD_PROCESSES_GIB, HEAD_GIB - system_gib(offer)), usable_gib(offer))
+
+
+def replicas_lost_to_head(offer: Offer, replica_gib: float, replicas_per_node: int) -> int:
+    """Return how many of the replicas that fill another node do not fit in the head node's memory."""
+    room_gib = usable_gib(offer) - head_gib(offer)
+    if replica_gib * replicas_per_node <= room_gib + 1e-9:
+        return 0
+    return replicas_per_node - int(room_gib / replica_gib + 1e-9)
 
 
 def model_vcpus(offer: Offer) -> float:

@@ -10,6 +10,7 @@ a third one takes over with the reservation.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -161,6 +162,7 @@ class FreeResources:
     cpus: float
     gpus: float
     is_head: bool = False
+    memory_bytes: float = math.inf
 
     def without(self, deployment: Deployment) -> FreeResources | None:
         """The rest beside one more replica; None where it does not fit."""
@@ -170,7 +172,10 @@ class FreeResources:
         if HEAD in (options.get("resources") or {}) and not self.is_head:
             return None
         cpus, gpus = self.cpus - (options.get("num_cpus") or 0), self.gpus - (options.get("num_gpus") or 0)
-        return None if min(cpus, gpus) < -_ROUNDING else replace(self, cpus=cpus, gpus=gpus)
+        memory_bytes = self.memory_bytes - (options.get("memory") or 0)
+        if min(cpus, gpus, memory_bytes) < -_ROUNDING:
+            return None
+        return replace(self, cpus=cpus, gpus=gpus, memory_bytes=memory_bytes)
 
 
 def room_on_cluster() -> list[FreeResources]:
@@ -179,7 +184,8 @@ def room_on_cluster() -> list[FreeResources]:
     room = []
     for node in living(ray.nodes()):
         resources = free.get(node.id, {})
-        room.append(FreeResources(node.labels, resources.get("CPU", 0.0), resources.get("GPU", 0.0), node.is_head))
+        cpus, gpus, memory_bytes = (resources.get(name, 0.0) for name in ("CPU", "GPU", "memory"))
+        room.append(FreeResources(node.labels, cpus, gpus, node.is_head, memory_bytes))
     return room
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 from coe.cost.capacity import expected_batch, service_s
 from coe.cost.model import SECONDS_PER_HOUR, price_factor
-from coe.cost.node_room import gpus_for, head_gib, model_vcpus
+from coe.cost.node_room import gpus_for, head_gib, model_vcpus, usable_gib
 from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem, Solution
 from coe.types import SURVIVING_UTILISATION, Offer
@@ -213,18 +213,27 @@ def check(problem: PlacementProblem, solution: Solution) -> list[str]:
 
 
 def out_of_memory(problem: PlacementProblem, solution: Solution) -> list[str]:
-    """Return the node types whose replicas, with Ray's head, need more memory than their nodes have together."""
+    """Return the node types whose replicas, with Ray's head, need more memory than their nodes have."""
     node_types = []
     for offer in problem.offers:
         replicas = _replicas_on(problem, solution.replicas, offer)
         needed_gib = sum(count * problem.columns[c].memory_gib for c, count in replicas.items())
+        nodes = solution.nodes.get(offer.node_type, 0)
+
+        needs_head = False
         if offer.node_type == solution.router:
             needed_gib += head_gib(offer)
+            needs_head = any(_overflows_head(problem.columns[c], count, nodes) for c, count in replicas.items())
 
-        nodes = solution.nodes.get(offer.node_type, 0)
-        if nodes and needed_gib > (nodes + TOLERANCE) * offer.memory_gib:
+        if nodes and (needs_head or needed_gib > (nodes + TOLERANCE) * usable_gib(offer)):
             node_types.append(offer.node_type)
     return node_types
+
+
+def _overflows_head(column: Column, replicas: int, nodes: int) -> bool:
+    """Return whether the other nodes leave more of a column's replicas to the head node than its memory holds."""
+    lost = column.replicas_lost_to_head
+    return lost > 0 and replicas > nodes * column.replicas_per_node - lost
 
 
 def check_without_memory(problem: PlacementProblem, solution: Solution) -> list[str]:

@@ -23,7 +23,7 @@ from coe.cost.capacity import (
 )
 from coe.cost.model import priced_vcpus, usd_per_busy_s, usd_per_item
 from coe.cost.network import within_bandwidth
-from coe.cost.node_room import model_vcpus, replicas_in
+from coe.cost.node_room import model_vcpus, replicas_in, replicas_lost_to_head, without_system_reserve
 from coe.errors import InvalidInput, Problem
 from coe.types import Link, Offer, Placement, Plan, Profile, Sites, TokenLengths, TokenRate, Workload
 
@@ -122,6 +122,11 @@ class Column:
         """The number of these replicas that fit on one node."""
         return replicas_in(self.devices_per_node, self.share) if self.share else 0
 
+    @property
+    def replicas_lost_to_head(self) -> int:
+        """The number of `replicas_per_node` for which Ray's head node has no memory."""
+        return replicas_lost_to_head(self.offer, self.memory_gib, self.replicas_per_node)
+
     def crowded(self) -> Column:
         """Return the column with its worst-case latency, when busy replicas of the smallest share fill its GPU."""
         processes = 1 + (1 - self.share) / SHARES[-1]
@@ -180,7 +185,8 @@ def node_columns(
     is_language_model = bool(classes_of(profile, workload))
     device = priced_vcpus(offer) if on_vcpus else offer
     has_gpu = device.accelerators_per_node > 0
-    shares = [share for share in replica_shares(profile, device) if has_gpu or share <= model_vcpus(offer)]
+    usable = without_system_reserve(device)
+    shares = [share for share in replica_shares(profile, usable) if has_gpu or share <= model_vcpus(offer)]
     profile_by_share = {
         share: within_bandwidth(as_served(profile, device, share), device, workload.payload) for share in shares
     }
@@ -194,7 +200,7 @@ def node_columns(
         delay_s = link_delay_s(sites, link, batch_size)
 
         for share, node_profile in profile_by_share.items():
-            if not fits(profile, device, share, batch_size):
+            if not fits(profile, usable, share, batch_size):
                 continue
 
             if is_language_model:
@@ -218,7 +224,7 @@ def node_columns(
                 takes_turns=has_gpu and offer.market != "simulated" and not is_language_model,
                 on_vcpus=on_vcpus,
                 is_fallback=share not in SHARES,
-                memory_gib=_node_memory_gib(profile, device, share),
+                memory_gib=_node_memory_gib(profile, usable, share),
                 min_latency_s=node_profile.timings[0].latency_p50_s * (profile.error_factor or 1.0) / share,
             )
             columns.append(column)

@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
 
-from coe.cost.node_room import head_gib, vcpu_room
+from coe.cost.node_room import head_gib, usable_gib, vcpu_room
 from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem
 from coe.types import Offer
@@ -74,7 +74,7 @@ def _dominates(problem: PlacementProblem, a: Offer, b: Offer, columns: Mapping[s
     if not b_columns.keys() <= a_columns.keys() or not _has_as_much_room(problem, a, b, a_nodes, b_columns):
         return False
 
-    has_as_much_memory = a_nodes * a.memory_gib >= b.memory_gib
+    has_as_much_memory = a_nodes * usable_gib(a) >= usable_gib(b)
     if not has_as_much_memory and _can_run_out_of_memory(a, a_columns):
         return False
     return all(_is_as_good(a_columns[key], column) for key, column in b_columns.items())
@@ -105,13 +105,13 @@ def _has_ample_quota(problem: PlacementProblem, offer: Offer, columns: _Columns)
 
 def _can_run_out_of_memory(offer: Offer, columns: _Columns) -> bool:
     """Return whether the head node's memory could be full before its GPUs and vCPUs are."""
-    if not offer.accelerators_per_node and offer.device_memory_gib >= head_gib(offer):
+    if not offer.accelerators_per_node and usable_gib(offer) / offer.devices_per_node >= head_gib(offer):
         return False  # the memory of the router's vCPU holds the head
 
     full_gib = {True: 0.0, False: 0.0}
     for column in columns.values():
         full_gib[column.on_vcpus] = max(full_gib[column.on_vcpus], column.replicas_per_node * column.memory_gib)
-    return sum(full_gib.values()) + head_gib(offer) > offer.memory_gib
+    return sum(full_gib.values()) + head_gib(offer) > usable_gib(offer)
 
 
 def _has_as_much_room(problem: PlacementProblem, a: Offer, b: Offer, a_nodes: int, b_columns: _Columns) -> bool:

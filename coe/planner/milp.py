@@ -48,6 +48,7 @@ for each offer o, with sums over its columns:
     (9)  packing            sum_c s_c x_c <= gpus_o n_o                          over the columns on GPUs
                             sum_c s_c x_c + R v_o r_o <= model_vcpus_o n_o       over the columns on vCPUs
                             sum_c g_c x_c + H r_o <= memory_o n_o                if `short_of_memory`
+                            x_c + lost_to_head_c r_o <= p_c n_o                  likewise, for each c
     (10) router placement   sum_o r_o = 1,  R r_o <= n_o                         no two routers share a node
     (11) decoding           sum_c h_c f_c / u + R v_o r_o <= vcpus_o n_o         on GPU nodes, less their CPU replicas
     (12) whole machines     n_o = n_o'                                           for the parts of one machine
@@ -78,7 +79,7 @@ import numpy as np
 
 from coe.cost.capacity import MEMORY_SHARES
 from coe.cost.model import SECONDS_PER_HOUR
-from coe.cost.node_room import gpu_slots, head_gib, vcpu_room, whole_slots
+from coe.cost.node_room import gpu_slots, head_gib, usable_gib, vcpu_room, whole_slots
 from coe.errors import Unavailable
 from coe.planner.problem import PlacementProblem
 from coe.planner.regions import Region, shared_batch_size, usable_columns
@@ -522,9 +523,16 @@ class Program:
 
     def _add_memory(self, offer: Offer) -> None:
         """Add constraint (9) for the memory."""
-        if offer.node_type in self._problem.short_of_memory:
-            replicas = [(self._x[c], self._columns[c].memory_gib) for c in self._columns_on(offer)]
-            self._add_node_resource(offer, replicas, head_gib(offer), per_node=offer.memory_gib)
+        if offer.node_type not in self._problem.short_of_memory:
+            return
+
+        columns = {self._x[c]: self._columns[c] for c in self._columns_on(offer)}
+        replicas = [(x, column.memory_gib) for x, column in columns.items()]
+        self._add_node_resource(offer, replicas, head_gib(offer), per_node=usable_gib(offer))
+
+        for x, column in columns.items():
+            if lost := column.replicas_lost_to_head:
+                self._add_node_resource(offer, [(x, 1.0)], lost, per_node=column.replicas_per_node)
 
     def _add_router_placement(self) -> None:
         """Add constraints (10)."""

@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from coe.cost.node_room import gpus_for, head_gib, model_vcpus, nodes_for_vcpus
+from coe.cost.node_room import gpus_for, head_gib, model_vcpus, nodes_for_vcpus, usable_gib
 from coe.errors import InvalidInput, Problem
 from coe.planner.problem import PlacementProblem, Solution
 from coe.types import Offer, Placement, Plan
@@ -87,7 +87,11 @@ def _nodes_of(
 
     if offer.node_type in problem.short_of_memory:
         replicas_gib = sum(replicas[c] * column.memory_gib for c, column in columns.items())
-        lower_bounds.append((replicas_gib + (head_gib(offer) if routers else 0.0)) / offer.memory_gib)
+        lower_bounds.append((replicas_gib + (head_gib(offer) if routers else 0.0)) / usable_gib(offer))
+
+        for c, column in columns.items():
+            if routers and (lost := column.replicas_lost_to_head):
+                lower_bounds.append((replicas[c] + lost) / column.replicas_per_node)
 
     return math.ceil(max(lower_bounds) - _SOLVER_TOLERANCE)
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from coe.cost.capacity import SHARES, RouterTime, proxy_query_s
 from coe.cost.network import routers_for_bandwidth
-from coe.cost.node_room import HEAD_GIB, head_gib
+from coe.cost.node_room import HEAD_GIB, head_gib, usable_gib
 from coe.errors import InvalidInput, Problem
 from coe.types import SURVIVING_UTILISATION, Offer, Prices, Workload
 
@@ -97,7 +97,7 @@ def router_vcpus(offer: Offer, cores: float) -> float:
     """
     needed = cores / SURVIVING_UTILISATION
     available = int(offer.vcpus)
-    if head_gib(offer) >= offer.memory_gib:
+    if head_gib(offer) >= usable_gib(offer):
         return float(max(1, available))
     if available > 1:
         return float(min(available, max(1, math.ceil(needed))))

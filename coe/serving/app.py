@@ -15,6 +15,7 @@ from ray.serve.config import BackpressureConfig
 from coe.cluster.keeper import keeper_of
 from coe.cluster.labels import hosted_options, replica_options
 from coe.cluster.nodes import HEAD, Matching, Places
+from coe.cluster.replica_memory import requested_bytes
 from coe.cluster.vcpu_replicas import max_replicas_per_node, stays_on_head
 from coe.cluster.versions import versioned
 from coe.cost.capacity import in_flight
@@ -143,6 +144,8 @@ def _member(
         options = {"num_cpus": 0, "num_gpus": 0, "resources": {HEAD: 0.001}}
     if stays_on_head(plan, placement, args.scaling) and places.includes_head(placement.node_type):
         options["resources"] = {HEAD: 0.001}
+    if isinstance(places, Matching) and (memory := requested_bytes(placement, places, args.scaling)):
+        options["memory"] = memory
 
     deployment = serve.deployment(kind).options(
         name=name,

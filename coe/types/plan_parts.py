@@ -37,7 +37,14 @@ class SharedModel(FrozenModel):
 class Placement(ExtendedModel):
     """One Serve deployment: a member on one node type, or several members of a tier that share their preprocessing."""
 
-    added: ClassVar[tuple[str, ...]] = ("shared", "on_vcpus", "min_replicas", "is_standby", "price_factor")
+    added: ClassVar[tuple[str, ...]] = (
+        "shared",
+        "on_vcpus",
+        "min_replicas",
+        "is_standby",
+        "price_factor",
+        "memory_gib",
+    )
     member: Name
     node_type: Name
     replicas: PositiveCount
@@ -68,6 +75,8 @@ class Placement(ExtendedModel):
     price_factor: NotNegative | None = None
     """The price of one of its GPUs or vCPUs, relative to the node's price per GPU, if models use both on that node type.
     None means that the GPUs carry the whole price."""
+    memory_gib: Positive | None = None
+    """The memory that a replica takes of its node, not counting that of a GPU; None if it is unknown."""
 
     @property
     def members(self) -> tuple[str, ...]:

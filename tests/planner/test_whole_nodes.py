@@ -92,8 +92,8 @@ def test_head_keeps_its_memory():
     profiles = (timed("large", "CPU", 0.01),)  # 1 GiB for each replica
 
     assert nodes(make_plan(LARGE, (cpu(4, memory_gib=8),), profiles, rate_per_s=180)) == {"cpu": 1}
-    assert nodes(make_plan(LARGE, (cpu(4, memory_gib=4),), profiles, rate_per_s=120)) == {"cpu": 1}
-    assert nodes(make_plan(LARGE, (cpu(4, memory_gib=4),), profiles, rate_per_s=180)) == {"cpu": 2}
+    assert nodes(make_plan(LARGE, (cpu(4, memory_gib=4.8),), profiles, rate_per_s=120)) == {"cpu": 1}
+    assert nodes(make_plan(LARGE, (cpu(4, memory_gib=4.8),), profiles, rate_per_s=180)) == {"cpu": 2}
     assert not make_plan(LARGE, (cpu(1, memory_gib=2),), profiles, rate_per_s=1).router.shares_node
 
 
@@ -113,7 +113,7 @@ def test_model_takes_several_vcpus_for_their_memory():
 )
 def test_threads_are_used_only_as_far_as_the_slo_needs(latency_s, share, origin):
     profiles = (timed("large", "CPU", 0.1, thread_speedups={2: 1.8}),)
-    plan = make_plan(LARGE, (cpu(16),), profiles, rate_per_s=1, latency_s=latency_s)
+    plan = make_plan(LARGE, (cpu(16, memory_gib=32),), profiles, rate_per_s=1, latency_s=latency_s)
 
     assert plan.placements[0].share == share
     assert origin in plan.profile_origins["large@cpu"]

@@ -18,7 +18,7 @@ import yaml
 
 from coe.cost import accelerators, instance_types, machines
 from coe.cost.capacity import SHARES, fits, replica_shares
-from coe.cost.node_room import replicas_in, vcpu_room
+from coe.cost.node_room import replicas_in, vcpu_room, without_system_reserve
 from coe.errors import Command, InvalidInput, Problem, gathered
 from coe.planner.columns import HOSTED
 from coe.planner.pins import Pin, Pins
@@ -138,7 +138,7 @@ def _allowed_shares(member: str, devices: Sequence[Offer], profiles: Profiles) -
     shares = set(SHARES)
     for device in devices:
         if profile := profiles.find(member, device.accelerator):
-            shares.update(replica_shares(profile, device))
+            shares.update(replica_shares(profile, without_system_reserve(device)))
     return sorted(shares, reverse=True)
 
 
@@ -206,7 +206,7 @@ def _feasible_offers(
         InvalidInput: There are none, because the model does not fit, has no timing, or runs only on CPUs.
     """
     profiled = [(offer, profile) for offer in offers if (profile := profiles.find(member, offer.accelerator))]
-    feasible = [offer for offer, profile in profiled if fits(profile, offer, share)]
+    feasible = [offer for offer, profile in profiled if fits(profile, without_system_reserve(offer), share)]
     if feasible:
         return feasible
 
