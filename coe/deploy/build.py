@@ -22,7 +22,8 @@ from ray.serve.schema import ServeDeploySchema
 import coe
 from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options
 from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI
-from coe.deploy.manifests.cluster_files import NAMES, cluster_files, code_uri, comment, first_line
+from coe.deploy.manifests.cluster_files import NAMES, RAY_SERVICE, cluster_files, code_uri, comment, first_line
+from coe.deploy.manifests.kept_plan import written_service
 from coe.deploy.manifests.kuberay import check_ray_service
 from coe.deploy.manifests.updates import restart_notes
 from coe.deploy.node_groups import (
@@ -301,7 +302,7 @@ def write_folder(
     `InvalidInput` for a plan that no cluster file can express, for gates that are missing and for files of others that would be
     overwritten, and `Stale` for gates that have changed; nothing is written then.
     """
-    found = cluster_files(plan, config, setup, project)
+    found = cluster_files(plan, config, setup, project, written_service(folder / RAY_SERVICE))
     gate_files_here = gate_paths(plan) if isinstance(plan, Plan) else {}
     if found.launcher is not None:
         check_launcher(found.launcher)

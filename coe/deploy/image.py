@@ -19,6 +19,7 @@ from packaging.version import Version
 
 from coe.cluster.labels import SERVERS_FOLDER
 from coe.deploy.contents import LOCK, REQUIREMENTS
+from coe.deploy.hub_weights import HUB_MODELS, REQUIRE_ENV
 from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_name
 from coe.deploy.package import IN_IMAGE, NOT_CONTENT
 from coe.deploy.wheel import WHEEL
@@ -44,6 +45,7 @@ INSTALL_SERVERS = (
 )
 INSTALL_PACKAGES = f"pip install --no-cache-dir -r {FOLDER}/{REQUIREMENTS}"
 INSTALL_PROGRAM = f"pip install --no-index --no-deps {FOLDER}/{WHEEL}"
+DOWNLOAD_WEIGHTS = f"python -m coe.deploy.hub_weights {FOLDER}/{HUB_MODELS} {FOLDER}/{PROJECT}"
 INSTALL_COMPILER = "command -v g++ || (sudo apt-get update && sudo apt-get install -y --no-install-recommends g++)"
 """`torch.compile` needs a compiler, and some models call it themselves. Only Ray's CUDA images include one."""
 CUDA_13_FROM = Version("2.11")
@@ -176,6 +178,10 @@ def dockerfile(base: str, copied: Collection[str], *, has_servers: bool = False,
     lines = (f"COPY --chown=1000:100 {json.dumps([name, f'{FOLDER}/{name}'])}\n" for name in copied)
     servers = f"COPY --chown=1000:100 {SERVERS} {FOLDER}/{SERVERS}\nRUN {INSTALL_SERVERS}\n" if has_servers else ""
     compiler = f"RUN {INSTALL_COMPILER}\n" if needs_compiler else ""
+
+    # A secret mount keeps the token out of the image's layers.
+    with_token = "--mount=type=secret,id=HF_TOKEN,mode=0444 HF_TOKEN_PATH=/run/secrets/HF_TOKEN"
+    weights = f"ARG {REQUIRE_ENV}=0\nRUN {with_token} {DOWNLOAD_WEIGHTS}\n" if HUB_MODELS in copied else ""
     return (
         f"ARG BASE={base}\n"
         "FROM ${BASE}\n"
@@ -184,6 +190,7 @@ def dockerfile(base: str, copied: Collection[str], *, has_servers: bool = False,
         f"RUN {INSTALL_PACKAGES}\n"
         f"{servers}{''.join(lines)}"
         f"RUN {INSTALL_PROGRAM}\n"
+        f"{weights}"
     )
 
 
@@ -192,6 +199,11 @@ def own_image(plan: AnyPlan, setup: ClusterSetup) -> str:
     name = setup.built_image or f"coe-{cluster_name(plan)}"
     is_pinned = ":" in name.rpartition("/")[2]
     return name if is_pinned else f"{name}:{setup.content}"
+
+
+def container_image(plan: AnyPlan, setup: ClusterSetup) -> str:
+    """Return the image of the Kubernetes pods."""
+    return setup.image or own_image(plan, setup)
 
 
 TAG_DIGITS = 12

@@ -14,6 +14,7 @@ from coe.members.hub.source import extras_of
 from coe.router.scaling import Bounds, node_bounds
 from coe.types import Access, Offer, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID
+from coe.types.kubernetes import KubernetesSettings
 from coe.types.servers import AnyPlan, ServerPlan
 from coe.web.open_files import ON_NODES, proxy_setting
 
@@ -35,6 +36,8 @@ class ClusterSetup:
     built_image: the name under which the user pushes the image of the generated Dockerfile; `ray up` then uses it too.
     packages_bring_cuda: True if the Python packages include all the CUDA libraries that the models need.
     report_settings: the text of the file that lets `coe report` run on a node; empty for none.
+    kubernetes: the options of the Kubernetes files.
+    uses_hub: True if models come from the Hugging Face Hub.
     """
 
     ray_version: str
@@ -52,6 +55,8 @@ class ClusterSetup:
     built_image: str | None = None
     packages_bring_cuda: bool = False
     report_settings: str = ""
+    kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
+    uses_hub: bool = False
 
     @property
     def cpu_image(self) -> str:

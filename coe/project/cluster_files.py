@@ -57,7 +57,11 @@ def write_files(
         machine_image=settings.machine_image, is_traced=settings.tracing is not None, redis=settings.redis
     )
     setup = dataclasses.replace(
-        setup, tags=settings.billing.tags, built_image=settings.image, report_settings=report_settings
+        setup,
+        tags=settings.billing.tags,
+        built_image=settings.image,
+        report_settings=report_settings,
+        kubernetes=settings.kubernetes,
     )
     clients = None if beside is None else files.read(beside, BearerTokens)
     return (*contents.notes(), *write_folder(plan, content, folder, setup, staged, clients))

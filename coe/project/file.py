@@ -44,6 +44,7 @@ from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, Pos
 from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
+from coe.types.kubernetes import KubernetesSettings
 from coe.types.pool import STUDENT, Preprocessing
 from coe.types.redis_address import RedisAddress
 from coe.types.scenarios import ScalingSettings, with_ceiling
@@ -336,6 +337,8 @@ class ServiceSettings(FrozenModel):
     evidence, and also accept a URL with TLS and a user name, such as `rediss://user@host:6380/0`. The password is read
     from `REDIS_PASSWORD`.
     """
+    kubernetes: KubernetesSettings = KubernetesSettings()
+    """Options for the Kubernetes files: drains, the ledger's volume, and locked-down clusters."""
     request_format: RequestFormat | None = None
     """The usual request format, for planning routers. By default, image files are `binary` and other inputs `json`."""
     router_time: Seconds | None = None

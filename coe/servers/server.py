@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 
 from coe.cluster.labels import SERVERS_FOLDER
+from coe.cluster.ports import listed_ports
 from coe.errors import Unavailable
 from coe.servers.command import Command
 from coe.servers.gpus import VISIBLE_ENV, given_cards
@@ -220,10 +221,11 @@ def _own_programs() -> list[str]:
 
 
 def _free_port(host: str) -> int:
-    for port in random.sample(PORTS, len(PORTS)):
+    ports = listed_ports() or PORTS
+    for port in random.sample(ports, len(ports)):
         if _is_free(host, port):
             return port
-    raise Unavailable(f"no port from {PORTS[0]} to {PORTS[-1]} is free on {host}")
+    raise Unavailable(f"no port from {ports[0]} to {ports[-1]} is free on {host}")
 
 
 def _is_free(host: str, port: int) -> bool:

@@ -16,6 +16,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from queue import SimpleQueue
@@ -23,6 +24,7 @@ from typing import Any
 
 import numpy as np
 
+from coe.cluster.ports import listed_ports
 from coe.router.queries import DeviceLost, InvalidReply, MemberReply, Withdrawn
 from coe.serving.transport import Address
 from coe.serving.wire import (
@@ -114,13 +116,21 @@ class ReplicaServer:
         if self._model.device_error is not None:
             raise RuntimeError(self._model.device_error)
 
+    async def _listen(self, host: str) -> asyncio.Server:
+        """Listen on the first free port of those that the cluster lists, or else on any."""
+        listen = partial(asyncio.get_running_loop().create_server, lambda: ReplicaEnd(self._key, self), host)
+        *others, last = listed_ports() or [0]
+        for port in others:
+            with suppress(OSError):
+                return await listen(port)
+        return await listen(last)
+
     async def address(self, router_host: str) -> Address:
         """Return the address for a router on `router_host`, and start listening there if necessary."""
         host = LOOPBACK if router_host == self._host else self._host
         async with self._listeners_lock:
             if host not in self._listeners:
-                loop = asyncio.get_running_loop()
-                self._listeners[host] = await loop.create_server(lambda: ReplicaEnd(self._key, self), host, 0)
+                self._listeners[host] = await self._listen(host)
 
         port = self._listeners[host].sockets[0].getsockname()[1]
         return Address(self._replica, host, port, self._key)

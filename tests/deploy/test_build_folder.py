@@ -19,10 +19,11 @@ from ray.serve.schema import ServeDeploySchema
 from coe import __version__
 from coe.cluster.labels import NODE_TYPE_LABEL, node_labels
 from coe.deploy.build import check_launcher, gate_paths, serve_config, setup_here, write_folder
+from coe.deploy.manifests.budgets import BUDGET
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS
 from coe.deploy.manifests.cluster_files import NAMES
 from coe.deploy.manifests.kuberay import ray_service
-from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION
+from coe.deploy.manifests.kustomization import KUSTOMIZATION, KUSTOMIZE_CONFIG
 from coe.deploy.manifests.launcher import launcher
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.deploy.node_groups import FOLDER, MARK, TOKENS
@@ -45,7 +46,7 @@ def build(plan: Plan, folder: Path) -> tuple[str, ...]:
 def test_the_examples_are_what_build_writes(name: str, tmp_path: Path, golden: Callable[[str, str], None]) -> None:
     build(EXAMPLES[name](), tmp_path / name)
     access = {"aws": AWS_ACCESS, "gcp": GCP_ACCESS}[name]
-    written = sorted(["serve.yaml", f"{name}.yaml", access, "rayservice.yaml", KUSTOMIZATION, BUDGET])
+    written = sorted(["serve.yaml", f"{name}.yaml", access, "rayservice.yaml", KUSTOMIZATION, KUSTOMIZE_CONFIG, BUDGET])
     assert {p.name for p in (tmp_path / name).iterdir()} == {*written, *OF_THIS_MACHINE}
     for file in written:
         text = (tmp_path / name / file).read_text(encoding="utf-8")
@@ -187,6 +188,7 @@ def test_a_file_of_another_plan_goes_and_one_of_yours_stays(tmp_path: Path) -> N
         (tmp_path / n).read_text().startswith(MARK)
         for n in NAMES
         if n not in ("aws.yaml", "load-balancer.yaml", "servers.txt", "report.yaml", AWS_ACCESS, TOKENS)
+        and n not in ("ledger-volume.yaml", "mesh-service.yaml", "hub-models.yaml")
     )
 
 

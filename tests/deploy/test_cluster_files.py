@@ -26,11 +26,13 @@ from ray.core.generated.autoscaler_pb2 import NodeState, NodeStatus
 from ray.core.generated.instance_manager_pb2 import Instance, NodeKind
 
 from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options, whole_node_options
+from coe.cluster.replica_memory import MEMORY_LABEL
 from coe.deploy.build import check_launcher
+from coe.deploy.manifests.budgets import BUDGET
 from coe.deploy.manifests.cloud_access import AWS_ACCESS
 from coe.deploy.manifests.cluster_files import cluster_files, to_blocks
 from coe.deploy.manifests.kuberay import check_ray_service, ray_service
-from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION
+from coe.deploy.manifests.kustomization import KUSTOMIZATION, KUSTOMIZE_CONFIG
 from coe.deploy.manifests.launcher import launcher
 from coe.deploy.manifests.provider_names import google_accelerator, instance
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
@@ -177,7 +179,7 @@ def test_the_first_router_node_is_the_head() -> None:
     plan = PLANS["members beside the router"]
     data = launcher(plan, SETUP)
     head = data["available_node_types"][data["head_node_type"]]
-    assert head["labels"] == {NODE_TYPE_LABEL: "e2-standard-4"}
+    assert head["labels"] == {NODE_TYPE_LABEL: "e2-standard-4", **MEMORY_LABEL}
     assert head["min_workers"] == 0
     assert data["available_node_types"]["e2-standard-4-2"]["min_workers"] == 3  # of four
     assert data["max_workers"] == 3 + 1 + 2
@@ -196,7 +198,7 @@ def test_a_plan_for_one_gpu_machine_has_a_gpu_head_and_no_workers() -> None:
     cluster = files.service["spec"]["rayClusterConfig"]
     head = cluster["headGroupSpec"]
     assert cluster["workerGroupSpecs"] == []
-    assert head["labels"] == {NODE_TYPE_LABEL: "g4dn.xlarge", "ray.io/accelerator-type": "T4"}
+    assert head["labels"] == {NODE_TYPE_LABEL: "g4dn.xlarge", "ray.io/accelerator-type": "T4", **MEMORY_LABEL}
     assert head["template"]["spec"]["containers"][0]["resources"]["limits"]["nvidia.com/gpu"] == "1"
     assert [taint["key"] for taint in head["template"]["spec"]["tolerations"]] == ["nvidia.com/gpu"]
     assert yaml.safe_load(files.texts[BUDGET])["spec"]["minAvailable"] == 0, "the only node can still be drained"
@@ -231,7 +233,7 @@ def test_a_machine_with_several_gpu_types_gets_instructions_instead_of_files() -
 def test_machines_markets_and_accelerators_are_those_of_the_offers() -> None:
     aws = launcher(aws_plan(), SETUP)["available_node_types"]
     assert aws["g4dn-xlarge"]["node_config"]["InstanceType"] == "g4dn.xlarge"
-    assert aws["g4dn-xlarge"]["resources"] == {"CPU": 4, "GPU": 1, "accelerator_type:T4": 1}
+    assert aws["g4dn-xlarge"]["resources"] == {"CPU": 4, "GPU": 1, "accelerator_type:T4": 1, "memory": 14162 * 2**20}
     assert "InstanceMarketOptions" not in aws["g4dn-xlarge"]["node_config"]
     gcp = launcher(gcp_plan(), SETUP)["available_node_types"]
     spot = gcp["g2-standard-4-spot"]["node_config"]
@@ -289,7 +291,7 @@ def test_pods_are_told_apart_by_machine_market_and_accelerator() -> None:
         "cloud.google.com/gke-accelerator": "nvidia-l4",
     }
     assert {t["key"] for t in wanted["tolerations"]} == {"nvidia.com/gpu", "cloud.google.com/gke-spot"}
-    assert wanted["containers"][0]["resources"]["limits"] == {"memory": "16384Mi", "nvidia.com/gpu": "1"}
+    assert wanted["containers"][0]["resources"]["limits"] == {"memory": "13130Mi", "nvidia.com/gpu": "1"}
     assert node_terms(spot) == [[("cloud.google.com/gke-spot", "In", ["true"])]]
     assert node_terms(a100) == [[("cloud.google.com/gke-spot", "NotIn", ["true"])]]
     assert head["template"]["spec"]["containers"][0]["resources"]["limits"].keys() == {"memory"}
@@ -406,7 +408,7 @@ def unknown(name: str, accelerator: str = "T4", **changes: Any) -> Offer:
 )
 def test_a_launcher_file_that_would_be_a_guess_is_left_out_and_the_note_says_why(offers: list[Offer], why: str) -> None:
     found = cluster_files(small_plan(*offers), SERVE, SETUP)
-    assert set(found.texts) == {"rayservice.yaml", KUSTOMIZATION, BUDGET, *IMAGE}
+    assert set(found.texts) == {"rayservice.yaml", KUSTOMIZATION, KUSTOMIZE_CONFIG, BUDGET, *IMAGE}
     assert found.launcher is None
     (note,) = [n for n in found.notes if n.startswith("skipped aws.yaml and gcp.yaml: ")]
     assert why in note
@@ -494,7 +496,7 @@ def test_every_file_says_where_it_is_from_and_how_it_is_used() -> None:
     plan = aws_plan()
     uses = {"aws.yaml": "ray up aws.yaml", "rayservice.yaml": "kubectl apply -k .",
             HEAD_UNIT: "systemctl enable --now ray-head", WORKER_UNIT: "systemctl enable --now ray-worker@g5.xlarge",
-            KUSTOMIZATION: "kubectl apply -k .", BUDGET: "drain one node at a time",
+            KUSTOMIZATION: "kubectl apply -k .", BUDGET: "one pod at a time", KUSTOMIZE_CONFIG: "overlays",
             "Dockerfile": "docker build --platform linux/amd64 -t coe-example", AWS_ACCESS: "network and permissions",
             "requirements.txt": "packages that the nodes need"}  # fmt: skip
     texts = cluster_files(plan, SERVE, SETUP).texts
@@ -583,4 +585,4 @@ def test_every_offer_of_the_snapshot_on_aws_and_google_has_a_machine() -> None:
     assert len(clouds) > 100
     assert all(instance(o) for o in clouds)
     assert all(google_accelerator(o) for o in clouds if o.provider == "gcp" and o.accelerators_per_node)
-    assert not any(instance(o) for o in offers if o not in clouds)
+    assert {o.provider for o in offers if o not in clouds and instance(o)} == {"azure"}

@@ -11,9 +11,10 @@ import yaml
 
 from coe.deploy.build import serve_config
 from coe.deploy.image import PROJECT_URI
+from coe.deploy.manifests.budgets import BUDGET
 from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.manifests.kuberay import check_ray_service, ray_service
-from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION
+from coe.deploy.manifests.kustomization import KUSTOMIZATION
 from coe.deploy.node_groups import TOKENS_THERE
 from coe.types import Access, Plan
 from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan

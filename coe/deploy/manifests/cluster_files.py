@@ -11,8 +11,8 @@ from typing import Any
 import yaml
 
 import coe
-from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cost import accelerators
+from coe.deploy.hub_weights import HUB_MODELS, REQUIRE_ENV, hub_members
 from coe.deploy.image import (
     INSTALL_SERVERS,
     PROGRAM,
@@ -27,21 +27,16 @@ from coe.deploy.image import (
     servers_text,
 )
 from coe.deploy.manifests import Fields, InvalidSetting
+from coe.deploy.manifests.budgets import BUDGET, describe_drains, disruption_objects
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS, aws_access, google_access
-from coe.deploy.manifests.kuberay import (
-    GRPC,
-    KUBERAY,
-    SERVICE_LABEL,
-    by_own_label,
-    ledger_archive,
-    ray_service,
-    redis_secret,
-    service_ports,
-    tokens_secret,
-)
-from coe.deploy.manifests.kustomization import BUDGET, KUSTOMIZATION, disruption_budget, kustomization
+from coe.deploy.manifests.kept_plan import with_kept_plan
+from coe.deploy.manifests.kuberay import GRPC, HEAD_PORTS, KUBERAY, ledger_archive, ray_service, service_ports
+from coe.deploy.manifests.kubernetes_notes import kubernetes_notes, usage_lines
+from coe.deploy.manifests.kustomization import KUSTOMIZATION, KUSTOMIZE_CONFIG, kustomization, kustomize_config
 from coe.deploy.manifests.launcher import launcher, needs_token
 from coe.deploy.manifests.load_balancer import LOAD_BALANCER, load_balancer
+from coe.deploy.manifests.mesh import MESH_SERVICE, mesh_service
+from coe.deploy.manifests.pod_settings import LEDGER_VOLUME, new_ledger_claim
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT, head_unit, worker_unit
 from coe.deploy.node_groups import (
     FOLDER,
@@ -65,16 +60,21 @@ from coe.members.hub.source import in_onnxruntime
 from coe.router.scaling import ceiling_usd_per_hour
 from coe.storage.files import PortableDumper
 from coe.types import Plan, Scaling
-from coe.types.billing import DISK_GB, REPORT_SETTINGS
+from coe.types.billing import REPORT_SETTINGS
 from coe.types.hardware import provenance
 from coe.types.servers import AnyPlan
 
+RAY_SERVICE = "rayservice.yaml"
 NAMES = (
     "serve.yaml",
     "aws.yaml",
     "gcp.yaml",
-    "rayservice.yaml",
+    RAY_SERVICE,
     KUSTOMIZATION,
+    KUSTOMIZE_CONFIG,
+    LEDGER_VOLUME,
+    MESH_SERVICE,
+    HUB_MODELS,
     BUDGET,
     LOAD_BALANCER,
     HEAD_UNIT,
@@ -107,9 +107,15 @@ class ClusterFiles:
 
 
 def cluster_files(
-    plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: Path | None = None
+    plan: AnyPlan,
+    serve: dict[str, Any],
+    setup: ClusterSetup,
+    project: Path | None = None,
+    written_service: Fields | None = None,
 ) -> ClusterFiles:
     """Every cluster file that the plan allows, `serve` being the content of its serve.yaml. `project` has the models' files.
+
+    `written_service` is the RayService that the files replace; see `coe.deploy.manifests.kept_plan`.
 
     A launcher file needs one cloud that we know, rayservice.yaml accelerators that Kubernetes knows; where one is left out a note
     says why. Raises `InvalidInput` for a plan that no cluster file can express, and for options that do not fit it.
@@ -120,6 +126,8 @@ def cluster_files(
     scaling = _scaling(serve) if isinstance(plan, Plan) else None
     setup = replace(setup, max_routers=(scaling and scaling.max_routers) or 1, scaling=scaling)
     setup = replace(setup, packages_bring_cuda=setup.image is None and _packages_bring_cuda(plan))
+    from_hub = hub_members(plan, project)
+    setup = replace(setup, uses_hub=bool(from_hub) or not isinstance(plan, Plan))
     notes = list(_router_notes(plan, setup))
 
     try:
@@ -138,9 +146,13 @@ def cluster_files(
                 first_line(plan, "packages of the LLM servers, installed in a separate environment") + servers
             )
         texts["requirements.txt"] = first_line(plan, "packages that the nodes need in addition to Ray") + packages
+        listing = to_blocks([member.model_dump(mode="json", exclude_defaults=True) for member in from_hub])
+        if from_hub:
+            texts[HUB_MODELS] = first_line(plan, "Hugging Face models that the Dockerfile downloads") + listing
         if not setup.content:
             folders = [Path(coe.__file__).parent, *([project] if project and code_uri(serve) == PROJECT_URI else [])]
             inputs = [packages + servers, recipe, str(gate_digests(plan)), setup.report_settings]
+            inputs += [listing] if from_hub else []
             setup = replace(setup, content=content_tag(inputs, folders))
         head = first_line(plan, "container image for rayservice.yaml") + comment(*_image_use(plan, setup))
         texts["Dockerfile"] = head + recipe
@@ -160,19 +172,12 @@ def cluster_files(
     except InvalidInput as error:
         notes += _left_out("rayservice.yaml", error)
     else:
-        texts["rayservice.yaml"] = _kuberay_head(plan, serve, setup) + to_blocks(deployed)
-        texts[KUSTOMIZATION] = first_line(plan, "entry point for kubectl apply -k .") + to_blocks(
-            kustomization(plan, serve)
-        )
-        texts[BUDGET] = first_line(plan, "disruption budget that lets Kubernetes drain one node at a time") + to_blocks(
-            disruption_budget(plan, scaling)
-        )
-        notes += _kuberay_notes(plan, serve, setup)
-        if isinstance(plan, Plan) and (balancer := load_balancer(plan, serve, setup)):
-            use = f"Optional, for clients outside Kubernetes (billed by the cloud provider): kubectl apply -f {LOAD_BALANCER}"
-            texts[LOAD_BALANCER] = (
-                first_line(plan, "load balancer for all routers") + comment(use) + to_blocks(balancer)
-            )
+        kept = with_kept_plan(serve, written_service)
+        if kept is not None and ray_service(plan, kept, setup) == written_service:
+            deployed = written_service
+            notes.append(f"{RAY_SERVICE}: only estimates and explanations changed, so it keeps its plan and cluster")
+        texts |= _kubernetes_texts(plan, serve, setup, deployed)
+        notes += kubernetes_notes(plan, serve, setup)
     texts[HEAD_UNIT] = first_line(plan, "systemd unit for the Ray head node") + head_unit(plan, setup)
     texts[WORKER_UNIT] = first_line(plan, "systemd unit for Ray worker nodes") + worker_unit(plan)
     code = code_uri(serve)
@@ -214,6 +219,7 @@ def _image(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: P
     needed = [*extras(plan), *(["tracing"] if setup.is_traced else []), *(["parquet"] if ledger_archive(serve) else [])]
     copied = [PROGRAM, *([PROJECT] if code_uri(serve) == PROJECT_URI else []), *gate_files(plan)]
     copied += [WHEEL, REPORT_SETTINGS] if setup.report_settings else [WHEEL]
+    copied += [HUB_MODELS] if _downloads_weights(plan, setup) else []
     needs = _needs(plan, serve, project)
     servers = servers_text(project, needs)
     return (
@@ -221,6 +227,11 @@ def _image(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: P
         servers,
         dockerfile(_base(plan, setup), copied, has_servers=bool(servers), needs_compiler=setup.packages_bring_cuda),
     )
+
+
+def _downloads_weights(plan: AnyPlan, setup: ClusterSetup) -> bool:
+    """Return whether the Dockerfile downloads models. LLM servers download their own."""
+    return setup.uses_hub and isinstance(plan, Plan)
 
 
 def _packages_bring_cuda(plan: AnyPlan) -> bool:
@@ -269,7 +280,8 @@ def _base(plan: AnyPlan, setup: ClusterSetup) -> str:
 def _build_command(plan: AnyPlan, setup: ClusterSetup) -> str:
     """Return the command that builds and pushes the image. By default, an ARM laptop would build for ARM."""
     image = own_image(plan, setup).partition("@")[0]  # a digest cannot be assigned
-    return f"docker build --platform linux/amd64 -t {image} . && docker push {image}"
+    weights = f" --build-arg {REQUIRE_ENV}=1" if _downloads_weights(plan, setup) else ""
+    return f"docker build --platform linux/amd64{weights} -t {image} . && docker push {image}"
 
 
 def _image_use(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
@@ -277,6 +289,8 @@ def _image_use(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
     base = _base(plan, setup)
     name = base.partition(":")[0]
     yield f"  {_build_command(plan, setup)}"
+    if _downloads_weights(plan, setup):
+        yield "For a private or gated Hugging Face model, set HF_TOKEN and add --secret id=HF_TOKEN."
     yield f"To pin the base image, add --build-arg BASE={name}@sha256:... with the digest that this command prints:"
     yield f"  docker buildx imagetools inspect {base} --format '{{{{.Manifest.Digest}}}}'"
 
@@ -437,54 +451,32 @@ def _gpus(plan: AnyPlan) -> Iterator[bool]:
     return (g.offer.accelerators_per_node > 0 for g in node_groups(plan))
 
 
-def _kuberay_head(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> str:
-    secret = tokens_secret(plan, serve)
-    head_pod = f"kubectl get pods -o name -l {SERVICE_LABEL}={cluster_name(plan)},ray.io/node-type=head | head -n 1"
-    report = f"  kubectl exec $({head_pod}) -c ray-head -- coe report {FOLDER}"
-    password = f"  kubectl create secret generic {redis_secret(plan)} --from-literal=password=..."
-    return first_line(plan, f"a RayService for KubeRay {KUBERAY} or newer") + comment(
-        *_bill(plan, setup),
-        f"Deploy it with this command, which also creates {f'the Secret {secret} and ' if secret else ''}a disruption budget:",
-        "  kubectl apply -k .",
-        *([f"If Redis at {setup.redis} requires a password, first run:", password] if setup.redis else []),
-        "Running code on the cluster requires the token that KubeRay stores in a Secret named after the Ray cluster.",
-        "Your node pools must provide the nodes above. Each pod fills one node.",
-        f"Give each node a {DISK_GB} GB disk: an image with CUDA may not fit on the 20 GiB that EKS gives by default.",
-        *(["To see the cost so far:", report] if setup.report_settings else []),
-        "Applying a changed plan starts a second cluster, so the pools need room for both until traffic has switched.",
-        *(["A new cluster starts at the planned size, and then scales down to the load."] if setup.scaling else []),
-        *(
-            [f"GPU nodes need NVIDIA driver {DRIVER} or newer and the NVIDIA device plugin."]
-            if _capabilities(plan)
-            else []
-        ),
-    )
+def _kubernetes_texts(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, service: Fields) -> dict[str, str]:
+    """Return the files for Kubernetes, by name."""
+    drivers = [f"GPU nodes need NVIDIA driver {DRIVER} or newer and the NVIDIA device plugin."]
+    use = comment(*_bill(plan, setup), *usage_lines(plan, serve, setup), *(drivers if _capabilities(plan) else ()))
+    budgets = "---\n".join(map(to_blocks, disruption_objects(plan, setup)))
+    files = {
+        RAY_SERVICE: (f"a RayService for KubeRay {KUBERAY} or newer", use + to_blocks(service)),
+        BUDGET: ("limits on evictions", comment(*describe_drains(plan, setup)) + budgets),
+    }
 
+    if (claim := new_ledger_claim(plan, setup)) is not None:
+        warning = comment("kubectl delete -k deletes this claim too. To keep the ledger, delete only the RayService.")
+        files[LEDGER_VOLUME] = ("volume for the ledger", warning + to_blocks(claim))
+    if setup.kubernetes.fixed_ports:
+        listing = mesh_service(plan, setup, HEAD_PORTS | service_ports(serve))
+        files[MESH_SERVICE] = ("all ports between the pods, for a service mesh", to_blocks(listing))
 
-def _kuberay_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
-    if any(group.more for group in node_groups(plan, setup.max_routers, setup.scaling)):
-        yield (
-            "rayservice.yaml: Ray adds and removes pods; to save rent, their node pools must autoscale too "
-            "(Karpenter or the Cluster Autoscaler)"
+    files[KUSTOMIZATION] = ("entry point for kubectl apply -k .", to_blocks(kustomization(plan, serve, files)))
+    files[KUSTOMIZE_CONFIG] = ("the fields of a RayService that overlays must change", to_blocks(kustomize_config()))
+
+    if isinstance(plan, Plan) and (balancer := load_balancer(plan, serve, setup)):
+        use = (
+            f"Optional, for clients outside Kubernetes (billed by the cloud provider): kubectl apply -f {LOAD_BALANCER}"
         )
-    if GRPC in service_ports(serve):
-        yield f"rayservice.yaml: KubeRay releases before March 2026 do not expose {GRPC}; with those, add a Service for that port"
-    if setup.image is None:
-        yield f"rayservice.yaml: build the image from the Dockerfile in the same folder, and push it: {own_image(plan, setup)}"
-    elif setup.is_traced:
-        yield "rayservice.yaml: the image must contain coe[tracing] for the router to send spans"
-    if setup.built_image == own_image(plan, setup):
-        yield "rayservice.yaml: the image contains the models, so change the tag in service.image whenever they change"
-    keeps_ledger = any("ledger_dir" in application["args"] for application in serve.get("applications", ()))
-    if keeps_ledger and not ledger_archive(serve):
-        yield "rayservice.yaml: each upgrade deletes the ledger with the old pods; to keep it, set service.ledger.parquet"
-    if labelled := by_own_label(plan):
-        wanted = ", ".join(f"{NODE_TYPE_LABEL}={name}" for name in labelled)
-        yield f"rayservice.yaml: the cloud instance types are unknown, so label the nodes in Kubernetes: {wanted}"
-    held = [*filter(None, [plan.python_path])]
-    held += [f"{FOLDER}/{name}" for name in gate_files(plan)] if setup.image is not None else []
-    if held:
-        yield f"rayservice.yaml: the image must contain these files at the same paths: {', '.join(held)}"
+        files[LOAD_BALANCER] = ("load balancer for all routers", comment(use) + to_blocks(balancer))
+    return {name: first_line(plan, purpose) + text for name, (purpose, text) in files.items()}
 
 
 def to_blocks(data: Any) -> str:

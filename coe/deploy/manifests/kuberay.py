@@ -19,9 +19,23 @@ import referencing
 import yaml
 from jsonschema.exceptions import best_match
 
-from coe.cluster.labels import NODE_TYPE_LABEL, node_cpus, node_labels
-from coe.deploy.image import own_image
+from coe.cluster.labels import node_cpus, node_labels
+from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
+from coe.cost.node_room import usable_gib
+from coe.deploy.image import container_image
 from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
+from coe.deploy.manifests.mesh import FixedPorts
+from coe.deploy.manifests.node_selection import node_selection
+from coe.deploy.manifests.pod_settings import (
+    HEAD_PROTECTION,
+    LEDGER_MOUNT,
+    RAY_GROUP,
+    RAY_HOME,
+    hub_secret,
+    ledger_claim,
+    pod_selector,
+    security_context,
+)
 from coe.deploy.node_groups import (
     ALL_ADDRESSES,
     TOKENS,
@@ -37,7 +51,7 @@ from coe.deploy.node_groups import (
 from coe.errors import InvalidInput, Problem
 from coe.router.scaling import Bounds
 from coe.storage.files import to_yaml
-from coe.types import Access, Offer, Scaling
+from coe.types import Access, Offer, Plan, Scaling
 from coe.types.billing import cost_tags
 from coe.types.servers import AnyPlan
 
@@ -54,7 +68,7 @@ AUTOSCALER_MIB = 512
 
 DRAIN_ENV = "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"
 """The time for which `ray start --block` drains its node after SIGTERM."""
-SPOT_GRACE_S = {provider_names.AWS: 110, provider_names.GCP: 15}
+SPOT_GRACE_S = {provider_names.AWS: 110, provider_names.GCP: 15, provider_names.AZURE: 25}
 """The time that a pod has after its spot node's interruption notice."""
 REPLICA_START_S = 60
 """The time allowed for a replica to start on the node that replaces a drained one."""
@@ -71,21 +85,11 @@ TOKENS_VOLUME = "tokens"
 TOKENS_FOLDER = "/home/ray/access"
 """Where pods have the Secret with the file of tokens; Kubernetes renews it there when the Secret changes."""
 
-SERVICE_LABEL = "coe.dev/service"
-"""Our label of all pods of a service: KubeRay's own have the name of a Ray cluster, which changes with every upgrade."""
 REVISION_LABEL = "coe.dev/revision"
 """The label of the head pod that changes with the Serve config or the node counts; see `_revision`."""
 REVISION_DIGITS = 12
 DELETION_DELAY_S = 420
 """How long a replaced cluster stays if it exports its ledger: one export interval of five minutes, and time to upload."""
-INSTANCE_LABEL = "node.kubernetes.io/instance-type"
-GKE_ACCELERATOR_LABEL = "cloud.google.com/gke-accelerator"
-SPOT_LABELS = {
-    provider_names.AWS: (("eks.amazonaws.com/capacityType", "SPOT"), ("karpenter.sh/capacity-type", "spot")),
-    provider_names.GCP: (("cloud.google.com/gke-spot", "true"),),
-}
-"""Provider -> labels and values of spot nodes, which have one of them: EKS managed node groups, Karpenter and EKS Auto Mode; GKE
-node pools."""
 
 
 def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fields:
@@ -107,12 +111,13 @@ def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fi
         access = Access.model_validate(application["args"].get("access", {}))
         check_guarded(access, "access", "the pods are reachable from the whole Kubernetes cluster")
     ports, secret = service_ports(serve), tokens_secret(plan, serve)
+    _check_settings(plan, setup, ports)
     keys = slugs([g.offer.node_type for g in groups])
     is_autoscaled = any(group.more for group in groups)
     head: Fields = {
-        "labels": node_labels(groups[0].offer),
-        "rayStartParams": {"dashboard-host": "0.0.0.0", **_counts(groups[0].offer)},
-        "template": _pod(plan, groups[0].offer, setup, ports, is_head=True, secret=secret, has_sidecar=is_autoscaled),
+        "labels": node_labels(groups[0].offer) | MEMORY_LABEL,
+        "rayStartParams": _start_params(plan, groups[0].offer, setup, is_head=True),
+        "template": _pod(plan, groups[0], setup, ports, is_head=True, secret=secret, has_sidecar=is_autoscaled),
     }
     serve_config = to_yaml({**serve, **_in_a_pod(serve)})
     head["template"]["metadata"]["labels"][REVISION_LABEL] = _revision(serve_config, groups)
@@ -144,10 +149,26 @@ def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fi
     }
 
 
+def _check_settings(plan: AnyPlan, setup: ClusterSetup, ports: Ports) -> None:
+    """Raise `InvalidSetting` for options of `service.kubernetes` that do not fit the service."""
+    if setup.kubernetes.ledger_volume is not None and not isinstance(plan, Plan):
+        rule = "is only for classifier services, because two gateways cannot share their folder during an upgrade"
+        remedy = "remove it, and set service.ledger.parquet to a bucket"
+        raise InvalidSetting(Problem("service.kubernetes.ledger_volume", rule, remedy=remedy))
+
+    taken = FixedPorts.of(plan, setup).by_name().values() if setup.kubernetes.fixed_ports else ()
+    for name, port in ports.items():
+        if port in taken:
+            key = "service.grpc_port" if name == GRPC else "service.port"
+            rule = "is one of the ports that service.kubernetes.fixed_ports gives to Ray"
+            raise InvalidSetting(Problem(key, rule, str(port), "choose another port"))
+
+
 def _autoscaler_options(setup: ClusterSetup) -> Fields:
     """Return the autoscaler's settings. Only v2 understands label selectors."""
     idle_s = (setup.scaling or Scaling()).node_idle_s
-    return {"version": "v2", "idleTimeoutSeconds": math.ceil(idle_s)}
+    options = {"version": "v2", "idleTimeoutSeconds": math.ceil(idle_s), "securityContext": security_context(setup)}
+    return without_none(options)
 
 
 def _grace_period_s(offer: Offer, setup: ClusterSetup) -> int | None:
@@ -155,7 +176,7 @@ def _grace_period_s(offer: Offer, setup: ClusterSetup) -> int | None:
 
     Ray Serve keeps a draining node's replicas until their replacements run, or until shortly before this time is over.
     """
-    if offer.market == "spot" and _spot(offer):
+    if offer.market == "spot" and provider_names.provider(offer) in SPOT_GRACE_S:
         return SPOT_GRACE_S[provider_names.provider(offer)]
     return None if setup.scaling is None else math.ceil(setup.scaling.start_s_of(offer)) + REPLICA_START_S
 
@@ -218,6 +239,10 @@ def _in_a_pod(serve: dict[str, Any]) -> dict[str, Any]:
     changed = {"proxy_location": "EveryNode", "http_options": {**serve["http_options"], "host": ALL_ADDRESSES}}
     applications = []
     for application in serve.get("applications", ()):
+        # Every pod has our label, so the instance types that the plan does not use must not start an upgrade.
+        args = {key: value for key, value in application["args"].items() if key != "machines"}
+        application = {**application, "args": args}
+
         access = application["args"].get("access", {})
         if access.get("tokens") == TOKENS_THERE:
             args = {**application["args"], "access": {**access, "tokens": f"{TOKENS_FOLDER}/{TOKENS}"}}
@@ -242,8 +267,8 @@ def _workers(
         "minReplicas": group.workers,
         "maxReplicas": group.workers + group.more,
         "labels": node_labels(group.offer),
-        "rayStartParams": _counts(group.offer),
-        "template": _pod(plan, group.offer, setup, ports, is_head=False, secret=secret),
+        "rayStartParams": _start_params(plan, group.offer, setup, is_head=False),
+        "template": _pod(plan, group, setup, ports, is_head=False, secret=secret),
     }
 
 
@@ -253,15 +278,22 @@ def _initial_workers(plan: AnyPlan, group: NodeGroup) -> int:
     return Bounds(group.workers, group.workers + group.more).clamp(planned - group.is_head)
 
 
-def _counts(offer: Offer) -> dict[str, str]:
-    """The resources that Ray counts on a node: the offer's CPUs, not the pod's request."""
-    gpus = offer.accelerators_per_node
-    return {"num-cpus": str(node_cpus(offer)), **({"num-gpus": str(gpus)} if gpus else {})}
+def _start_params(plan: AnyPlan, offer: Offer, setup: ClusterSetup, *, is_head: bool) -> dict[str, str]:
+    """Return the options of `ray start`. Ray counts the offer's resources, not the pod's requests."""
+    params = {"dashboard-host": "0.0.0.0"} if is_head else {}
+    params["num-cpus"] = str(node_cpus(offer))
+    if offer.accelerators_per_node:
+        params["num-gpus"] = str(offer.accelerators_per_node)
+    params["memory"] = str(declared_bytes(offer, is_head=is_head))
+
+    if setup.kubernetes.fixed_ports:
+        params |= FixedPorts.of(plan, setup).start_params()
+    return params
 
 
 def _pod(
     plan: AnyPlan,
-    offer: Offer,
+    group: NodeGroup,
     setup: ClusterSetup,
     ports: Ports,
     *,
@@ -270,83 +302,74 @@ def _pod(
     has_sidecar: bool = False,
 ) -> Fields:
     """The pod of a node. All list the service's ports, since KubeRay takes these from the head and sends requests to any pod."""
+    offer = group.offer
     listed = {**(HEAD_PORTS if is_head else {}), **ports}
-    variables = environment(plan, is_head=is_head)
-
     grace_s = None if is_head else _grace_period_s(offer, setup)
-    if grace_s is not None:
-        variables[DRAIN_ENV] = str(grace_s - SHUTDOWN_S)
+    claim = ledger_claim(plan, setup) if group.is_head else None  # Routers run on the head's instance type.
+
+    mounts: list[Fields] = []
+    volumes: list[Fields] = []
+    if secret:
+        mounts.append({"name": TOKENS_VOLUME, "mountPath": TOKENS_FOLDER, "readOnly": True})
+        volumes.append({"name": TOKENS_VOLUME, "secret": {"secretName": secret}})
+    if claim:
+        mounts.append(LEDGER_MOUNT)
+        volumes.append({"name": LEDGER_MOUNT["name"], "persistentVolumeClaim": {"claimName": claim}})
 
     container = {
         "name": "ray-head" if is_head else "ray-worker",
-        "image": setup.image or own_image(plan, setup),
-        "env": [{"name": name, "value": value} for name, value in variables.items()],
+        "image": container_image(plan, setup),
+        "env": _environment(plan, setup, grace_s, is_head=is_head),
         "ports": [{"containerPort": port, "name": name} for name, port in listed.items()],
-        "resources": _resources(offer, has_sidecar=has_sidecar),
-        "volumeMounts": [{"name": TOKENS_VOLUME, "mountPath": TOKENS_FOLDER, "readOnly": True}] if secret else None,
+        "resources": _resources(offer, setup, has_sidecar=has_sidecar),
+        "securityContext": security_context(setup),
+        "volumeMounts": mounts or None,
     }
     spec = {
         "containers": [without_none(container)],
-        "volumes": [{"name": TOKENS_VOLUME, "secret": {"secretName": secret}}] if secret else None,
+        "volumes": volumes or None,
+        "securityContext": {"fsGroup": RAY_GROUP, "fsGroupChangePolicy": "OnRootMismatch"} if claim else None,
         "terminationGracePeriodSeconds": grace_s,
-        "nodeSelector": _selector(offer),
-        "affinity": _affinity(offer),
-        "tolerations": _tolerations(offer) or None,
+        **node_selection(offer, is_auto_mode=setup.kubernetes.eks_auto_mode),
     }
-    labels = {SERVICE_LABEL: cluster_name(plan), **cost_tags(plan.name, setup.tags)}
-    return {"metadata": {"labels": labels}, "spec": without_none(spec)}
+    metadata = {
+        "labels": {**pod_selector(plan), **cost_tags(plan.name, setup.tags)},
+        "annotations": HEAD_PROTECTION if is_head and setup.kubernetes.protect_head else None,
+    }
+    return {"metadata": without_none(metadata), "spec": without_none(spec)}
 
 
-def _resources(offer: Offer, *, has_sidecar: bool) -> Fields:
-    """The resources of a pod, and its limits: the machine's whole memory, since it is alone there."""
-    device = provider_names.device_resource(offer)
+def _environment(plan: AnyPlan, setup: ClusterSetup, grace_s: int | None, *, is_head: bool) -> list[Fields]:
+    variables = environment(plan, is_head=is_head)
+    if grace_s is not None:
+        variables[DRAIN_ENV] = str(grace_s - SHUTDOWN_S)
+    if setup.kubernetes.fixed_ports:
+        variables |= FixedPorts.of(plan, setup).environment()
+    if setup.kubernetes.ledger_volume is not None:
+        variables["HOME"] = RAY_HOME  # The ledger is below it, whichever user the image has.
+
+    entries: list[Fields] = [{"name": name, "value": value} for name, value in variables.items()]
+    if setup.uses_hub:
+        token = {"name": hub_secret(plan), "key": "token", "optional": True}
+        entries.append({"name": "HF_TOKEN", "valueFrom": {"secretKeyRef": token}})
+    return entries
+
+
+def _resources(offer: Offer, setup: ClusterSetup, *, has_sidecar: bool) -> Fields:
+    """Return a pod's requests and limits. With the node's usable memory as the limit, Ray acts before the kubelet."""
+    limit_mib = int(1024 * usable_gib(offer))
     millicpus = int(1000 * REQUESTED * offer.vcpus)
-    memory_mib = int(1024 * REQUESTED * offer.memory_gib)
+    memory_mib = min(limit_mib, int(1024 * REQUESTED * offer.memory_gib))
     if has_sidecar:  # the whole pod must still fit on a small node
         millicpus = max(millicpus - AUTOSCALER_MILLICPUS, millicpus // 4)
         memory_mib = max(memory_mib - AUTOSCALER_MIB, memory_mib // 4)
 
-    requests = {"cpu": f"{millicpus}m", "memory": f"{memory_mib}Mi"}
-    limits = {"memory": f"{int(1024 * offer.memory_gib)}Mi"}
-    if device is not None:
+    disk = f"{setup.kubernetes.ephemeral_storage_gib}Gi"
+    requests = {"cpu": f"{millicpus}m", "memory": f"{memory_mib}Mi", "ephemeral-storage": disk}
+    limits = {"memory": f"{limit_mib}Mi"}
+    if (device := provider_names.device_resource(offer)) is not None:
         limits[device] = str(offer.accelerators_per_node)
     return {"requests": requests, "limits": limits}
-
-
-def _spot(offer: Offer) -> tuple[tuple[str, str], ...]:
-    """Labels and values that mark spot nodes of the offer's provider in Kubernetes."""
-    return () if provider_names.instance(offer) is None else SPOT_LABELS[provider_names.provider(offer)]
-
-
-def _selector(offer: Offer) -> dict[str, str]:
-    machine = provider_names.instance(offer)
-    if machine is None:
-        return {NODE_TYPE_LABEL: offer.node_type}
-    selector = {INSTANCE_LABEL: machine}
-    google = provider_names.google_accelerator(offer)
-    if provider_names.provider(offer) == provider_names.GCP and google is not None:
-        selector[GKE_ACCELERATOR_LABEL] = google
-    return selector
-
-
-def _affinity(offer: Offer) -> Fields | None:
-    """A rule that keeps pods of spot offers on spot nodes, and others off those of the same machine type."""
-    is_spot = offer.market == "spot"
-    marks = [{"key": key, "operator": "In" if is_spot else "NotIn", "values": [value]} for key, value in _spot(offer)]
-    if not marks:
-        return None
-    terms = [[mark] for mark in marks] if is_spot else [marks]  # a node must match one term, with all its expressions
-    selector = {"nodeSelectorTerms": [{"matchExpressions": term} for term in terms]}
-    return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}
-
-
-def _tolerations(offer: Offer) -> list[Fields]:
-    """The taints of accelerator nodes, and the one that Google recommends for spot nodes."""
-    device = provider_names.device_resource(offer)
-    taints = [] if device is None else [{"key": device, "operator": "Exists"}]
-    if offer.market == "spot":
-        taints += [{"key": label, "operator": "Equal", "value": value} for label, value in _spot(offer)]
-    return [{**taint, "effect": "NoSchedule"} for taint in taints]
 
 
 SCHEMAS = {"coe:kuberay": "kuberay.schema.yaml", "coe:pod-template": "pod-template.schema.yaml"}

@@ -13,6 +13,7 @@ from dataclasses import replace
 from packaging.version import Version
 
 from coe.cluster.labels import accelerator_resource, node_cpus, node_labels
+from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.deploy.image import INSTALL_COMPILER, INSTALL_PACKAGES, INSTALL_PROGRAM, own_image
 from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
 from coe.deploy.manifests.cloud_access import google_account, launch_template
@@ -237,8 +238,9 @@ def _node_type(plan: AnyPlan, group: NodeGroup, cloud: str, setup: ClusterSetup)
         "resources": {
             "CPU": node_cpus(offer),
             **({"GPU": gpus, accelerator_resource(offer.accelerator): gpus} if gpus else {}),
+            "memory": declared_bytes(offer, is_head=group.is_head),
         },
-        "labels": node_labels(offer),
+        "labels": node_labels(offer) | (MEMORY_LABEL if group.is_head else {}),
         "min_workers": group.workers,
         "max_workers": group.workers + group.more,
         "docker": {"worker_image": _image(plan, setup, has_gpus=True)} if gpus else None,

@@ -8,7 +8,8 @@ from __future__ import annotations
 from typing import Any
 
 from coe.deploy.manifests import provider_names
-from coe.deploy.manifests.kuberay import SERVICE_LABEL, service_ports
+from coe.deploy.manifests.kuberay import service_ports
+from coe.deploy.manifests.pod_settings import SERVICE_LABEL
 from coe.deploy.node_groups import ClusterSetup, cluster_name, node_groups
 from coe.types import Plan
 from coe.types.billing import cost_tags
@@ -20,7 +21,7 @@ AWS = "service.beta.kubernetes.io/aws-load-balancer-"
 INTERNAL = {
     provider_names.AWS: {f"{AWS}type": "nlb", f"{AWS}internal": "true", f"{AWS}scheme": "internal"},
     provider_names.GCP: {"networking.gke.io/load-balancer-type": "Internal"},
-    "azure": {"service.beta.kubernetes.io/azure-load-balancer-internal": "true"},
+    provider_names.AZURE: {"service.beta.kubernetes.io/azure-load-balancer-internal": "true"},
 }
 
 

@@ -9,8 +9,13 @@ from coe.types import Offer
 
 AWS = "aws"
 GCP = "gcp"
+AZURE = "azure"
 
-_INSTANCE = {AWS: re.compile(r"[a-z][a-z0-9-]*\.[a-z0-9-]+"), GCP: re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)+")}
+_INSTANCE = {
+    AWS: re.compile(r"[a-z][a-z0-9-]*\.[a-z0-9-]+"),
+    GCP: re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)+"),
+    AZURE: re.compile(r"Standard_[A-Z]+[0-9][A-Za-z0-9_-]*"),
+}
 _REGION = re.compile(r"[a-z]+(-[a-z]+)+-?[0-9]+")
 """Names of regions, such as ``us-east-1`` and ``us-central1``."""
 
@@ -42,7 +47,14 @@ def instance(offer: Offer) -> str | None:
     """The provider's name of the machine; None where the offer does not have it."""
     pattern = _INSTANCE.get(provider(offer))
     name = offer.instance_type or offer.node_type
+    if provider(offer) == AZURE and offer.instance_type:
+        name = _azure_size(name)
     return name if pattern is not None and pattern.fullmatch(name) else None
+
+
+def _azure_size(name: str) -> str:
+    """Return ``Standard_NC4as_T4_v3`` for the ``NC4as T4 v3`` of price lists. The dash in ``E4-2s`` belongs to it."""
+    return "Standard_" + re.sub(r" |-(?=[A-Za-z])", "_", name).removeprefix("Standard_")
 
 
 def region(offer: Offer) -> str | None:

@@ -34,8 +34,10 @@ available_node_types:
   m7i-xlarge:
     resources:
       CPU: 4
+      memory: 13454278656
     labels:
       coe.dev/node-type: m7i.xlarge
+      coe.dev/memory: declared
     min_workers: 0
     max_workers: 0
     node_config:
@@ -65,6 +67,7 @@ available_node_types:
       CPU: 4
       GPU: 1
       accelerator_type:T4: 1
+      memory: 14849933312
     labels:
       coe.dev/node-type: g4dn.xlarge
       ray.io/accelerator-type: T4
@@ -103,6 +106,7 @@ available_node_types:
       CPU: 4
       GPU: 1
       accelerator_type:A10G: 1
+      memory: 14849933312
     labels:
       coe.dev/node-type: g5.xlarge
       ray.io/accelerator-type: A10G

@@ -261,13 +261,16 @@ spec:
     headGroupSpec:
       labels:
         coe.dev/node-type: m7i.xlarge
+        coe.dev/memory: declared
       rayStartParams:
         dashboard-host: 0.0.0.0
         num-cpus: '4'
+        memory: '13454278656'
       template:
         metadata:
           labels:
             coe.dev/service: example
+            coe.dev/rayservice: example
             coe_project: example
             coe.dev/revision: r289182edeb1d
         spec:
@@ -304,8 +307,18 @@ spec:
               requests:
                 cpu: 2666m
                 memory: 10922Mi
+                ephemeral-storage: 8Gi
               limits:
-                memory: 16384Mi
+                memory: 14162Mi
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -340,10 +353,12 @@ spec:
       rayStartParams:
         num-cpus: '4'
         num-gpus: '1'
+        memory: '14849933312'
       template:
         metadata:
           labels:
             coe.dev/service: example
+            coe.dev/rayservice: example
             coe_project: example
         spec:
           containers:
@@ -375,9 +390,19 @@ spec:
               requests:
                 cpu: 2666m
                 memory: 10922Mi
+                ephemeral-storage: 8Gi
               limits:
-                memory: 16384Mi
+                memory: 14162Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -415,10 +440,12 @@ spec:
       rayStartParams:
         num-cpus: '4'
         num-gpus: '1'
+        memory: '14849933312'
       template:
         metadata:
           labels:
             coe.dev/service: example
+            coe.dev/rayservice: example
             coe_project: example
         spec:
           containers:
@@ -450,9 +477,19 @@ spec:
               requests:
                 cpu: 2666m
                 memory: 10922Mi
+                ephemeral-storage: 8Gi
               limits:
-                memory: 16384Mi
+                memory: 14162Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access

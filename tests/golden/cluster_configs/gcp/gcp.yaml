@@ -36,8 +36,10 @@ available_node_types:
   e2-standard-4:
     resources:
       CPU: 4
+      memory: 12372148224
     labels:
       coe.dev/node-type: e2-standard-4
+      coe.dev/memory: declared
     min_workers: 0
     max_workers: 0
     node_config:
@@ -71,6 +73,7 @@ available_node_types:
       CPU: 4
       GPU: 1
       accelerator_type:L4: 1
+      memory: 13767802880
     labels:
       coe.dev/node-type: g2-standard-4-spot
       ray.io/accelerator-type: L4
@@ -111,6 +114,7 @@ available_node_types:
       CPU: 12
       GPU: 1
       accelerator_type:A100: 1
+      memory: 81188093952
     labels:
       coe.dev/node-type: a2-highgpu-1g
       ray.io/accelerator-type: A100

@@ -4,6 +4,8 @@ kind: Kustomization
 resources:
 - rayservice.yaml
 - disruption-budget.yaml
+configurations:
+- kustomize-config.yaml
 secretGenerator:
 - name: example-tokens
   files:

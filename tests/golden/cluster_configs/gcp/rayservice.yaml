@@ -262,13 +262,16 @@ spec:
     headGroupSpec:
       labels:
         coe.dev/node-type: e2-standard-4
+        coe.dev/memory: declared
       rayStartParams:
         dashboard-host: 0.0.0.0
         num-cpus: '4'
+        memory: '12372148224'
       template:
         metadata:
           labels:
             coe.dev/service: example
+            coe.dev/rayservice: example
             coe_project: example
             coe.dev/revision: r8c8a1cc54dd9
         spec:
@@ -305,8 +308,18 @@ spec:
               requests:
                 cpu: 2666m
                 memory: 10922Mi
+                ephemeral-storage: 8Gi
               limits:
-                memory: 16384Mi
+                memory: 13130Mi
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -337,10 +350,12 @@ spec:
       rayStartParams:
         num-cpus: '4'
         num-gpus: '1'
+        memory: '13767802880'
       template:
         metadata:
           labels:
             coe.dev/service: example
+            coe.dev/rayservice: example
             coe_project: example
         spec:
           containers:
@@ -374,9 +389,19 @@ spec:
               requests:
                 cpu: 2666m
                 memory: 10922Mi
+                ephemeral-storage: 8Gi
               limits:
-                memory: 16384Mi
+                memory: 13130Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -416,10 +441,12 @@ spec:
       rayStartParams:
         num-cpus: '12'
         num-gpus: '1'
+        memory: '81188093952'
       template:
         metadata:
           labels:
             coe.dev/service: example
+            coe.dev/rayservice: example
             coe_project: example
         spec:
           containers:
@@ -451,9 +478,19 @@ spec:
               requests:
                 cpu: 8000m
                 memory: 58026Mi
+                ephemeral-storage: 8Gi
               limits:
-                memory: 87040Mi
+                memory: 77427Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access

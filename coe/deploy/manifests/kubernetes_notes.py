@@ -1,0 +1,124 @@
+"""Instructions for the Kubernetes files: the header of `rayservice.yaml`, and the notes of `coe plan --write`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.deploy.image import own_image
+from coe.deploy.manifests import provider_names
+from coe.deploy.manifests.kuberay import (
+    GRPC,
+    by_own_label,
+    ledger_archive,
+    redis_secret,
+    service_ports,
+    tokens_secret,
+)
+from coe.deploy.manifests.pod_settings import ROLE_LABEL, SERVICE_LABEL, hub_secret, is_restricted
+from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_name, gate_files, node_groups
+from coe.types import Plan
+from coe.types.billing import DISK_GB
+from coe.types.servers import AnyPlan
+
+_LOCAL_PLACES = ("/", "~", "file:")
+
+
+def usage_lines(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
+    """Yield the instructions in the header of `rayservice.yaml`."""
+    secret = tokens_secret(plan, serve)
+    also = f"the Secret {secret} and " if secret else ""
+    yield f"Deploy it with this command, which also creates {also}a disruption budget:"
+    yield "  kubectl apply -k ."
+
+    if setup.redis:
+        yield f"If Redis at {setup.redis} requires a password, first run:"
+        yield f"  kubectl create secret generic {redis_secret(plan)} --from-literal=password=..."
+    if setup.uses_hub:
+        yield "If pods must download a private or gated model from the Hugging Face Hub, first run:"
+        yield f'  kubectl create secret generic {hub_secret(plan)} --from-literal=token="$HF_TOKEN"'
+
+    yield "Running code on the cluster requires the token that KubeRay stores in a Secret named after the Ray cluster."
+    yield "Your node pools must provide the nodes above. Each pod fills one node."
+    yield f"Give each node a {DISK_GB} GB disk: an image with CUDA may not fit on the 20 GiB that EKS gives by default."
+
+    if setup.report_settings:
+        head_pod = f"kubectl get pods -o name -l {SERVICE_LABEL}={cluster_name(plan)},{ROLE_LABEL}=head | head -n 1"
+        yield "To see the cost so far:"
+        yield f"  kubectl exec $({head_pod}) -c ray-head -- coe report {FOLDER}"
+
+    yield "Applying a changed plan starts a second cluster, so the pools need room for both until traffic has switched."
+    if setup.scaling:
+        yield "A new cluster takes traffic only at the planned size, and then scales down to the load."
+    if setup.kubernetes.protect_head:
+        yield "The head blocks drains of its node. To move it without downtime, cordon the node and start an upgrade:"
+        yield f"  {replace_head_command(plan)}"
+
+
+def replace_head_command(plan: AnyPlan) -> str:
+    """Return the command that makes KubeRay replace the cluster, by changing an annotation of the head pod."""
+    annotations = '{"coe.dev/restarted-at":"\'"$(date +%s)"\'"}'
+    patch = '{"spec":{"rayClusterConfig":{"headGroupSpec":{"template":{"metadata":{"annotations":' + annotations
+    return f"kubectl patch rayservice {cluster_name(plan)} --type merge -p '{patch}{'}' * 6}'"
+
+
+def kubernetes_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
+    """Yield what is left for the user to do."""
+    notes = (*_node_notes(plan, serve, setup), *_image_notes(plan, setup), *_ledger_notes(plan, serve, setup))
+    return (f"rayservice.yaml: {note}" for note in notes)
+
+
+def _node_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
+    groups = node_groups(plan, setup.max_routers, setup.scaling)
+    if any(group.more for group in groups):
+        yield (
+            "Ray adds and removes pods; to save rent, their node pools must autoscale too "
+            "(Karpenter or the Cluster Autoscaler)"
+        )
+    if GRPC in service_ports(serve):
+        yield f"KubeRay releases before March 2026 do not expose {GRPC}; with those, add a Service for that port"
+
+    if labeled := by_own_label(plan):
+        wanted = ", ".join(f"{NODE_TYPE_LABEL}={name}" for name in labeled)
+        yield f"the cloud instance types are unknown, so label the nodes in Kubernetes: {wanted}"
+
+    providers = {provider_names.provider(group.offer) for group in groups if provider_names.instance(group.offer)}
+    if provider_names.AWS in providers and "eks_auto_mode" not in setup.kubernetes.model_fields_set:
+        yield "on EKS Auto Mode, pods get nodes only with `service: {kubernetes: {eks_auto_mode: true}}`"
+
+
+def _image_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
+    if setup.image is None:
+        yield f"build the image from the Dockerfile in the same folder, and push it: {own_image(plan, setup)}"
+    elif setup.is_traced:
+        yield "the image must contain coe[tracing] for the router to send spans"
+
+    if setup.built_image == own_image(plan, setup):
+        yield "the image contains the models, so change the tag in service.image whenever they change"
+    if setup.built_image and setup.kubernetes.restricted is None and not is_restricted(setup):
+        yield (
+            "a namespace with Pod Security `restricted` rejects these pods; unless your image must run as root, "
+            "set `service: {kubernetes: {restricted: true}}`"
+        )
+
+    held = [*filter(None, [plan.python_path])]
+    held += [f"{FOLDER}/{name}" for name in gate_files(plan)] if setup.image is not None else []
+    if held:
+        yield f"the image must contain these files at the same paths: {', '.join(held)}"
+
+
+def _ledger_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
+    has_ledger = any("ledger_dir" in application["args"] for application in serve.get("applications", ()))
+    if (isinstance(plan, Plan) and not has_ledger) or setup.kubernetes.ledger_volume is not None:
+        return
+
+    archive = ledger_archive(serve)
+    if archive.startswith(_LOCAL_PLACES):
+        yield f"service.ledger.parquet is inside the pod, and is deleted with it unless you mount a volume at {archive}"
+    elif not archive:
+        volume = ", or `service: {kubernetes: {ledger_volume: {storage_class: CLASS}}}`" if has_ledger else ""
+        yield (
+            "each upgrade, and each restart of the head pod, deletes the ledger; to keep it, set "
+            f"service.ledger.parquet to a bucket{volume}"
+        )

@@ -1,0 +1,78 @@
+"""The rules that bind a pod to the Kubernetes nodes of its offer: instance type, market and taints."""
+
+from __future__ import annotations
+
+from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.deploy.manifests import Fields, provider_names, without_none
+from coe.types import Offer
+
+INSTANCE_LABEL = "node.kubernetes.io/instance-type"
+GKE_ACCELERATOR_LABEL = "cloud.google.com/gke-accelerator"
+NODE_GROUP_LABEL = "eks.amazonaws.com/capacityType"
+"""The market of an EKS managed node group. EKS Auto Mode reserves the domain, and ignores pods that require it."""
+
+SPOT_LABELS = {
+    provider_names.AWS: {NODE_GROUP_LABEL: "SPOT", "karpenter.sh/capacity-type": "spot"},
+    provider_names.GCP: {"cloud.google.com/gke-spot": "true"},
+    provider_names.AZURE: {"kubernetes.azure.com/scalesetpriority": "spot"},
+}
+"""By provider, the labels of which a spot node has one. GKE and AKS use the same keys and values as taints."""
+
+AKS_GPU_TAINT = {"key": "sku", "operator": "Equal", "value": "gpu"}
+"""The taint that Azure's documentation puts on GPU node pools."""
+
+
+def node_selection(offer: Offer, *, is_auto_mode: bool = False) -> Fields:
+    """Return the fields of a pod's spec that select its node."""
+    fields = {
+        "nodeSelector": _selector(offer),
+        "affinity": _affinity(offer, is_auto_mode=is_auto_mode),
+        "tolerations": tolerations(offer) or None,
+    }
+    return without_none(fields)
+
+
+def tolerations(offer: Offer) -> list[Fields]:
+    """Return the tolerations for the taints of GPU nodes and spot nodes."""
+    provider = provider_names.provider(offer)
+
+    taints = []
+    if (device := provider_names.device_resource(offer)) is not None:
+        taints.append({"key": device, "operator": "Exists"})
+        if provider == provider_names.AZURE:
+            taints.append(AKS_GPU_TAINT)
+    if offer.market == "spot":
+        labels = SPOT_LABELS.get(provider, {})
+        taints += [{"key": key, "operator": "Equal", "value": value} for key, value in labels.items()]
+
+    return [{**taint, "effect": "NoSchedule"} for taint in taints]
+
+
+def _selector(offer: Offer) -> dict[str, str]:
+    machine = provider_names.instance(offer)
+    if machine is None:
+        return {NODE_TYPE_LABEL: offer.node_type}
+
+    selector = {INSTANCE_LABEL: machine}
+    google = provider_names.google_accelerator(offer)
+    if provider_names.provider(offer) == provider_names.GCP and google is not None:
+        selector[GKE_ACCELERATOR_LABEL] = google
+    return selector
+
+
+def _affinity(offer: Offer, *, is_auto_mode: bool) -> Fields | None:
+    """Return a rule that keeps pods of spot offers on spot nodes, and others off those of the same instance type."""
+    if provider_names.instance(offer) is None:
+        return None
+
+    is_spot = offer.market == "spot"
+    expressions = [
+        {"key": key, "operator": "In" if is_spot else "NotIn", "values": [value]}
+        for key, value in SPOT_LABELS[provider_names.provider(offer)].items()
+        if not (is_auto_mode and key == NODE_GROUP_LABEL)
+    ]
+
+    # A node must match one term, with all its expressions.
+    terms = [[expression] for expression in expressions] if is_spot else [expressions]
+    selector = {"nodeSelectorTerms": [{"matchExpressions": term} for term in terms]}
+    return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}
