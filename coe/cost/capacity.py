@@ -257,14 +257,18 @@ def on_node(profile: Profile, offer: Offer, share: float = 1.0) -> Profile:
     threads = decoding_threads(offer, share) if profile.decodes_in_threads else 1
     vcpus = offer.vcpus / offer.devices_per_node
 
-    def node_s(timing: BatchTiming) -> float:
+    # Steps that are not spread over threads, as for texts, run in one thread during the previous batch.
+    ahead_item_s = 0.0 if profile.decodes_in_threads else sum((profile.step_s or {}).values())
+
+    def node_s(timing: BatchTiming, *, overlaps: bool = True) -> float:
         device_s = max(0.0, timing.latency_p50_s - timing.host_s)
-        cycle_s = timing.host_s / min(threads, timing.batch_size) + device_s
+        ahead_s = min(timing.host_s, ahead_item_s * timing.batch_size) if overlaps else 0.0
+        cycle_s = max(ahead_s, (timing.host_s - ahead_s) / min(threads, timing.batch_size) + device_s)
         return max(share * cycle_s, timing.host_s / vcpus, device_s)
 
     def shared(timing: BatchTiming) -> BatchTiming:
         p50_s = node_s(timing)
-        p99_s = p50_s * (timing.latency_p99_s / timing.latency_p50_s)
+        p99_s = node_s(timing, overlaps=False) * (timing.latency_p99_s / timing.latency_p50_s)
         return timing.model_copy(update={"latency_p50_s": p50_s, "latency_p99_s": p99_s, "host_s": 0.0})
 
     timings = [profile.timings[0]]

@@ -44,6 +44,11 @@ VNNI_SPEEDUP = 2.5
 """The assumed speed of an int8 model with VNNI, relative to a CPU without. DistilBERT's cascade gains 2 to 3 times."""
 GPU_BATCH_SIZES = (1, 4, 16, 64)
 _FINER_BATCH_SIZES = (2, 8, 32, 6, 12, 24, 48, 10, 20, 40)
+LARGE_BATCH_SIZES = (128, 256, 512, 1024)
+"""The sizes that are offered to a model as long as they lower its time per item. Plans keep to those within the SLO."""
+MIN_BATCH_GAIN = 1.05
+"""The factor by which a large batch must lower the time per item."""
+ESTIMATED_BATCH_SIZES = (*GPU_BATCH_SIZES, *_FINER_BATCH_SIZES, *LARGE_BATCH_SIZES)
 _INTERPOLATION_ERROR = 1.02
 COUNTED_ERROR = 2.0
 """The error factor of an estimate from counted operations. On sources that it leaves out of the fit,
@@ -109,6 +114,8 @@ class CoreTimes(ExtendedModel):
     """See `Profile.thread_speedups`."""
     step_shares: dict[str, float] | None = None
     """Each preprocessing step's share of the seconds, by its key. They are part of `host_share`."""
+    gpu_passes: dict[int, tuple[float, ...]] | None = None
+    """By batch size, the passes of a batch on a GPU, each in items' worth of `work`. None for one pass without padding."""
     by_size: WorkBySize | None = None
     """How the times depend on an item's size; None if all rows have about the same size, or if it was not examined."""
 
@@ -117,6 +124,7 @@ class CoreTimes(ExtendedModel):
         *("precision", "engine", "work", "host_item_s", "decodes_in_threads", "left_on_cpu", "used_vnni"),
         "thread_speedups",
         "step_shares",
+        "gpu_passes",
         "by_size",
     )
 
@@ -124,6 +132,15 @@ class CoreTimes(ExtendedModel):
     def variant(self) -> Variant:
         """The precision and engine on a GPU."""
         return Variant(self.precision, self.engine)
+
+    def passes_of(self, batch_size: int) -> tuple[float, ...]:
+        """Return the passes of a batch on a GPU. See `gpu_passes`."""
+        return (self.gpu_passes or {}).get(batch_size, (batch_size,))
+
+    def gpu_memory_gib(self, batch_size: int) -> float:
+        """Return the GPU memory for the weights and for a batch's counted activations."""
+        largest_pass = max(self.passes_of(batch_size))
+        return self.memory_gib + (self.work.activations_gib(largest_pass, self.precision) if self.work else 0.0)
 
     def total_s(self, batch_size: int) -> float:
         """Mean seconds of a batch of a timed size on one core, with its waiting."""
@@ -208,7 +225,7 @@ def gpu_of(offer: Offer) -> accelerators.Accelerator | None:
 
 def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, date: str) -> Profile | None:
     """The profile on a GPU from counted operations; None without these, or without the GPU's rates."""
-    if times.work is None or not (seconds := _device_times_s(times.work, gpu, times.variant)):
+    if not (seconds := _device_times_s(times, gpu)):
         return None
 
     timings = []
@@ -242,24 +259,28 @@ def _basis_of_rate(gpu: accelerators.Accelerator, precision: Precision) -> str:
     return f"the {gpu.source}, for lack of a published measurement"
 
 
-def _device_times_s(work: Work, gpu: accelerators.Accelerator, variant: Variant) -> dict[int, float]:
-    """Return the GPU's time by batch size; empty if its rates are unknown.
+def _device_times_s(times: CoreTimes, gpu: accelerators.Accelerator) -> dict[int, float]:
+    """Return the GPU's time for the batch sizes worth planning; empty if the operations or the rates are unknown.
 
-    The time is flat while kernel launches limit it, and then linear. Sizes are added where a line would miss that bend.
+    The time is flat while kernel launches limit it, and then linear. Sizes are added if a line would miss that bend.
     """
-    seconds: dict[int, float] = {}
-    for size in (*GPU_BATCH_SIZES, *_FINER_BATCH_SIZES):
-        batch_s = gpu_time.batch_s(work, gpu, variant, size)
-        if batch_s is None:
-            return {}
+    work = times.work
+    if work is None or gpu_time.batch_s(work, gpu, times.variant, 1) is None:
+        return {}
 
+    def batch_s(size: int) -> float:
+        return sum(gpu_time.batch_s(work, gpu, times.variant, items) or 0.0 for items in times.passes_of(size))
+
+    seconds = {size: batch_s(size) for size in GPU_BATCH_SIZES}
+    for size in _FINER_BATCH_SIZES:
         known = sorted(seconds)
-        if (
-            size in GPU_BATCH_SIZES
-            or np.interp(size, known, [seconds[n] for n in known]) > _INTERPOLATION_ERROR * batch_s
-        ):
-            seconds[size] = batch_s
-    return seconds
+        if np.interp(size, known, [seconds[n] for n in known]) > _INTERPOLATION_ERROR * batch_s(size):
+            seconds[size] = batch_s(size)
+
+    fitting = [size for size in LARGE_BATCH_SIZES if times.gpu_memory_gib(size) <= gpu.memory_gib]
+    item_s = {size: batch_s(size) / size for size in (GPU_BATCH_SIZES[-1], *fitting)}
+    largest = min(size for size in item_s if item_s[size] <= MIN_BATCH_GAIN * min(item_s.values()))
+    return seconds | {size: batch_s(size) for size in fitting if size <= largest}
 
 
 def _gain(times: CoreTimes, gpu: accelerators.Accelerator) -> float:
@@ -274,14 +295,36 @@ def _gain(times: CoreTimes, gpu: accelerators.Accelerator) -> float:
 
 def with_activations(profile: Profile, times: CoreTimes) -> Profile:
     """A profile on a GPU with the counted memory of each batch whose memory was not measured."""
-    if (work := times.work) is None:
+    if times.work is None:
         return profile
 
     def filled(timing: BatchTiming) -> BatchTiming:
-        counted_gib = times.memory_gib + work.activations_gib(timing.batch_size, times.precision)
+        counted_gib = times.gpu_memory_gib(timing.batch_size)
         return timing.model_copy(update={"memory_gib": timing.memory_gib or counted_gib})
 
     return profile.model_copy(update={"timings": tuple(map(filled, profile.timings))})
+
+
+def extended_to(profile: Profile, batch_size: int) -> Profile:
+    """Return a profile with an estimate for a larger batch, at the time per item of its largest timing.
+
+    The models of a tier get the same batches, so one that gains nothing from a large batch must still accept it.
+    Profiles that were stated or measured on a node, or that end early because batches were too slow, stay as they are.
+    """
+    last = profile.timings[-1]
+    is_extensible = profile.origin == "estimated" or profile.is_timed_locally
+    if not is_extensible or not GPU_BATCH_SIZES[-1] <= last.batch_size < batch_size:
+        return profile
+
+    factor = batch_size / last.batch_size
+    timing = BatchTiming(
+        batch_size=batch_size,
+        latency_p50_s=factor * last.latency_p50_s,
+        latency_p99_s=factor * last.latency_p99_s,
+        host_s=factor * last.host_s,
+        origin="estimated",
+    )
+    return profile.model_copy(update={"timings": (*profile.timings, timing)})
 
 
 def with_steps(profile: Profile, times: CoreTimes, *, is_gpu: bool) -> Profile:

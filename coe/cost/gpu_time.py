@@ -42,7 +42,7 @@ class Work(FrozenModel):
     peak_activations: NotNegative
     """The most that are alive at once, per item."""
 
-    def activations_gib(self, items: int, precision: Precision) -> float:
+    def activations_gib(self, items: float, precision: Precision) -> float:
         """The memory that a batch needs beside the weights."""
         return WORKSPACE * items * self.peak_activations * BYTES[precision] / GIB
 
@@ -54,7 +54,7 @@ def supports(gpu: Accelerator, variant: Variant) -> bool:
     return gpu.capability >= LEAST_CAPABILITY[variant.precision]
 
 
-def batch_s(work: Work, gpu: Accelerator, variant: Variant, items: int, rates: GpuRates = RATES) -> float | None:
+def batch_s(work: Work, gpu: Accelerator, variant: Variant, items: float, rates: GpuRates = RATES) -> float | None:
     """Return the seconds for a batch that has the GPU to itself, or None if the GPU's rates are unknown."""
     float32_rate = rates.flops_per_s(gpu, "float32")
     rate = rates.flops_per_s(gpu, variant.precision)

@@ -35,6 +35,7 @@ from coe.cluster.labels import (
 )
 from coe.cluster.nodes import NODE_ID_LABEL, Selector, living, possible_offers
 from coe.cost import accelerators
+from coe.cost.estimate import LARGE_BATCH_SIZES, MIN_BATCH_GAIN
 from coe.cost.gpu_time import supports
 from coe.deploy.connection import connected
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
@@ -100,6 +101,7 @@ def profile_members(
     code: Code | None = None,
     rows: NDArray[Any] | None = None,
     repeated: Repeated | None = None,
+    tries_larger: bool = False,
 ) -> Profiles:
     """Time every member of the pool on every accelerator that the cluster at `address` and the price list both have.
 
@@ -110,7 +112,8 @@ def profile_members(
     first row. `today` dates the profiles. `progress` gets (members measured, members times accelerators) from several threads,
     one at a time. Profiles in `known` of the same code and batch sizes are not measured again; `keep` gets every new profile as
     soon as it is complete, one at a time. Without `code`, every node needs `base_dir`. `repeated` gets each member's reply to
-    `rows` on each GPU type.
+    `rows` on each GPU type. With `tries_larger`, the batch size on a GPU is then doubled for as long as that lowers the time
+    per item and fits in memory.
 
     Raises `Unavailable` where the cluster cannot be reached or a node type has no free or usable device, and `InvalidInput` for a
     cluster without any node of the price list, for members that do not run, and for hosted models without a price.
@@ -146,6 +149,7 @@ def profile_members(
             sample=sample,
             known=tuple(known),
             rows=rows,
+            tries_larger=tries_larger,
         )
         with ThreadPoolExecutor(AT_ONCE) as threads:
             found = list(threads.map(lambda each: _profiles_on(each[0], each[1], work, counter, code), offers))
@@ -165,6 +169,7 @@ class _Measurement:
     sample: NDArray[Any] | None
     known: tuple[Profile, ...] = ()
     rows: NDArray[Any] | None = None
+    tries_larger: bool = False
 
     def measured_before(self, member: Member, accelerator: str) -> Profile | None:
         """The known profile of the member there, if its code and the batch sizes are still the same."""
@@ -377,6 +382,21 @@ def measured_on(device: Device | None, member: Member, work: _Measurement, base_
             return MemberTimings(
                 timings, runner.memory_gib(), load_s, describe_device(is_gpu=False), is_simulated=is_simulated
             )
+        while work.tries_larger and simulated is None and _may_gain_from_larger(timings):
+            size = 2 * timings[-1].batch_size
+            if not _fits_in_memory(runner, make_batch(size)):
+                break
+            memory[size] = runner.memory_gib()
+            timings += measure(
+                runner.predict,
+                make_batch,
+                [size],
+                clock=time.perf_counter,
+                min_runs=work.min_runs,
+                max_runs=MAX_RUNS,
+                max_s=work.max_s,
+            )
+
         item_s = runner.inner.time_shares()[0] * timings[-1].latency_p50_s / timings[-1].batch_size
         is_known = member.runner in ON_GPU and runner.inner.variant.engine in ("torch", "compile")
         timings = tuple(
@@ -406,14 +426,32 @@ def _memory_by_size(
     """Batch size -> the GPU memory that was needed up to it, without the sizes that do not fit."""
     memory: dict[int, float] = {}
     for size in sorted(sizes):
-        try:
-            runner.predict(make_batch(size))
-        except Exception as error:
-            if not memory or not is_out_of_memory(error):
-                raise
+        if not memory:
+            runner.predict(make_batch(size))  # the smallest batch must fit
+        elif not _fits_in_memory(runner, make_batch(size)):
             break
         memory[size] = runner.memory_gib()
     return memory
+
+
+def _fits_in_memory(runner: Checked, batch: NDArray[Any]) -> bool:
+    """Run a batch, and return False if the memory runs out."""
+    try:
+        runner.predict(batch)
+    except Exception as error:
+        if not is_out_of_memory(error):
+            raise
+        return False
+    return True
+
+
+def _may_gain_from_larger(timings: Sequence[BatchTiming]) -> bool:
+    """Return whether the last batch size lowered the time per item, and may be doubled."""
+    if len(timings) < 2 or 2 * timings[-1].batch_size > LARGE_BATCH_SIZES[-1]:
+        return False
+
+    previous_s, last_s = (timing.latency_p50_s / timing.batch_size for timing in timings[-2:])
+    return previous_s > MIN_BATCH_GAIN * last_s
 
 
 def _repeated(runner: Checked, rows: NDArray[Any], size: int) -> BatchReply:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -111,6 +112,8 @@ class Checked:
 
         # Models that read different columns have nothing in common.
         first = Step(f"{self.columns} {self._pool.input_dtype} {steps[0].key}", apply_first, steps[0].is_large)
+        if (apply_batch := steps[0].apply_batch) is not None:
+            first = replace(first, apply_batch=lambda batch: apply_batch(self.inputs(batch)))
         return with_path_keys([first, *steps[1:]])
 
     def ask_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:

@@ -207,6 +207,20 @@ class Runner(ABC):
         del batch
         return None
 
+    def gpu_passes(self, batch: Batch, batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]] | None:
+        """Describe how the loaded model would divide and pad batches on a GPU.
+
+        Args:
+            batch: A sample of the inputs.
+            batch_sizes: The sizes to describe.
+
+        Returns:
+            For each size, the work of each pass through the network, in unpadded items of the mean size. None if a
+                batch takes one pass without padding.
+        """
+        del batch, batch_sizes
+        return None
+
     def token_counts(self, batch: Batch) -> IntArray | None:
         """Count the tokens that the model reads of each item. This must work before `load`.
 

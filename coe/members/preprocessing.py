@@ -27,11 +27,19 @@ class Step:
         apply: Transforms one item. The first step receives a row of the batch, and each later step the result of the
             previous one. It must be thread-safe, and must not modify its input.
         is_large: For a first step, returns whether a row needs too much memory to be processed beside others like it.
+        apply_batch: Transforms all items of a batch at once, for a step whose work per item is too small to be spread
+            over threads.
     """
 
     key: str
     apply: Callable[[Any], Any]
     is_large: Callable[[Any], bool] | None = None
+    apply_batch: Callable[[Any], Sequence[Any]] | None = None
+
+    @classmethod
+    def of_batches(cls, key: str, apply_batch: Callable[[Any], Sequence[Any]]) -> Step:
+        """Return a step from a function of a sequence of items."""
+        return cls(key, lambda item: apply_batch([item])[0], apply_batch=apply_batch)
 
 
 class PreprocessingPool:
@@ -99,6 +107,22 @@ def apply_chains(chains: Sequence[Sequence[Step]], row: Any) -> list[Any]:
             value = results[step.key]
         outputs.append(value)
     return outputs
+
+
+def takes_batches(chains: Iterable[Sequence[Step]]) -> bool:
+    """Return whether all steps can transform whole batches."""
+    return all(step.apply_batch is not None for steps in chains for step in steps)
+
+
+def apply_chains_to_batch(chains: Sequence[Sequence[Step]], batch: Any) -> list[Sequence[Any]]:
+    """Return `apply_chains` for each row of a batch, with one call of each distinct step. See `takes_batches`."""
+    batch_chains = [[Step(step.key, step.apply_batch) for step in steps if step.apply_batch] for steps in chains]
+    by_model = apply_chains(batch_chains, batch)
+
+    # An item that a step refuses must not fail the others.
+    if any(isinstance(result, Exception) for result in by_model):
+        return [apply_chains(chains, row) for row in batch]
+    return list(zip(*by_model, strict=True))
 
 
 def _result_or_error(step: Step, value: Any) -> Any:

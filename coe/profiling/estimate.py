@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 
 from coe.cost import accelerators, gpu_time, rentals
 from coe.cost.estimate import (
+    ESTIMATED_BATCH_SIZES,
     HEADROOM,
     VCPU_CORES,
     VCPU_SPEED,
@@ -233,6 +234,7 @@ def _for_gpus(runner: Checked, sample: Batch, host_s: float) -> dict[str, Any]:
     found: dict[str, Any] = {
         "host_item_s": copy_s + (host_s * core_speed() / VCPU_CORES if host_s else 0.0),
         "decodes_in_threads": runner.inner.decodes_in_threads,
+        "gpu_passes": runner.inner.gpu_passes(runner.inputs(sample), ESTIMATED_BATCH_SIZES),
     }
     with placed_on(CPU), contextlib.suppress(Exception):  # then the time on a core is the basis, and profiles say so
         found["left_on_cpu"] = runner.inner.left_on_cpu(rows)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from statistics import fmean
 from typing import Any
 
 from coe.cost.estimate import CoreTimes
 from coe.data.images import BadPicture
 from coe.members.base import Batch, Checked
+from coe.members.preprocessing import takes_batches
 
 
 class StepTimer:
@@ -39,12 +41,7 @@ class StepTimer:
             self._total_s = 0.0
 
         start_s = time.process_time()
-        inputs = []
-        for row in batch:
-            try:
-                inputs.append(self._preprocess(row))
-            except BadPicture:
-                continue  # the model abstains
+        inputs = self._preprocess_batch(batch) if takes_batches([self._steps]) else self._preprocess_rows(batch)
         if inputs:
             self._runner.ask_preprocessed(inputs)
         self._total_s += time.process_time() - start_s
@@ -58,6 +55,21 @@ class StepTimer:
         in_steps = sum(self.step_shares().values())
         on_host, in_network = self._runner.inner.time_shares()
         return in_steps + (1 - in_steps) * on_host, (1 - in_steps) * in_network
+
+    def _preprocess_batch(self, items: Any) -> Sequence[Any]:
+        for step in self._steps:
+            assert step.apply_batch is not None
+            start_s = time.process_time()
+            items = step.apply_batch(items)
+            self._step_s[step.key] += time.process_time() - start_s
+        return list(items)
+
+    def _preprocess_rows(self, batch: Batch) -> Sequence[Any]:
+        inputs = []
+        for row in batch:
+            with suppress(BadPicture):  # the model abstains
+                inputs.append(self._preprocess(row))
+        return inputs
 
     def _preprocess(self, item: Any) -> Any:
         for step in self._steps:

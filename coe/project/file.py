@@ -45,7 +45,7 @@ from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
 from coe.types.kubernetes import KubernetesSettings
-from coe.types.pool import STUDENT, Preprocessing
+from coe.types.pool import STUDENT, Preprocessing, Tokenization
 from coe.types.redis_address import RedisAddress
 from coe.types.scenarios import ScalingSettings, with_ceiling
 from coe.types.variants import with_variants
@@ -385,6 +385,10 @@ class ProjectFile(FrozenModel):
     """Held-out data; not needed for a gateway or `coe score --differs`."""
     preprocessing: Preprocessing = "standard"
     """`fast` speeds up the decoding and resizing of image files for all models. A few answers may change."""
+    tokenization: Tokenization = "inline"
+    """`pipelined` tokenizes the next batch while a GPU runs this one, and lets the transformers of a tier share replicas
+    if their tokenizers are equal. No answer changes.
+    """
     machines: Annotated[tuple[str | dict[str, Any], ...], BeforeValidator(as_tuple)] = ()
     """A cloud (`aws`, `gcp`), patterns (`aws/g6.*`) or instance types (`aws/g6.xlarge`) from the bundled price list;
     `laptop` or `here`; or `cluster` for the
@@ -425,8 +429,8 @@ class ProjectFile(FrozenModel):
     optimized.
     """
     share_replicas: bool = True
-    """Whether the image models of a tier may share replicas and preprocessing. With `false`, every model has its own
-    deployments and its own entries in a plan's `placements`.
+    """Whether the models of a tier may share replicas if they preprocess images or tokenize alike. With `false`, every
+    model has its own deployments and its own entries in a plan's `placements`.
     """
     prevalence: Prevalence = Field(default_factory=dict)
     """Class shares in production, if they differ from the data, such as `{fraud: 0.2%}`. Unlisted classes split the
@@ -496,7 +500,7 @@ class ProjectFile(FrozenModel):
             raise ValueError("prevalence and mistakes apply to classifiers, not to an LLM gateway")
         if self.routes and (
             keys := sorted(
-                {"cascade", "escalate_on", "monitoring", "placement", "preprocessing", "students"}
+                {"cascade", "escalate_on", "monitoring", "placement", "preprocessing", "students", "tokenization"}
                 & self.model_fields_set
             )
         ):

@@ -74,8 +74,8 @@ class MemberReplica:
             return runner
 
         def load() -> PredictBatch:
-            decodes_beside_gpu = pool.is_picture and device is not None and bool(device.gpu)
-            if placement.shared or decodes_beside_gpu:
+            has_steps = pool.is_picture or pool.member(placement.member).tokenization == "pipelined"
+            if placement.shared or (has_steps and device is not None and device.gpu):
                 return build_pipeline(load_and_check, pool, placement, node, device or CPU).submit
 
             runner = _paced(load_and_check(placement.member), placement)

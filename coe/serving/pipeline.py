@@ -1,7 +1,7 @@
 """Runs the batches of a replica whose preprocessing is separate from its models.
 
-1. Each distinct step runs once per item, for all models. Beside a GPU, a pool of threads does this as soon as a batch
-   arrives, while the previous batch is still running.
+1. Each distinct step runs once per item, for all models. Beside a GPU, this begins as soon as a batch arrives,
+   while the previous batch is still running. Images are spread over a pool of threads, and texts take one.
 2. The models run one after another, so that a CPU replica keeps to its vCPUs.
 3. A model that raises or hangs loses its own vote, and no other.
 """
@@ -14,13 +14,14 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from coe.data.images import BadPicture
 from coe.members.base import Batch, BatchReply
-from coe.members.preprocessing import PreprocessingPool, Step, apply_chains
+from coe.members.preprocessing import PreprocessingPool, Step, apply_chains, apply_chains_to_batch, takes_batches
 from coe.router.queries import DeviceLost, MemberReply
 
 log = logging.getLogger("coe.member")
@@ -81,22 +82,14 @@ class Pipeline:
         self._classes = classes
         self._timed = timed
 
-        chains = [worker.model.steps for worker in workers]
-        self._preprocess = partial(apply_chains, chains)
-        self._preprocessors = PreprocessingPool(chains, threads) if threads else None
+        self._preprocess = _preprocessor([worker.model.steps for worker in workers], threads)
         self._batches = ThreadPoolExecutor(1, thread_name_prefix="batches")
 
     def submit(self, batch: Batch) -> Future[MemberReply]:
         """Queue a batch. The future has an error only if all models fail, or if the GPU is lost."""
-        # The built-in `map` is lazy, and that of an executor starts at once.
-        preprocessed: Iterable[list[Any]]
-        if self._preprocessors is None:
-            preprocessed = map(self._preprocess, batch)
-        else:
-            preprocessed = self._preprocessors.map(self._preprocess, batch)
-        return self._batches.submit(self._timed, partial(self._run, batch, preprocessed), len(batch))
+        return self._batches.submit(self._timed, partial(self._run, batch, self._preprocess(batch)), len(batch))
 
-    def _run(self, batch: Batch, preprocessed: Iterable[list[Any]]) -> MemberReply:
+    def _run(self, batch: Batch, preprocessed: Iterable[Sequence[Any]]) -> MemberReply:
         start_s = time.perf_counter()
         inputs_by_model = list(zip(*preprocessed, strict=True))
 
@@ -125,6 +118,20 @@ class Pipeline:
             model_shares=[seconds / total_s for seconds in model_s],
             model_errors=errors,
         )
+
+
+def _preprocessor(chains: Sequence[Sequence[Step]], threads: int) -> Callable[[Batch], Iterable[Sequence[Any]]]:
+    """Return a function from a batch to each row's inputs for the models.
+
+    With threads, the work begins when that function is called. Without, it begins when its result is read: the
+    built-in `map` is lazy, and that of an executor starts at once.
+    """
+    if not takes_batches(chains):
+        map_rows = PreprocessingPool(chains, threads).map if threads else map
+        return partial(map_rows, partial(apply_chains, chains))
+
+    map_batches = ThreadPoolExecutor(1, thread_name_prefix="preprocess").map if threads else map
+    return lambda batch: chain.from_iterable(map_batches(partial(apply_chains_to_batch, chains), [batch]))
 
 
 def _write_votes(

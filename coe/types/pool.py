@@ -21,6 +21,7 @@ STUDENTS = "coe-students"
 """The folder of these models in a project."""
 
 Preprocessing = Literal["standard", "fast"]
+Tokenization = Literal["inline", "pipelined"]
 IMAGE_FILE_RUNNERS = ("transformers", "callable", "onnx", "torch")
 """The built-in runners that decode image files."""
 
@@ -85,6 +86,8 @@ class Member(ExtendedModel):
         image: How image files are preprocessed for a torch module: `resize`, `crop`, `interpolation`, `white`,
             `channels`, `mean` and `std`. An ONNX graph has these keys in `options`.
         preprocessing: `fast` decodes large images at a reduced scale, and resizes them with faster kernels.
+        tokenization: `pipelined` lets a transformer's texts be tokenized while its GPU runs the previous batch, and once
+            for the models of a tier that have equal tokenizers. It changes no answer.
 
     >>> coe.Member(name="trees", runner="onnx", weights="trees.onnx").weights
     'trees.onnx'
@@ -104,6 +107,7 @@ class Member(ExtendedModel):
     engine: Engine | None = None
     image: dict[str, Any] | None = None
     preprocessing: Preprocessing = "standard"
+    tokenization: Tokenization = "inline"
 
     added: ClassVar[tuple[str, ...]] = (
         "threshold",
@@ -113,6 +117,7 @@ class Member(ExtendedModel):
         "engine",
         "image",
         "preprocessing",
+        "tokenization",
     )
 
     @property

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from coe.cost import accelerators, gpu_time
-from coe.cost.capacity import SHARES, fits, on_node, replica_throughput_per_s
+from coe.cost.capacity import SHARES, fits, on_node, replica_throughput_per_s, service_s
 from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.cost.machines import offers, price_list
 from coe.members.base import BatchReply
@@ -127,3 +127,37 @@ def test_variants_are_named_by_what_differs_from_the_first() -> None:
     assert found["net.float16.compile"] == {"torch": "nets:net", "precision": "float16", "engine": "compile"}
     with pytest.raises(ValueError, match="'net.float16' is the name of a variant"):
         with_variants({"net": net, "net.float16": "other.onnx"})
+
+
+SMALL_NET = gpu_time.Work(calls=100, weights=1e6, flops=1e8, activations=1e6, peak_activations=1e5)
+
+
+def test_large_batches_are_offered_while_they_gain_and_fit():
+    def largest(work):
+        return resnet(work).timings[-1].batch_size
+
+    assert largest(RESNET) == 64
+    assert largest(SMALL_NET) == 256
+    assert largest(SMALL_NET.model_copy(update={"peak_activations": 1.5e7})) == 128
+
+
+def test_each_pass_of_a_batch_pays_for_its_launches():
+    one_pass = resnet(SMALL_NET)
+    facts = {"member": "m", "memory_gib": 0.1, "load_s": 1, "uses_gpu": True, "machine": "", "code": ""}
+    times = CoreTimes(seconds={1: 0.1}, work=SMALL_NET, gpu_passes={16: (10.0, 12.0)}, **facts)
+
+    two_passes = estimated(times, FOUR, speed_of(FOUR), "2026-12-01")
+
+    assert service_s(two_passes, 16) == pytest.approx(2 * service_s(one_pass, 16))
+
+
+def test_tokenizing_ahead_hides_the_shorter_of_the_hosts_and_the_gpus_time():
+    def batch_s(tokenizing_s, step_s):
+        profile = resnet(host_item_s=tokenizing_s).model_copy(update={"decodes_in_threads": False, "step_s": step_s})
+        return service_s(on_node(profile, FOUR), 64)
+
+    gpu_s = service_s(resnet(), 64)
+
+    assert batch_s(0.001, None) == pytest.approx(gpu_s + 0.064)
+    assert batch_s(0.001, {"split": 0.001}) == pytest.approx(gpu_s)
+    assert batch_s(0.01, {"split": 0.01}) == pytest.approx(0.64)

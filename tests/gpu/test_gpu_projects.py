@@ -74,7 +74,7 @@ def test_estimates_are_the_same_from_a_slower_laptop_and_count_activations(
         (folder := tmp_path / str(cpu_s)).mkdir()
         found.append(project(folder, {"torch": "gpu_nets:Wide"}).profiles().find("net", "T4").timings)
     assert found[0] == found[1]
-    assert 1 <= found[0][-1].memory_gib / (64 * 12 / 1024) <= 2
+    assert 1 <= found[0][-1].memory_gib / (found[0][-1].batch_size * 12 / 1024) <= 2
 
 
 def test_check_names_a_tensor_that_stays_on_the_cpu(tmp_path: Path) -> None:
@@ -189,3 +189,22 @@ def test_float16_is_evaluated_on_a_cpu_with_the_results_of_its_own_kernels():
     assert emulated.dtype == torch.float16
     assert (emulated == native).float().mean() > 0.9
     assert torch.allclose(emulated, native, atol=1e-3)
+
+
+def test_a_small_network_is_planned_with_large_batches(tmp_path, monkeypatch):
+    """Its tier also has a model on CPUs, which was timed only up to 64."""
+    small = Work(calls=400, weights=1e6, flops=1e8, activations=1e6, peak_activations=1e5)
+    monkeypatch.setattr(TorchRunner, "work", lambda *_: small)
+    (tmp_path / "rules.py").write_text("import numpy as np\ndef sign(x):\n    return np.eye(2)[(x[:, 0] > 0) * 1]\n")
+    opened = project(
+        tmp_path,
+        SIGN,
+        models={"net": SIGN, "first": SIGN, "rule": {"function": "rules:sign"}},
+        cascade=[{"ask": ["first", "rule"], "answer_if": "all agree"}, "net"],
+        placement={"first": "T4"},
+        promise={"accuracy": "within 5% of net", "p99": "2 s", "load": "12000/s"},
+    )
+
+    (batch_size,) = {placement.batch_size for placement in opened.plan().placements if placement.member != "net"}
+
+    assert batch_size > 128

@@ -28,7 +28,7 @@ from coe.router.queries import DeviceLost
 from coe.serving.member import answering, loaded, loaded_on
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaClosing, ReplicaConnection
-from coe.types import MISSING_VOTE, Pool
+from coe.types import MISSING_VOTE, BatchTiming, Pool
 from tests.gpu.gpu_case import ITEMS, graph, placement, pool_of
 from tests.gpu.stand_in import StandIn
 from tests.members import tiny_models
@@ -173,6 +173,22 @@ def test_memory_is_measured_for_each_model_and_batch_and_the_rows_are_repeated(t
     assert [t.batch_size for t in second.timings] == [1, 8], "64 do not fit"
     assert second.timings[1].memory_gib >= 8 * 12 / 1024 > second.timings[0].memory_gib
     assert second.repeated.answers.tolist() == [1, 0] * 10
+
+
+@pytest.mark.usefixtures("gpu")
+def test_larger_batches_are_measured_while_they_gain_and_fit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def launch_bound_up_to_16(_predict: Any, _make_batch: Any, sizes: list[int], **_: Any) -> tuple[BatchTiming, ...]:
+        return tuple(BatchTiming(batch_size=n, latency_p50_s=max(16, n), latency_p99_s=max(16, n)) for n in sizes)
+
+    def largest(network: str, device: Device) -> int:
+        pool = pool_of(tmp_path, network)
+        work = _Measurement(pool, tmp_path, (1, 2), 3, 0.01, "2026-12-01", ITEMS, tries_larger=True)
+        return measured_on(device, pool.members[0], work, tmp_path).timings[-1].batch_size
+
+    monkeypatch.setattr("coe.deploy.profile.measure", launch_bound_up_to_16)
+
+    assert largest("Sign", WHOLE) == 32
+    assert largest("Wide", SMALL) < 32
 
 
 @pytest.mark.usefixtures("gpu")

@@ -16,10 +16,11 @@ from coe.cost import machines
 from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.deploy.smoke_check import _difference
 from coe.errors import InvalidInput
-from coe.members.hub.tasks import Texts
+from coe.members.hub.tokenizing import TextEncoder
 from coe.profiling.estimate import core_times
 from coe.project.classifiers.stages import hub_models
 from coe.project.project import Project
+from coe.project.proposal import proposal
 from coe.serving import member
 from tests.members.tiny_models import NAMES, alone, photos, saved, texts, vit
 
@@ -63,8 +64,8 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
     certified = project(tmp_path, "m: m").predictions()
     assert not _difference("m", certified.probs[0, 0] + 0.001, certified)
     assert "the probability of 'b' from the certified" in _difference("m", np.array([0, 0, 1]), certified)["m"]
-    right = Texts._tokens
-    monkeypatch.setattr(Texts, "_tokens", lambda self, items: right(self, [text[:-1] for text in items]))
+    right = TextEncoder.encode
+    monkeypatch.setattr(TextEncoder, "encode", lambda self, items: right(self, [text[:-1] for text in items]))
     with pytest.raises(InvalidInput, match="must match its pipeline.*a synthetic item"):
         member.loaded(pool, placement, str(tmp_path))
     with pytest.raises(InvalidInput, match=r"differs on the item '\d+', got [\d.]+ for '.' instead of"):
@@ -154,3 +155,44 @@ def test_the_baseline_is_priced_in_torch_and_gpus_from_counted_operations(tmp_pa
     # Per token, the only layer has six 16 x 16 matrices. A text has 4 to 13 tokens.
     token_flops = 2 * 6 * 16 * 16
     assert 4 * token_flops < measured["m"].work.flops < 2 * 13 * token_flops
+
+
+def test_init_proposes_both_precisions_and_pipelined_tokenization(tmp_path: Path) -> None:
+    labelled(tmp_path)
+    (tmp_path / "coe.yaml").write_text(proposal(tmp_path))
+
+    proposed = Project(tmp_path)
+
+    assert [(member.name, member.precision, member.tokenization) for member in proposed.stages.inputs.pool.members] == [
+        ("m", "float32", "pipelined"),
+        ("m.float16", "float16", "pipelined"),
+    ]
+    assert (proposed.file.reference, proposed.file.trains_students) == ("m", True)
+
+
+def test_init_leaves_float16_out_for_a_model_that_was_trained_in_bfloat16(tmp_path: Path) -> None:
+    labelled(tmp_path)
+    model, _ = saved(tmp_path / "m")
+    model.bfloat16().save_pretrained(tmp_path / "m")
+
+    assert "float16" not in proposal(tmp_path)
+
+
+def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tmp_path: Path) -> None:
+    labelled(tmp_path)
+    file = (
+        "models: {first: m, second: m, large: m}\ndata: data.csv\nmachines: [aws/g4dn.xlarge]\n"
+        "cascade: [{ask: [first, second], answer_if: all agree}, large]\n"
+        "placement: {first: {shared: true}, second: {shared: true}}\n"
+        "promise: {accuracy: within 5% of large, p99: 1 s, load: 5/s}\n"
+    )
+    (tmp_path / "coe.yaml").write_text(file)
+    with pytest.raises(InvalidInput, match="a preprocessing step in common"):
+        Project(tmp_path).plan()
+
+    (tmp_path / "coe.yaml").write_text(f"{file}tokenization: pipelined\n")
+    told: list[str] = []
+    plan = Project(tmp_path, lambda step, *_: told.append(step)).plan()
+
+    assert [placement.members for placement in plan.placements] == [("first", "second"), ("large",)]
+    assert "running the models" not in told

@@ -88,6 +88,7 @@ HEAVY = {
         "coe/members/runners/transformers_runner.py",
         "coe/members/hub/",
         "coe/members/images/geometry.py",
+        "coe/members/devices/float16_on_cpu.py",
         "coe/members/devices/torch_device.py",
         "coe/members/images/torch_images.py",
         "coe/members/devices/torch_work.py",

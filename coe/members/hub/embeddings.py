@@ -15,7 +15,7 @@ from coe.errors import Unavailable
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Network
-from coe.members.hub.tasks import Texts, Tokens
+from coe.members.hub.texts import Texts
 from coe.members.runners.sklearn_runner import SklearnRunner, read_estimator
 from coe.types import Member, Pool, Probabilities
 
@@ -51,20 +51,20 @@ class Embeddings(Texts):
             raise source.invalid(
                 f"{head.weights} must contain a classifier fitted on embeddings", type(estimator).__name__
             )
-        labels, self._width = tuple(map(spelled, estimator.classes_)), int(estimator.n_features_in_)
+        labels, self._dimension = tuple(map(spelled, estimator.classes_)), int(estimator.n_features_in_)
         self.classes = ClassMap.of(labels, self.pool, source.where, source.options.classes)
         self._head = SklearnRunner(
-            head, Pool(classes=labels, input_shape=(self._width,), members=(head,)), source.base_dir
+            head, Pool(classes=labels, input_shape=(self._dimension,), members=(head,)), source.base_dir
         )
 
-    def _encoder(self, dtype: Any) -> Any:
+    def _sentence_transformer(self, dtype: Any) -> Any:
         asked = {"dtype": dtype, "use_safetensors": True}
         return SentenceTransformer(str(self.source.folder), device="cpu", model_kwargs=asked, **checkpoint.LOCAL).eval()
 
     def _network(self) -> Network:
         source = self.source
         source.fetch_weights()
-        encoder = self._encoder(self.dtype)
+        encoder = self._sentence_transformer(self.dtype)
         inner = next(module for module in encoder.modules() if isinstance(module, transformers.PreTrainedModel))
         _, lacking, unused = checkpoint.read_weights(source, type(inner), inner.config, self.dtype)
         needed = [text for name, text in lacking.items() if not name.startswith("pooler.")]
@@ -73,15 +73,12 @@ class Embeddings(Texts):
         self._tokenizer = encoder.tokenizer
         self._tokenizer.model_max_length = source.options.max_length or encoder.max_seq_length
         own = encoder.prompts.get(encoder.default_prompt_name, "")
-        self._prompt: str = own if source.options.prompt is None else source.options.prompt
+        self._prompt = own if source.options.prompt is None else source.options.prompt
         return Network(encoder, lambda encoder, inputs: encoder(dict(inputs))["sentence_embedding"])
 
-    def _tokens(self, texts: Sequence[str]) -> Tokens:
-        return super()._tokens([self._prompt + text for text in texts])
-
     def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
-        if outputs.shape[1] != self._width:
-            rule = f"{self.source.options.head} takes embeddings of dimension {self._width}"
+        if outputs.shape[1] != self._dimension:
+            rule = f"{self.source.options.head} takes embeddings of dimension {self._dimension}"
             raise self.source.invalid(
                 rule, f"{outputs.shape[1]} from {self.source.name}", "use the encoder that it was trained on"
             )
@@ -90,7 +87,7 @@ class Embeddings(Texts):
         return self._head.predict(outputs)
 
     def expected(self, items: Sequence[Any]) -> Probabilities:
-        encoder, options = self._encoder(torch.float32), self.source.options
+        encoder, options = self._sentence_transformer(torch.float32), self.source.options
         encoder.max_seq_length = self._longest
         asked = {"prompt": options.prompt, "normalize_embeddings": options.normalize}
         return self._head.predict(encoder.encode(list(items), batch_size=1, show_progress_bar=False, **asked))

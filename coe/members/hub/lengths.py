@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
 from coe.types import IntArray
 
 
-def groups(lengths: Sequence[int], call_tokens: float, most_tokens: int, *, may_pad: bool = True) -> list[IntArray]:
+def groups(
+    lengths: Sequence[int] | IntArray, call_tokens: float, most_tokens: int, *, may_pad: bool = True
+) -> list[IntArray]:
     """The rows of each call, so that all together cost least.
 
     A call costs `call_tokens` and its tokens with their padding. These are at most `most_tokens`, or those of one text.
@@ -27,3 +29,19 @@ def groups(lengths: Sequence[int], call_tokens: float, most_tokens: int, *, may_
         found.append(order[start[end] : end])
         end = int(start[end])
     return found
+
+
+def padded_passes(lengths: IntArray, batch_size: int, group: Callable[[IntArray], list[IntArray]]) -> tuple[float, ...]:
+    """Return the size of each pass of a typical batch, with its padding, in items of the batch's mean length.
+
+    Args:
+        lengths: The tokens of each sequence of each item of a sample, of shape (items, sequences).
+        batch_size: The number of items. They are taken at evenly spaced quantiles of the sample.
+        group: Returns the positions of the sequences in each pass, for their lengths.
+    """
+    by_length = np.argsort(lengths.sum(axis=1), kind="stable")
+    quantiles = (np.arange(batch_size) + 0.5) / batch_size
+    batch = lengths[by_length[(quantiles * len(lengths)).astype(int)]].ravel()
+
+    item_tokens = batch.sum() / batch_size
+    return tuple(float(len(positions) * batch[positions].max() / item_tokens) for positions in group(batch))

@@ -8,7 +8,6 @@ import itertools
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -19,28 +18,21 @@ from numpy.typing import NDArray
 
 from coe.cost.gpu_time import Work
 from coe.data import images
-from coe.data.labels import listed, softmax, spelled
+from coe.data.labels import softmax
 from coe.members.code import fingerprint
 from coe.members.devices import torch_work
 from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
-from coe.members.hub.lengths import groups
 from coe.members.hub.source import Source
 from coe.members.images.steps import ImagePipeline
 from coe.members.preprocessing import Step
 from coe.members.scores import score_cut
-from coe.types import IntArray, Pool, Probabilities
+from coe.types import Pool, Probabilities
 
-Tokens = Mapping[str, list[list[int]]]
-
-CALL_TOKENS = {"cpu": 8, "cuda": 512}
-"""The fixed cost of a call, in tokens: measured with DistilBERT on a CPU, and assumed for GPUs."""
-MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
 MAX_PICTURES = {"cpu": 1, "cuda": 64}
 """Pictures of one call; a CPU gains little by more."""
-SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
 
 
 class Task(ABC):
@@ -120,7 +112,8 @@ class Task(ABC):
             from coe.members.devices.onnx_session import counted
 
             return counted(source.folder / source.graph, lambda session: run(engines.in_session(session)), len(items))
-        network = self._network()  # the served engine may be another one than torch
+        # The served engine may not be torch. The counts hold for every precision, and a CPU is fastest in float32.
+        network = self._network().float()
         self._fit(network.model)
         return torch_work.counted(network, lambda: run(engines.in_torch(network)), len(items))
 
@@ -177,9 +170,22 @@ class Task(ABC):
     def scores(self, items: Sequence[Any]) -> Probabilities:
         """(items, outputs): the probabilities that are served."""
 
+    @property
+    @abstractmethod
+    def steps(self) -> tuple[Step, ...]:
+        """The preprocessing of items, as steps that other models can share."""
+
+    @abstractmethod
+    def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
+        """The passes in which a GPU would run typical batches of these items. See `Runner.gpu_passes`."""
+
+    @abstractmethod
+    def scores_preprocessed(self, inputs: Sequence[Any]) -> Probabilities:
+        """The same as `scores`, for the results of `steps`."""
+
     @abstractmethod
     def expected(self, items: Sequence[Any]) -> Probabilities:
-        """The same from `reference`."""
+        """The same as `scores`, from `reference`."""
 
 
 class Pictures(Task):
@@ -224,6 +230,12 @@ class Pictures(Task):
                 logits.append(self._run({"pixel_values": pixel_values}))
         return self._from_logits(np.concatenate(logits))
 
+    def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
+        """Return passes of at most `MAX_PICTURES` images."""
+        del items
+        limit = MAX_PICTURES["cuda"]
+        return {size: tuple(min(limit, size - start) for start in range(0, size, limit)) for size in batch_sizes}
+
     def _normalize(self, crops: Sequence[NDArray[np.uint8]]) -> Any:
         """Return the network's input: a tensor on its device, or an array for an engine that runs a graph."""
         assert self._processor.transform is not None
@@ -261,146 +273,3 @@ def _opened(item: Any) -> Any:
     except images.METADATA_ERRORS:  # a pipeline would fail in the same way
         return Image.fromarray(np.asarray(images.decoded(item)))
     return image
-
-
-class Texts(Task):
-    """A classifier of texts: an encoder, or a decoder with a head. Long texts are cut off. An item may be a pair of texts."""
-
-    kind = "SequenceClassification"
-
-    def __init__(self, source: Source, pool: Pool, device: str) -> None:
-        super().__init__(source, pool, device)
-        self._tokenizer = checkpoint.read_tokenizer(source, self.config)
-        inner = self.config.get_text_config()
-        if source.base is not None and getattr(inner, "pad_token_id", None) is None:
-            inner.pad_token_id = self._tokenizer.pad_token_id  # as its training must have set it
-        self._pad_id: int | None = getattr(inner, "pad_token_id", None)
-        self._longest = checkpoint.NO_LIMIT
-        self._may_pad = self._may_group = True
-
-        stated_limit = checkpoint.most_tokens(self.config, self._tokenizer, None)
-        self._counted_limit = min(stated_limit, source.options.max_length or stated_limit)
-
-    def token_counts(self, texts: Sequence[Any]) -> IntArray:
-        """Return the tokens of each text alone, up to the model's stated limit. This needs no weights."""
-        token_ids = self._tokenizer(list(texts), truncation=True, max_length=self._counted_limit)["input_ids"]
-        return np.array([len(ids) for ids in token_ids], dtype=np.int64)
-
-    def made_up(self) -> list[Any]:
-        words = SENTENCE.split()
-        return [" ".join(words[start:end]) for start, end in ((0, 18), (0, 6), (7, 9))]
-
-    def _fit(self, model: Any) -> None:
-        """Texts are padded, or run together at all, only where that leaves their outputs the same.
-
-        It does not for a decoder without a padding token, FNet, or a graph that is quantized by the range of each batch.
-        """
-        most = self.engine.width or checkpoint.most_tokens(self.config, self._tokenizer, model)
-        self._longest = min(most, self.source.options.max_length or most)
-        if model is not None and self._pad_id is None and hasattr(model, "score"):
-            model.config.get_text_config().pad_token_id = -1  # else a decoder refuses even texts of equal length
-        tokens = self._tokens(self.made_up()[1:])
-        tokens = {name: [rows[0], rows[-1]] for name, rows in tokens.items()}
-        shortest = min(map(len, tokens["input_ids"]))
-        self._may_pad = self._is_same_together(tokens)
-        self._may_group = self._may_pad or self._is_same_together(
-            {name: [row[-shortest:] for row in rows] for name, rows in tokens.items()}
-        )
-
-    def _is_same_together(self, tokens: Tokens) -> bool:
-        alone = np.concatenate([self._run(self._padded(tokens, [row])) for row in (0, 1)])
-        with suppress(Exception):  # such as that of a graph for one text
-            together = self._run(self._padded(tokens, [0, 1]))
-            return engines.are_equal(together, alone, engines.tolerance(self.dtype))
-        return False
-
-    def _trials(self) -> list[Inputs]:
-        few, long = self._tokens(self.made_up()), self._tokens([" ".join([SENTENCE] * 16)])
-        return [self._padded(few, [0, 1, -1]), self._padded(few, [0]), self._padded(long, [0])]
-
-    def _tokens(self, texts: Sequence[str]) -> Tokens:
-        return dict(self._tokenizer(list(texts), truncation=True, max_length=self._longest))
-
-    def _padded(self, tokens: Tokens, rows: Sequence[int]) -> Inputs:
-        """Arrays (rows, tokens), padded on the right whatever the tokenizer prefers: on the left, positions would move."""
-        width = self.engine.width or max(len(tokens["input_ids"][row]) for row in rows)
-        inputs = {name: np.zeros((len(rows), width), dtype=np.int64) for name in tokens}
-        inputs["input_ids"][:] = max(0, self._pad_id or 0)
-        for name, array in inputs.items():
-            for place, row in enumerate(rows):
-                array[place, : len(tokens[name][row])] = tokens[name][row]
-        checkpoint.check_token(self.source, self.config, self._tokenizer, int(inputs["input_ids"].max()))
-        return inputs
-
-    def _outputs(self, texts: Sequence[str], *, alone: bool = False) -> NDArray[np.float32]:
-        """The network's outputs in the order of the texts."""
-        tokens = self._tokens(texts)
-        most = MAX_TOKENS[self.device] if self._may_group and not alone else 1
-        if (
-            self.config.is_encoder_decoder
-            and len({ids.count(self.config.eos_token_id) for ids in tokens["input_ids"]}) > 1
-        ):
-            most = 1  # BART and T5 refuse a batch in which one text holds "</s>"
-        calls = groups([len(ids) for ids in tokens["input_ids"]], CALL_TOKENS[self.device], most, may_pad=self._may_pad)
-        outputs = np.concatenate([self._run(self._padded(tokens, rows.tolist())) for rows in calls])
-        return outputs[np.argsort(np.concatenate(calls))]
-
-    def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
-        if outputs.shape[1:] != (self.config.num_labels,):
-            rule = f"{self.source.name} must return one logit for each of the {self.config.num_labels} labels in its config"
-            raise self.source.invalid(rule, f"the shape {outputs.shape}", "export it with --task text-classification")
-        return self._from_logits(outputs)
-
-    def scores(self, items: Sequence[Any]) -> Probabilities:
-        return self._probabilities(self._outputs(items))
-
-    def expected(self, items: Sequence[Any]) -> Probabilities:
-        if self.source.graph is not None:
-            return self._probabilities(self._outputs(items, alone=True))
-        tokenizer = checkpoint.read_tokenizer(self.source, self.config)
-        tokenizer.model_max_length = self._longest
-        return self._of_pipeline(items, tokenizer)
-
-    def _of_pipeline(self, texts: Sequence[Any], tokenizer: Any) -> Probabilities:
-        items = [{"text": one[0], "text_pair": one[1]} if isinstance(one, tuple) else one for one in texts]
-        return self._in_columns(self._pipeline("text-classification", tokenizer=tokenizer), items, truncation=True)
-
-
-class ZeroShot(Texts):
-    """A model of entailment, which is asked about each class whether a text implies it: one pass for every class."""
-
-    def _inspect(self) -> None:
-        source, classes = self.source, self.pool.classes
-        checkpoint.check_classifier(source, self.config, self.kind)
-        entailing = [number for number, label in enumerate(self._labels) if label.lower().startswith("entail")]
-        if not entailing:
-            rule = f"{source.name} must have an 'entailment' label for zero-shot classification"
-            raise source.invalid(rule, listed(self._labels), "use a model trained on NLI")
-        if "{}" not in source.options.hypothesis:
-            raise source.invalid(
-                "option hypothesis must contain {} as a placeholder for the class", source.options.hypothesis
-            )
-        given = source.options.classes or {}
-        if isinstance(given, list | tuple):
-            given = {name: name for name in given}
-        words = {spelled(name): str(text) for name, text in given.items()} if isinstance(given, dict) else {"": ""}
-        said = [words.get(name, name) for name in classes]
-        if words.keys() - set(classes) or len(set(said)) < len(said) or any(text.isdecimal() for text in said):
-            rule = f"needs a distinct description for each class of the data: {listed(classes)}"
-            raise source.invalid(rule, str(given or ""), f"write `classes: {{{classes[0]}: a complaint, ...}}`")
-        self._entailment = entailing[0]
-        self._hypotheses = [source.options.hypothesis.replace("{}", text) for text in said]
-        self.classes = ClassMap(np.arange(len(classes)), classes, is_confirmed=True)
-
-    def _tokens(self, texts: Sequence[str]) -> Tokens:
-        premises, hypotheses = map(list, zip(*itertools.product(texts, self._hypotheses), strict=True))
-        return dict(self._tokenizer(premises, hypotheses, truncation="only_first", max_length=self._longest))
-
-    def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
-        return softmax(outputs[:, self._entailment].reshape(-1, len(self._hypotheses)))
-
-    def _of_pipeline(self, texts: Sequence[str], tokenizer: Any) -> Probabilities:
-        pipeline = self._pipeline("zero-shot-classification", tokenizer=tokenizer)
-        pipeline.model.config.label2id = {label: number for number, label in enumerate(self._labels)}
-        said = (pipeline(text, candidate_labels=self._hypotheses, hypothesis_template="{}") for text in texts)
-        return np.array([[one["scores"][one["labels"].index(text)] for text in self._hypotheses] for one in said])

@@ -13,7 +13,7 @@ CPU it has one thread. Its parts are in `coe.members.hub`.
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +38,8 @@ try:
     from coe.members.devices import torch_device
     from coe.members.hub.checkpoint import reading
     from coe.members.hub.engines import IN_ONNXRUNTIME, NAMES
-    from coe.members.hub.tasks import Pictures, Task, Texts, ZeroShot
+    from coe.members.hub.tasks import Pictures, Task
+    from coe.members.hub.texts import Texts, ZeroShot
 except ImportError as error:
     remedy = "pip install transformers torch safetensors pillow"
     raise Unavailable(f"runner 'transformers' needs torch and transformers ({error}): {remedy}") from error
@@ -57,7 +58,7 @@ class TransformersRunner(Runner):
         self._pool = pool
         self._white = self._source.options.white or (1 if pool.is_pixels else 255)
         self._is_torch_on_gpu = False
-        self.decodes_in_threads = not pool.is_text
+        self.decodes_in_threads = not (pool.is_text or pool.is_record)
         self._task: Task | None = None
         self._busy_s = 0.0
         self.in_order: tuple[str, ...] = ()
@@ -113,13 +114,20 @@ class TransformersRunner(Runner):
         return probs
 
     def preprocessing(self) -> tuple[Step, ...]:
-        """Return the steps for image files. Texts and arrays have none."""
-        task = self._inspected() if self._pool.is_picture else None
-        return task.steps if isinstance(task, Pictures) else ()
+        """Return the steps for image files, and for texts with `tokenization: pipelined`. Arrays have none."""
+        if self._pool.is_picture:
+            return self._inspected().steps
+        if self._source.member.tokenization == "inline" or not isinstance(task := self._inspected(), Texts):
+            return ()
+
+        first, *others = task.steps
+        tokenize = first.apply_batch
+        assert tokenize is not None
+        return (Step.of_batches(first.key, lambda batch: tokenize(self._items(batch))), *others)
 
     def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
-        """Predict images that have passed through `preprocessing`."""
-        assert isinstance(self._task, Pictures), "call load() first"
+        """Predict items that have passed through `preprocessing`."""
+        assert self._task is not None, "call load() first"
         started = time.process_time()
         probs = self._task.classes.probabilities(self._task.scores_preprocessed(inputs))
         self._busy_s += time.process_time() - started
@@ -139,7 +147,9 @@ class TransformersRunner(Runner):
                 f"{found[row, output]:.4f} for '{task.classes.in_order[output]}' instead of {expected[row, output]:.4f}"
             )
             remedy = "call it from a custom function"
-            if task.engine.name != "torch" and self._source.graph is None:
+            if self.variant.precision != "float32":
+                remedy = f"remove {self.variant.precision} from its `precision`"
+            elif task.engine.name != "torch" and self._source.graph is None:
                 remedy = Remedy("add ", ModelKeys(engine="torch"), " to its entry")
             raise self._source.invalid(
                 f"must match {task.reference}, but in {engine} it differs on {item}", told, remedy
@@ -159,6 +169,10 @@ class TransformersRunner(Runner):
         """The operations of the network, without the steps before and after it."""
         with reading(self._source):
             return self._inspected().work(self._items(batch))
+
+    def gpu_passes(self, batch: Batch, batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]] | None:
+        """Describe the passes in which batches would run on a GPU."""
+        return self._inspected().gpu_passes(self._items(batch), batch_sizes)
 
     def token_counts(self, batch: Batch) -> IntArray | None:
         """Count the tokens of texts. Images have none."""

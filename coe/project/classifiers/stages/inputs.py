@@ -93,6 +93,8 @@ class Inputs:
         assert rows.found is not None
         if rows.is_picture and project.file.preprocessing == "fast":
             members = [with_fast_preprocessing(member) for member in members]
+        if project.file.tokenization == "pipelined" and not (rows.is_picture or rows.found.has_images):
+            members = [_with_pipelined_tokenization(member) for member in members]
 
         settings = data_settings(project)
         pool = Pool(
@@ -267,6 +269,10 @@ def _no_classes_problem(project: ProjectFolder, model: str) -> Problem:
 
 def _label_names(rows: DataSet) -> tuple[str, ...]:
     return rows.classes or tuple(str(number) for number in range(int(rows.y.max()) + 1))
+
+
+def _with_pipelined_tokenization(member: Member) -> Member:
+    return member.model_copy(update={"tokenization": "pipelined"}) if member.runner == "transformers" else member
 
 
 def _input_dtype(rows: DataSet) -> Literal["record", "text", "picture", "float32"]:

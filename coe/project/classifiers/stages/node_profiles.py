@@ -15,7 +15,7 @@ import numpy as np
 
 from coe.cost import accelerators
 from coe.cost.capacity import REPLICA_CALL_S, service_s
-from coe.cost.estimate import GIVEN_MACHINE, HOP_S, CoreTimes, with_activations, with_steps
+from coe.cost.estimate import GIVEN_MACHINE, HOP_S, CoreTimes, extended_to, with_activations, with_steps
 from coe.errors import InvalidInput, Problem, similar_names
 from coe.members.devices import local_hardware
 from coe.profiling.estimate import is_cpu_only, profiles_on
@@ -73,11 +73,21 @@ class NodeProfiles:
                 profiles[profile.member, profile.accelerator] = profile
 
         real_gpus = self.hardware.real_gpus
+        profiles = self._with_common_largest_batch(profiles)
         counted = (
             with_activations(profile, self.cpu_times[profile.member]) if profile.accelerator in real_gpus else profile
             for profile in profiles.values()
         )
         return [self._with_stated_memory(profile) for profile in counted]
+
+    def _with_common_largest_batch(self, profiles: dict[tuple[str, str], Profile]) -> dict[tuple[str, str], Profile]:
+        """Extend the profiles to the largest batch that any model gains from on a GPU. Given timings are left out."""
+        on_gpus = (p for p in profiles.values() if p.accelerator in self.hardware.real_gpus and p.origin != "imported")
+        largest = max((profile.timings[-1].batch_size for profile in on_gpus), default=0)
+        return {
+            key: profile if self.cpu_times[profile.member].machine == GIVEN_MACHINE else extended_to(profile, largest)
+            for key, profile in profiles.items()
+        }
 
     def _with_stated_memory(self, profile: Profile) -> Profile:
         """Apply the key `memory_gib`, which holds for every batch size."""

@@ -82,7 +82,8 @@ class CpuTimer:
         }
 
         # The other models may have been timed by an earlier release, and new costs would start a new search.
-        fast = [times[name] for name in times if self.pool.member(name).preprocessing == "fast"]
+        opted_in = (m for m in self.pool.members if m.preprocessing == "fast" or m.tokenization == "pipelined")
+        fast = [times[member.name] for member in opted_in if member.name in times]
         return times | {model_times.member: model_times for model_times in with_common_step_times(fast)}
 
     @cached_property
@@ -100,6 +101,8 @@ class CpuTimer:
         inputs = {"model": version, "timed": str(stated_s is None)}
         if for_gpus:
             inputs["GPUs"] = "offered"  # GPU estimates also need the model's operation count
+        if member.tokenization != "inline":
+            inputs["tokenization"] = member.tokenization  # its steps are timed separately
         if stated_s is None:
             inputs["rows"] = self.rows_fingerprint
             inputs["libraries"] = library_versions(member)
@@ -363,6 +366,7 @@ class Timings:
             hardware.prices,
             address,
             sample=self._timer.rows,
+            tries_larger=True,
             today=date.today().isoformat(),
             progress=lambda done, total: project.progress(_PROFILING, done, total),
             code=upload_code,

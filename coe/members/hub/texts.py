@@ -1,0 +1,215 @@
+"""The tasks for texts: classification, and zero-shot classification by entailment."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.data.labels import listed, softmax, spelled
+from coe.members.hub import checkpoint, engines
+from coe.members.hub.classes import ClassMap
+from coe.members.hub.engines import Inputs
+from coe.members.hub.lengths import groups, padded_passes
+from coe.members.hub.source import Source
+from coe.members.hub.tasks import Task
+from coe.members.hub.tokenizing import TextEncoder, TokenRow
+from coe.members.preprocessing import Step
+from coe.types import IntArray, Pool, Probabilities
+
+CPU_CALL_TOKENS = 8
+"""The fixed cost of a pass on a CPU, in tokens; measured with DistilBERT."""
+GPU_CALL_TOKENS = 512
+"""The same on a GPU, for a float32 network of `BERT_WIDTH`: about the tokens that it computes during the launches."""
+BERT_WIDTH = 768
+MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
+SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
+
+
+class Texts(Task):
+    """A classifier of texts or pairs of texts: an encoder, or a decoder with a head. Long texts are truncated."""
+
+    kind = "SequenceClassification"
+    _prompt = ""
+    _hypotheses: Sequence[str] = ()
+
+    def __init__(self, source: Source, pool: Pool, device: str) -> None:
+        super().__init__(source, pool, device)
+        self._tokenizer = checkpoint.read_tokenizer(source, self.config)
+        inner = self.config.get_text_config()
+        if source.base is not None and getattr(inner, "pad_token_id", None) is None:
+            inner.pad_token_id = self._tokenizer.pad_token_id  # as its training must have set it
+        self._pad_id: int | None = getattr(inner, "pad_token_id", None)
+        self._longest = checkpoint.NO_LIMIT
+        self._may_pad = self._may_group = True
+
+        stated_limit = checkpoint.most_tokens(self.config, self._tokenizer, None)
+        self._counted_limit = min(stated_limit, source.options.max_length or stated_limit)
+
+    def token_counts(self, texts: Sequence[Any]) -> IntArray:
+        """Return the tokens of each text alone, up to the model's stated limit. This needs no weights."""
+        token_ids = self._tokenizer(list(texts), truncation=True, max_length=self._counted_limit)["input_ids"]
+        return np.array([len(ids) for ids in token_ids], dtype=np.int64)
+
+    def made_up(self) -> list[Any]:
+        """Return three texts of different lengths."""
+        words = SENTENCE.split()
+        return [" ".join(words[start:end]) for start, end in ((0, 18), (0, 6), (7, 9))]
+
+    @cached_property
+    def steps(self) -> tuple[Step, ...]:
+        """The loaded model's tokenization, from items to the input of `scores_preprocessed`."""
+        return self._encoder.steps(has_pairs=self.pool.is_record)
+
+    def scores(self, items: Sequence[Any]) -> Probabilities:
+        """Return the probabilities that are served, of shape (items, outputs)."""
+        return self.scores_preprocessed(self._encoder.encode(items))
+
+    def scores_preprocessed(self, inputs: Sequence[Sequence[TokenRow]]) -> Probabilities:
+        """Return the probabilities for each item's tokenized sequences."""
+        rows = [row for sequences in inputs for row in sequences]
+        return self._probabilities(self._outputs(rows, self._passes(rows, self.device)))
+
+    def expected(self, items: Sequence[Any]) -> Probabilities:
+        """Return the probabilities of the pipeline, or of a graph for one sequence at a time."""
+        if self.source.graph is not None:
+            rows = [row for sequences in self._encoder.encode_with_library(items) for row in sequences]
+            return self._probabilities(self._outputs(rows, list(np.arange(len(rows))[:, None])))
+
+        tokenizer = checkpoint.read_tokenizer(self.source, self.config)
+        tokenizer.model_max_length = self._longest
+        return self._of_pipeline(items, tokenizer)
+
+    def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
+        """Return the passes in which a GPU would run typical batches of these texts, with their padding."""
+        lengths = np.array([[self._width([row]) for row in sequences] for sequences in self._encoder.encode(items)])
+        return {size: padded_passes(lengths, size, lambda own: self._groups(own, "cuda")) for size in batch_sizes}
+
+    # --- Loading ------------------------------------------------------------------------------------------------------
+
+    def _fit(self, model: Any) -> None:
+        """Texts are padded, or run together at all, only if that leaves their outputs the same.
+
+        It does not for a decoder without a padding token, FNet, or a graph that is quantized by each batch's range.
+        """
+        most = self.engine.width or checkpoint.most_tokens(self.config, self._tokenizer, model)
+        self._longest = min(most, self.source.options.max_length or most)
+        self._encoder = TextEncoder(self._tokenizer, self._longest, self._prompt, self._hypotheses)
+        if model is not None and self._pad_id is None and hasattr(model, "score"):
+            model.config.get_text_config().pad_token_id = -1  # else a decoder refuses even texts of equal length
+
+        first, *_, last = self._rows(self.made_up()[1:])
+        shortest = min(len(first["input_ids"]), len(last["input_ids"]))
+        equally_long = [{name: values[-shortest:] for name, values in row.items()} for row in (first, last)]
+        self._may_pad = self._is_same_together([first, last])
+        self._may_group = self._may_pad or self._is_same_together(equally_long)
+
+    def _is_same_together(self, rows: Sequence[TokenRow]) -> bool:
+        alone = np.concatenate([self._run(self._padded([row])) for row in rows])
+        with suppress(Exception):  # such as that of a graph for one text
+            return engines.are_equal(self._run(self._padded(rows)), alone, engines.tolerance(self.dtype))
+        return False
+
+    def _trials(self) -> list[Inputs]:
+        few = self._rows(self.made_up())
+        long = self._rows([" ".join([SENTENCE] * 16)])
+        return [self._padded([few[0], few[1], few[-1]]), self._padded(few[:1]), self._padded(long[:1])]
+
+    def _rows(self, items: Sequence[Any]) -> list[TokenRow]:
+        return [row for sequences in self._encoder.encode(items) for row in sequences]
+
+    # --- Running ------------------------------------------------------------------------------------------------------
+
+    def _passes(self, rows: Sequence[TokenRow], device: str) -> list[IntArray]:
+        """Return the positions of the rows in each pass through the network."""
+        lengths = np.array([len(row["input_ids"]) for row in rows])
+        if not self.config.is_encoder_decoder:
+            return self._groups(lengths, device)
+
+        # BART and T5 refuse a pass whose rows differ in their number of end tokens, as when a text contains "</s>".
+        end_tokens = np.array([row["input_ids"].count(self.config.eos_token_id) for row in rows])
+        alike = [np.flatnonzero(end_tokens == count) for count in np.unique(end_tokens)]
+        return [positions[group] for positions in alike for group in self._groups(lengths[positions], device)]
+
+    def _groups(self, lengths: IntArray, device: str) -> list[IntArray]:
+        call_tokens = CPU_CALL_TOKENS if device == "cpu" else self._gpu_call_tokens
+        max_tokens = MAX_TOKENS[device] if self._may_group else 1
+        return groups(lengths, call_tokens, max_tokens, may_pad=self._may_pad)
+
+    @cached_property
+    def _gpu_call_tokens(self) -> float:
+        """The fixed cost of a pass on a GPU. A token's work grows with the square of the width, and launches do not."""
+        width: int = getattr(self.config.get_text_config(), "hidden_size", BERT_WIDTH)
+        speedup = 1 if self.source.variant.precision == "float32" else 2
+        return GPU_CALL_TOKENS * speedup * (BERT_WIDTH / width) ** 2
+
+    def _outputs(self, rows: Sequence[TokenRow], passes: Sequence[IntArray]) -> NDArray[np.float32]:
+        """Return the network's outputs in the order of the rows."""
+        outputs = [self._run(self._padded([rows[position] for position in own.tolist()])) for own in passes]
+        return np.concatenate(outputs)[np.argsort(np.concatenate(passes))]
+
+    def _width(self, rows: Sequence[TokenRow]) -> int:
+        return self.engine.width or max(len(row["input_ids"]) for row in rows)
+
+    def _padded(self, rows: Sequence[TokenRow]) -> Inputs:
+        """Return arrays (rows, tokens). They are padded on the right, because on the left positions would move."""
+        shape = (len(rows), self._width(rows))
+        inputs = {name: np.zeros(shape, dtype=np.int64) for name in rows[0]}
+        inputs["input_ids"][:] = max(0, self._pad_id or 0)
+        for name, array in inputs.items():
+            for position, row in enumerate(rows):
+                array[position, : len(row[name])] = row[name]
+
+        checkpoint.check_token(self.source, self.config, self._tokenizer, int(inputs["input_ids"].max()))
+        return inputs
+
+    def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
+        if outputs.shape[1:] != (self.config.num_labels,):
+            labels = self.config.num_labels
+            rule = f"{self.source.name} must return one logit for each of the {labels} labels in its config"
+            raise self.source.invalid(rule, f"the shape {outputs.shape}", "export it with --task text-classification")
+        return self._from_logits(outputs)
+
+    def _of_pipeline(self, texts: Sequence[Any], tokenizer: Any) -> Probabilities:
+        items = [{"text": one[0], "text_pair": one[1]} if isinstance(one, tuple) else one for one in texts]
+        return self._in_columns(self._pipeline("text-classification", tokenizer=tokenizer), items, truncation=True)
+
+
+class ZeroShot(Texts):
+    """An entailment model, which is asked whether a text implies each class: one sequence for every class."""
+
+    def _inspect(self) -> None:
+        source, classes = self.source, self.pool.classes
+        checkpoint.check_classifier(source, self.config, self.kind)
+        entailing = [number for number, label in enumerate(self._labels) if label.lower().startswith("entail")]
+        if not entailing:
+            rule = f"{source.name} must have an 'entailment' label for zero-shot classification"
+            raise source.invalid(rule, listed(self._labels), "use a model trained on NLI")
+        if "{}" not in source.options.hypothesis:
+            raise source.invalid(
+                "option hypothesis must contain {} as a placeholder for the class", source.options.hypothesis
+            )
+        given = source.options.classes or {}
+        if isinstance(given, list | tuple):
+            given = {name: name for name in given}
+        words = {spelled(name): str(text) for name, text in given.items()} if isinstance(given, dict) else {"": ""}
+        said = [words.get(name, name) for name in classes]
+        if words.keys() - set(classes) or len(set(said)) < len(said) or any(text.isdecimal() for text in said):
+            rule = f"needs a distinct description for each class of the data: {listed(classes)}"
+            raise source.invalid(rule, str(given or ""), f"write `classes: {{{classes[0]}: a complaint, ...}}`")
+        self._entailment = entailing[0]
+        self._hypotheses = [source.options.hypothesis.replace("{}", text) for text in said]
+        self.classes = ClassMap(np.arange(len(classes)), classes, is_confirmed=True)
+
+    def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
+        return softmax(outputs[:, self._entailment].reshape(-1, len(self._hypotheses)))
+
+    def _of_pipeline(self, texts: Sequence[str], tokenizer: Any) -> Probabilities:
+        pipeline = self._pipeline("zero-shot-classification", tokenizer=tokenizer)
+        pipeline.model.config.label2id = {label: number for number, label in enumerate(self._labels)}
+        said = (pipeline(text, candidate_labels=self._hypotheses, hypothesis_template="{}") for text in texts)
+        return np.array([[one["scores"][one["labels"].index(text)] for text in self._hypotheses] for one in said])
