@@ -59,17 +59,25 @@ def saving_steps(best: PlacedCandidate, baseline: PlacedCandidate, request: Plan
 def _simpler_changes(
     model: str, best: PlacedCandidate, request: PlanRequest
 ) -> Iterator[tuple[Literal["engine", "precision"], list[str]]]:
-    """Yield the copies of a model in the plan's engines, and then the plan's copies of it in another precision."""
+    """Yield the copies of a model in the plan's engines, and then its copies in the plan's other precisions.
+
+    A precision counts even if only the cheap models use it. The cascade would otherwise get the credit for it.
+    """
     pool = request.pool
+    precision = pool.member(model).computes_in
+    other_precisions = {pool.member(name).computes_in for name in best.cascade.members} - {precision}
+    copies = [member for member in pool.members if is_variant_of(member.name, model)]
+
     variants = [name for name in best.cascade.members if is_variant_of(name, model)]
+    unmatched = other_precisions - {pool.member(name).computes_in for name in variants}
+    variants += [m.name for m in copies if m.name == f"{model}.{m.computes_in}" and m.computes_in in unmatched]
     is_quantized = model == request.workload.reference and not set(QUANTIZED_STUDENTS).isdisjoint(best.cascade.members)
     quantized = [QUANTIZED_STUDENT] if is_quantized else []
     if not variants and not quantized:
         return
 
-    precision = pool.member(model).computes_in
     used_suffixes = {suffix for name in variants for suffix in name.split(".")} | set(model.split("."))
-    same_precision = [m.name for m in pool.members if is_variant_of(m.name, model) and m.computes_in == precision]
+    same_precision = [member.name for member in copies if member.computes_in == precision]
     yield "engine", [name for name in same_precision if set(name.split(".")) <= used_suffixes]
     yield "precision", [name for name in variants if name not in same_precision] + quantized
 

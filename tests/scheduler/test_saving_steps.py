@@ -100,3 +100,27 @@ def test_a_pinned_placement_that_costs_more_has_a_negative_line():
     assert placement.saved_usd < 0
     assert placement.change == "as in coe.yaml"
     assert "Saved a month (a negative amount reduces the saving):" in saving_breakdown(plan).text()
+
+
+@pytest.mark.parametrize("last", ["large", "large.float16"])
+def test_float16_and_the_cascade_are_separate_sources(last):
+    service_s = {"small": 0.5, "small.float16": 0.0005, "large.float16": 0.01, "large": 0.02}
+    pool = factories.pool(tuple(service_s))
+    members = [m.model_copy(update={"precision": "float16"}) if "float16" in m.name else m for m in pool.members]
+    cascade = Cascade(tiers=(Tier(members=("small.float16",), rule="margin", threshold=0.05), Tier(members=(last,))))
+    inputs = (
+        pool.model_copy(update={"members": tuple(members)}),
+        [cascade],
+        replace(table(), members=tuple(service_s)),
+        factories.profiles(service_s),
+        factories.prices(),
+        factories.workload(rate_per_s=300.0, latency_s=2.0),
+    )
+
+    plan = place(*inputs, inputs={}, uncertified=True, reasons=True)
+
+    assert plan.baseline.member == "large"
+    assert [(step.source, step.models) for step in plan.saving_steps[:2]] == [
+        ("precision", ("large.float16",)),
+        ("cascade", cascade.members),
+    ]
