@@ -18,12 +18,12 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from coe.cost.capacity import half
+from coe.cost.capacity import MAX_BATCH_WORK, half
 from coe.router.capacity import ArrivalGaps
 from coe.router.circuit_breaker import PlacementPicker
 from coe.simulator.compiled_engine import CallTable, Outcome
 from coe.simulator.network import Network, QueryLoad
-from coe.types import FloatArray
+from coe.types import FloatArray, IntArray
 
 
 @dataclass
@@ -116,11 +116,21 @@ class Engine:
             and state.under_way < self._net.in_flight[tier]
             and (len(state.queue) >= size or now >= self._due_s(lane))
         ):
-            batch = [state.queue.popleft()[0] for _ in range(min(size, len(state.queue)))]
+            batch = [state.queue.popleft()[0] for _ in range(self._next_batch_size(tier, state))]
             state.under_way += 1
             self._batched_s[batch, tier] = now
             heapq.heappush(self._done, (self._heard_s(lane, batch, now), self._sent, lane, batch))
             self._sent += 1
+
+    def _next_batch_size(self, tier: int, state: _Tier) -> int:
+        """Return the number of the oldest queries that fit into a batch, by their count and by their work."""
+        size = int(self._net.batch_size[tier])
+        queries = [query for query, _ in itertools.islice(state.queue, size)]
+        if not self._net.batching_work.size:
+            return len(queries)
+
+        work = self._net.batching_work[tier, self._load.item[queries]].cumsum()
+        return max(1, int((work <= MAX_BATCH_WORK * size).sum()))
 
     def _heard_s(self, lane: int, batch: list[int], now: float) -> float:
         """The time at which all members have answered; in a staged tier one after the other, about fewer and fewer items."""
@@ -128,29 +138,30 @@ class Engine:
         staged = bool(self._net.staged[tier])
         heard = now
         for member in np.flatnonzero(self._net.member_tier == tier):
-            items = len(batch)
+            rows = self._load.item[batch]
             if staged:
-                items = int(self._load.routing.asked[self._load.item[batch], member].sum())
-                if items == 0:
+                rows = rows[self._load.routing.asked[rows, member]]
+                if not len(rows):
                     break
             asked, call_s = heard if staged else now, self._net.router_call_s
             if call_s > 0:
                 asked = max(self._worked_until_s(router, now, call_s), asked + call_s)
-            heard = max(heard, self._answered_s(int(member), items, asked))
+            heard = max(heard, self._answered_s(int(member), rows, asked))
         return heard
 
-    def _answered_s(self, member: int, items: int, now: float) -> float:
+    def _answered_s(self, member: int, rows: IntArray, now: float) -> float:
         """One call: the replica that is free first computes it."""
         turn = self._pickers[member].pick()
         assert turn is not None  # here nobody hangs
         placement = int(self._net.first_placement[member]) + turn
         free_at = self._free_at[placement]
         start = max(now, free_at[0])
-        busy = float(
-            self._net.service_s[placement, items] * self._jitter[placement, len(self._calls) % self._jitter.shape[1]]
-        )
+        times_s = self._net.service_s[placement]
+        work = self._net.item_work[placement, rows].sum() if self._net.item_work.size else len(rows)
+        mean_s = np.interp(work, np.arange(len(times_s)), times_s) * max(1.0, work / (len(times_s) - 1))
+        busy = float(mean_s * self._jitter[placement, len(self._calls) % self._jitter.shape[1]])
         heapq.heapreplace(free_at, start + busy)
-        self._calls.append((member, placement, items, now, start, busy))
+        self._calls.append((member, placement, len(rows), now, start, busy))
         return start + busy + float(self._net.hop_s[placement])
 
     def _end(self, lane: int, batch: list[int], now: float) -> None:

@@ -24,6 +24,9 @@ Quantile = Literal["p50", "p99"]
 IN_FLIGHT_PER_REPLICA = 2
 """Calls in flight per replica: one is computed while the next one waits at the replica."""
 
+MAX_BATCH_WORK = 1.5
+"""The most work in a batch, as a multiple of that of a full batch of mean items. An item with more goes alone."""
+
 MAX_ON_THE_WAY = 30
 """The most extra batches per replica in flight over a link: each costs the router time, however slow the link is."""
 

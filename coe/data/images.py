@@ -73,8 +73,9 @@ class BadPicture(ValueError):
 
 
 class ImageFile(bytes):
-    """A request's file, with the estimated time of decoding it. That is 0 for a file that `decode` rejects at once."""
+    """A request's file, with its pixels and the estimated time of decoding it. They are 0 if `decode` rejects it."""
 
+    pixels = 0
     decoding_s = 0.0
     fast_decoding_s = 0.0
 
@@ -119,6 +120,7 @@ def as_request_item(content: bytes) -> ImageFile:
 
         with suppress(BadPicture):
             _prepare_decoder(picture, content, None)
+            item.pixels = pixels
             item.decoding_s = decoding_s
             _prepare_decoder(picture, content, MIN_DECODED_SIDE)
             item.fast_decoding_s = fast_decoding_s

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import cache, partial
 
 import numpy as np
 
-from coe.cost.calls import CallCosts, constant
+from coe.cost.calls import CallCosts
+from coe.cost.item_work import with_work, work_of_items
 from coe.cost.model import unit_costs
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import HOSTED
 from coe.planner.hosted import HOSTED_RUNNER, call_usd_from_lengths, hosted_model_names
 from coe.planner.sharing import groups_in, with_group_profiles
-from coe.types import ApiPrice, Offer, Pool, Prices, Profiles, Tier, Workload
+from coe.types import ApiPrice, FloatArray, Offer, Pool, Prices, Profiles, Tier, Workload
 from coe.types.hardware import provenance
 from coe.types.provenance import PRICES_PREFIX
+from coe.types.sizes import RelativeWork
 from coe.types.tables import PredictionTable
 
 
@@ -34,7 +35,7 @@ def call_prices(
     """Return the price of a call to each member of the table, in dollars.
 
     Args:
-        table: The predictions. If they have token counts, hosted members are priced item by item.
+        table: The predictions. If they have token counts or sizes, members are priced item by item.
         pool: The members. One is hosted if the price list has an API for its model.
         profiles: The members' timings on each accelerator.
         prices: The instance types and APIs.
@@ -61,18 +62,42 @@ def call_prices(
     if any(profile.step_s for profile in profiles.profiles):
         sharing_saves = cache(partial(_saved_by_sharing_usd, node_usd, profiles, prices, batch))
 
-    if table.tokens is None or not apis:
-        call_usd = {**node_usd, **{member: call_usd_from_lengths(api, workload) for member, api in apis.items()}}
-        costs = constant({member: call_usd[member] for member in table.members}, "usd", source)
-        return replace(costs, sharing_saves=sharing_saves)
-
-    item_usd = np.empty(table.answers.shape)
-    for column, member in enumerate(table.members):
-        if member in apis:
-            item_usd[:, column] = calls_usd(apis[member], table.tokens[:, column])
+    call_usd: dict[str, float | FloatArray] = {}
+    for member in table.members:
+        if member not in apis:
+            call_usd[member] = _usd_by_work(member, node_usd[member], table, profiles, prices, batch)
+        elif table.tokens is None:
+            call_usd[member] = call_usd_from_lengths(apis[member], workload)
         else:
-            item_usd[:, column] = node_usd[member]
-    return CallCosts(table.members, item_usd, "usd", source, sharing_saves)
+            call_usd[member] = calls_usd(apis[member], table.tokens[:, table.members.index(member)])
+
+    per_call = np.stack(np.broadcast_arrays(*call_usd.values()), axis=-1).astype(np.float64)
+    return CallCosts(table.members, per_call, "usd", source, sharing_saves)
+
+
+def _usd_by_work(
+    member: str, mean_usd: float, table: PredictionTable, profiles: Profiles, prices: Prices, batch: float | None
+) -> float | FloatArray:
+    """Return the price of each item on a node, or the mean price if an item's size makes no difference.
+
+    The part of the price that follows an item's work is the increase that twice the work would cause.
+    """
+    work = work_of_items(table, member, profiles)
+    if work is None:
+        return mean_usd
+
+    def increase_usd(doubled: RelativeWork) -> float:
+        with suppress(InvalidInput):  # such items may fit on no device
+            doubled_usd = unit_costs([member], with_work(profiles, {member: doubled}), prices, batch)[member]
+            return max(0.0, doubled_usd - mean_usd)
+        return mean_usd
+
+    network_usd = increase_usd(RelativeWork(network=2))
+    host_usd = increase_usd(RelativeWork(host=2))
+
+    # If both parts are bottlenecks, each alone doubles the price.
+    scale = min(1.0, mean_usd / (network_usd + host_usd)) if network_usd + host_usd else 0.0
+    return np.maximum(0.0, mean_usd + scale * (network_usd * (work.network - 1) + host_usd * (work.host - 1)))
 
 
 def _saved_by_sharing_usd(

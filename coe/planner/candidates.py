@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from coe.cascade.evaluate import mistakes_usd, route, routing_stats, validate_cascade
 from coe.cost.capacity import routers_needed
+from coe.cost.item_work import relative_work, with_work
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.cost.network import routers_for_bandwidth
 from coe.errors import InvalidInput, Problem, Unavailable
@@ -157,6 +158,10 @@ def build_candidate(cascade: Cascade, inputs: PlanningInputs) -> Candidate:
 
     is_called = dict(zip(cascade.members, routing.asked.T, strict=True))
     hosted = hosted_members(cascade.members, is_called, inputs)
+
+    work = relative_work(inputs.sample, is_called, inputs.profiles)
+    stats = stats.model_copy(update={"work": work or None})
+    inputs = replace(inputs, profiles=with_work(inputs.profiles, work))
 
     least_shared, *other_choices = sharing_choices(cascade, inputs.profiles, inputs.pins)
     problems = _problems_with(least_shared, cascade, stats, inputs, hosted)

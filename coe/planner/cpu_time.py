@@ -12,6 +12,7 @@ from dataclasses import asdict, dataclass
 import numpy as np
 
 from coe.cost.capacity import AUDIT_WAIT_S, RouterTime, expected_batch, proxy_query_s
+from coe.cost.item_work import audited_work, planned_profiles, with_work
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
 from coe.cost.shared_replicas import placement_profile
 from coe.types import Audits, BatchTiming, Placement, Plan, Profile, Profiles
@@ -64,11 +65,13 @@ def planned_cpu_time(plan: Plan, profiles: Profiles, audits: Audits | None = Non
         profiles: The profiles that it was made from.
         audits: The service's audits, if it runs any.
     """
+    planned = planned_profiles(plan, profiles)
+
     models_s = 0.0
     calls_s = 0.0
     calls_by_member: dict[str, float] = dict.fromkeys(plan.cascade.members, 0.0)
     for placement in plan.placements:
-        profile = _cpu_profile(plan, placement, profiles)
+        profile = _cpu_profile(plan, placement, planned)
         if profile is None:
             return None
 
@@ -143,6 +146,8 @@ def _audits_s(plan: Plan, profiles: Profiles, audits: Audits) -> float:
     rate_per_s = plan.workload.rate_per_s
     audits_per_query = audits.share * (1 - plan.stats.reach[-1])
     formed_batch = 1 + audits_per_query * rate_per_s / plan.router.replicas * AUDIT_WAIT_S
+
+    profiles = with_work(profiles, audited_work(plan))
 
     audit_s = 0.0
     audit_usd = 0.0

@@ -5,8 +5,7 @@
 
 from __future__ import annotations
 
-import numpy as np
-
+from coe.cost.item_work import mean_over_calls
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import HOSTED, Hosted
@@ -54,11 +53,8 @@ def hosted_member(
     if sample.tokens is None or not api.is_by_token:
         return Hosted(api.model, call_usd_from_lengths(api, workload), profile)
 
-    # If the sample never calls the member, average over all items.
-    rows = is_called if is_called.any() else np.ones(len(sample), dtype=np.bool_)
-    tokens = sample.tokens[rows, sample.members.index(member)]
-    mean_usd = float(np.average(calls_usd(api, tokens), weights=sample.weights[rows]))
-    return Hosted(api.model, mean_usd, profile)
+    item_usd = calls_usd(api, sample.tokens[:, sample.members.index(member)])
+    return Hosted(api.model, mean_over_calls(item_usd, is_called, sample), profile)
 
 
 def call_usd_from_lengths(api: ApiPrice, workload: Workload | None) -> float:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from coe.cost.capacity import MAX_MODEL_THREADS, RouterTime, proxy_query_s, service_s, thread_speedup
+from coe.cost.item_work import replica_work, with_work, work_by_length
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
 from coe.cost.network import bandwidth_bytes_per_s, router_traffic
 from coe.cost.shared_replicas import shared_models
@@ -32,7 +33,6 @@ from coe.types import (
     Plan,
     PlannedNodes,
     Prices,
-    Profiles,
     RouterPlacement,
     SolverReport,
 )
@@ -48,7 +48,7 @@ def build_plan(best: PlacedCandidate, inputs: PlanningInputs, solver: SolverRepo
     router_offer = inputs.prices.offer(best.solution.router)
     router = _router_placement(best, router_offer)
     nodes = _planned_nodes(best, inputs.prices)
-    placements = _placements(best, inputs.profiles)
+    placements = _placements(best, inputs)
     hosted_models = sorted({placement.api for placement in placements if placement.api is not None})
     latencies_s = _tier_latencies_s(best)
     fee_lines = _fee_lines(best)
@@ -154,11 +154,12 @@ def _planned_nodes(placed: PlacedCandidate, prices: Prices) -> tuple[PlannedNode
     )
 
 
-def _placements(placed: PlacedCandidate, profiles: Profiles) -> tuple[Placement, ...]:
+def _placements(placed: PlacedCandidate, inputs: PlanningInputs) -> tuple[Placement, ...]:
     """Return one placement for each column in use, in the order of tiers and members."""
     problem = placed.problem
     solution = placed.solution
     mean_batch = expected_batches(problem, solution)
+    profiles = with_work(inputs.profiles, placed.stats.work) if problem.shared else inputs.profiles
 
     placements = []
     for c, replicas in sorted(solution.replicas.items()):
@@ -166,6 +167,8 @@ def _placements(placed: PlacedCandidate, profiles: Profiles) -> tuple[Placement,
         flows_per_s = solution.flows_per_s[c]
         share = column.share or 1.0
         group = problem.shared.get(column.member)
+        members = group or (column.member,)
+        work = replica_work(members, column.device, share, inputs.sample, inputs.profiles, placed.stats.work)
 
         placement = Placement(
             member=column.member,
@@ -184,6 +187,7 @@ def _placements(placed: PlacedCandidate, profiles: Profiles) -> tuple[Placement,
             memory_gib=column.memory_gib or None,
             price_factor=column_price_factor(problem, solution, c),
             shared=shared_models(group, profiles, column.device, share, mean_batch[c]) if group else (),
+            work_by_length=work_by_length(work, inputs.sample),
         )
         placements.append(placement)
     return tuple(placements)

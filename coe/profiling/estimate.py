@@ -43,11 +43,13 @@ from coe.members.remote import resolved
 from coe.planner.hosted import hosted_model
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
+from coe.profiling.size_curves import COUNTED_ROWS, profile_sizes
 from coe.profiling.steps import StepTimer
 from coe.profiling.stopwatch import CallTime, core_speed, time_call
 from coe.profiling.timing_sample import lengths, representative
 from coe.types import Member, Offer, Pool, Prices, Profile, Profiles
 from coe.types.pool import STUDENTS
+from coe.types.sizes import WorkBySize
 from coe.utils.release import installed_version
 
 BATCH_SIZES = (1, 4, 16, 64)
@@ -57,7 +59,6 @@ MIXED_ROWS = 64
 """Rows that are enough for one batch size where lengths differ."""
 TRIFLE = 0.1
 """The share of a batch's time below which waiting is ignored."""
-COUNTED_ROWS = 8
 COPY_BYTES_PER_S = 4e9
 """The rate at which a vCPU makes a tensor of a batch and copies it to a GPU (assumed)."""
 ON_GPU = ("torch", "onnx", "transformers")
@@ -152,12 +153,20 @@ def profiles_on(times: Sequence[CoreTimes], prices: Prices, today: str | None = 
             if len(able) < len(prices.offers) and one.uses_gpu:
                 rule = f"runs in {one.variant}, which no listed GPU supports, and no CPU-only instance type is listed"
             problems.append(Problem(f"model '{one.member}'", rule, remedy="add one, for example aws/c7i.xlarge"))
-        found += profiles.values()
+        found += (with_size_curves(profile, one) for profile in profiles.values())
     if not times:
         problems.append(Problem("pool", "has no model that runs on a node: all are hosted models"))
     if problems:
         raise InvalidInput(problems)
     return Profiles(profiles=tuple(found))
+
+
+def with_size_curves(profile: Profile, times: CoreTimes) -> Profile:
+    """Return a profile with the dependence on sizes that was found on this machine, unless it has its own."""
+    by_size = times.by_size
+    if profile.by_size is not None or by_size is None or by_size == WorkBySize():
+        return profile
+    return profile.model_copy(update={"by_size": by_size})
 
 
 def _cpu_sides(prices: Prices) -> list[Offer]:
@@ -194,14 +203,18 @@ def core_times(
         runner = make_runner(member, pool, folder)
         runner.load()
     load_s = time.perf_counter() - started
+    rows = as_inputs(sample, pool)
     try:
         timer = StepTimer(runner)
         with one_thread():
-            runs = time_batches(timer.predict, as_inputs(sample, pool), max_seconds)
+            runs = time_batches(timer.predict, rows, max_seconds)
         memory_gib = runner.memory_gib()
         host_share, network_share = timer.time_shares()
         host_s = host_share * fmean(run.cpu_s for run in runs[max(runs)]) / max(runs)
-        on_gpus = _for_gpus(runner, as_inputs(sample, pool), host_s) if uses_gpu and for_gpus else {}
+        is_counted = uses_gpu and for_gpus
+        on_gpus = _for_gpus(runner, rows, host_s) if is_counted else {}
+        with placed_on(CPU), one_thread():
+            work, by_size = profile_sizes(runner, rows, pool, is_counted=is_counted, is_timed=max_seconds > 0)
     finally:
         runner.close()
     if (wait_s := waiting(runs)) is None:
@@ -223,6 +236,8 @@ def core_times(
         precision=runner.inner.variant.precision,
         engine=runner.inner.variant.engine if uses_gpu else "torch",
         used_vnni=uses_vnni(member, folder),
+        work=work,
+        by_size=by_size,
         **on_gpus,
     )
 
@@ -236,9 +251,8 @@ def _for_gpus(runner: Checked, sample: Batch, host_s: float) -> dict[str, Any]:
         "decodes_in_threads": runner.inner.decodes_in_threads,
         "gpu_passes": runner.inner.gpu_passes(runner.inputs(sample), ESTIMATED_BATCH_SIZES),
     }
-    with placed_on(CPU), contextlib.suppress(Exception):  # then the time on a core is the basis, and profiles say so
+    with placed_on(CPU), contextlib.suppress(Exception):  # this only serves a warning
         found["left_on_cpu"] = runner.inner.left_on_cpu(rows)
-        found["work"] = runner.inner.work(rows)
     return found
 
 

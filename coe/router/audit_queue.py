@@ -87,6 +87,7 @@ class AuditQueue:
 
         now_s = self._context.clock()
         audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=early_answer)
+        audit.length = query.length
 
         if query.withheld_answer is not None:
             self._compare_withheld(audit, query.withheld_answer.answer, answer.answer)

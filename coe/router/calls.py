@@ -27,6 +27,7 @@ from coe.router.queries import (
     Query,
     Votes,
     Withdrawn,
+    work_of,
 )
 from coe.router.shared_calls import split_call
 from coe.types import IntArray, Placement
@@ -141,7 +142,9 @@ class TierCaller:
         placements of the member are unresponsive, its votes fail immediately.
         """
         if self._context.demand is not None and not batch.is_audit:
-            self._context.demand.on_votes_requested(member, len(rows))
+            queries = batch.queries if len(rows) == len(batch.queries) else [batch.queries[row] for row in rows]
+            work = sum(work_of(queries, self._placements[member][0]))
+            self._context.demand.on_votes_requested(member, len(rows), work)
         self._dispatch(member, batch, rows, may_retry=not batch.has_large_images)
 
     def _dispatch(self, member: str, batch: PendingBatch, rows: IntArray, *, may_retry: bool) -> None:
@@ -221,7 +224,8 @@ class TierCaller:
 
         hedge_after = self._context.hedge_after
         if hedge_after is not None and placement.api is None:
-            planned_s = placement.batch_s(len(rows)) + self._context.round_trip_s.get(placement.deployment, 0.0)
+            round_trip_s = self._context.round_trip_s.get(placement.deployment, 0.0)
+            planned_s = placement.work_s(sum(work_of(queries, placement))) + round_trip_s
             hedge = partial(self._hedge, attempt, index)
             attempt.hedge_timer = batch.loop.call_later(hedge_after * planned_s, batch.run_guarded, hedge)
 
@@ -373,6 +377,7 @@ class TierCaller:
         placement = call.placement
         breaker = self._pickers[attempt.member].breakers[call.placement_index]
         batch_size = len(attempt.items)
+        work = work_of(attempt.queries, placement)
 
         # These values hold if there is no reply. A hosted model may then have charged an unknown fee for each item.
         status = "failed"
@@ -409,7 +414,7 @@ class TierCaller:
             duration_s = now_s - call.start_s
             missed_slo = duration_s > self._slo_s
             breaker.on_reply(now_s, is_late=missed_slo)
-            self._track_slowness(placement, duration_s)
+            self._track_slowness(placement, duration_s, sum(work))
             if not missed_slo:
                 context.on_call_success(placement.deployment)
         except asyncio.CancelledError:
@@ -440,9 +445,10 @@ class TierCaller:
             unpriced_total,
             is_audit=attempt.batch.is_audit,
             reply=valid_reply,
+            work=sum(work),
         )
         if context.costs is not None:
-            context.costs.on_call_end(placement, attempt.queries, busy_s, fee_usd, valid_reply, unpriced)
+            context.costs.on_call_end(placement, attempt.queries, work, busy_s, fee_usd, valid_reply, unpriced)
         return votes
 
     def _report_model_errors(self, placement: Placement, reply: MemberReply) -> None:
@@ -450,11 +456,11 @@ class TierCaller:
         for member, message in (reply.model_errors or {}).items():
             self._context.on_call_failure(placement.deployment, ModelFailed(member, message))
 
-    def _track_slowness(self, placement: Placement, duration_s: float) -> None:
-        """Mark a placement as slow or not, by the duration of its latest call."""
+    def _track_slowness(self, placement: Placement, duration_s: float, work: float) -> None:
+        """Mark a placement as slow or not, by the duration and the work of its latest call."""
         # A call may have to wait for one full batch at the replica before its own.
         round_trip_s = self._context.round_trip_s.get(placement.deployment, 0.0)
-        planned_s = 2 * placement.full_s + round_trip_s
+        planned_s = placement.full_s + placement.work_s(max(work, placement.batch_size)) + round_trip_s
 
         if duration_s > planned_s + SLOW_CALL_MARGIN * self._slo_s:
             self._slow_deployments.add(placement.deployment)
@@ -473,6 +479,7 @@ class TierCaller:
         *,
         is_audit: bool,
         reply: MemberReply | None = None,
+        work: float | None = None,
     ) -> None:
         """Write one call to the ledger."""
         run = BatchRun(
@@ -491,7 +498,7 @@ class TierCaller:
         for record in split_call(run, placement, reply):
             self._context.record(record)
         if self._context.demand is not None:
-            self._context.demand.on_call(run)
+            self._context.demand.on_call(run, work)
         if is_audit:
             self._on_audit_call(run)
 

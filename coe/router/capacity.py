@@ -167,12 +167,12 @@ class ThroughputEstimate:
         self._previous_end_s: float | None = None
         """When the previous batch ended, or None if the tier was not saturated then."""
 
-    def on_batch_end(self, now_s: float, items: int, *, is_full: bool) -> None:
+    def on_batch_end(self, now_s: float, items: float, *, is_full: bool) -> None:
         """Update the estimate.
 
         Args:
             now_s: The current time.
-            items: The size of the batch.
+            items: The work of the batch, in mean items.
             is_full: Whether the tier is saturated: the batch was full, no slot is free, and queries are waiting.
         """
         if not is_full:

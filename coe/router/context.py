@@ -109,6 +109,8 @@ class RouterContext:
     """The round-trip time to each deployment at another site."""
     free_deployments: Collection[str] = ()
     """Deployments of hosted models that charge no fees. All others may charge even for an interrupted call."""
+    item_length: Callable[[Item], int] | None = None
+    """Measures an item for `Placement.work_by_length`. None if no placement needs that."""
     decoding_s: Callable[[Item], float] | None = None
     """Estimates the time that one thread needs to decode an item. None if the items are not image files."""
     decoding_threads: Mapping[str, int] = field(default_factory=dict)

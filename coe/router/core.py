@@ -136,6 +136,9 @@ class RouterCore:
         create_future = self._loop.create_future
         queries = [Query(query_id, item, now_s, now_s, create_future(), deadline_s) for query_id, item in items.items()]
 
+        if self._context.item_length is not None:
+            for query in queries:
+                query.length = self._context.item_length(query.item)
         if self._context.decoding_s is not None:
             self._admit_images(queries, self._context.decoding_s)
         may_be_rejected_later = self._admit_request(items)

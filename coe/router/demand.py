@@ -3,6 +3,7 @@
 Work is counted in replica-seconds of full batches. The plan is only the starting point:
 
 - The calls are those that admitted queries really need, plus those that rejected queries would have caused.
+- An item counts by its size, so a shift to longer texts adds replicas like a higher load. See `coe.cost.item_work`.
 - The time per call comes from `FullBatchTime`, which corrects the plan's estimate with the replicas' own timings.
 
 Audits count as no work, so that they neither start a model nor keep it running. The current time is an argument.
@@ -42,7 +43,7 @@ MIN_WORK_S = 1e-4
 
 class _Call(NamedTuple):
     start_s: float
-    items: int
+    items: float
     busy_s: float
 
 
@@ -79,9 +80,9 @@ class FullBatchTime:
         self._calls: dict[int, deque[_Call]] = {}
         self._latest_starts_s: deque[float] = deque(maxlen=2 * MIN_CALLS)
 
-    def add_call(self, now_s: float, items: int, busy_s: float) -> None:
-        """Record the size of a batch and the time that the replica worked on it."""
-        size_class = items.bit_length()
+    def add_call(self, now_s: float, items: float, busy_s: float) -> None:
+        """Record the work of a batch, in mean items, and the time that the replica spent on it."""
+        size_class = math.floor(math.log2(items))
         if size_class not in self._calls:
             self._calls[size_class] = deque(maxlen=MAX_CALLS)
 
@@ -181,6 +182,8 @@ class DemandMeter:
         self._admitted = 0
         self._rejected = 0
         self._calls = dict.fromkeys(self._tier_of, 0.0)
+        self._extra_work = dict.fromkeys(self._tier_of, 0.0)
+        """The amount by which the calls' work exceeds that of as many mean items."""
         self._tiers_in_use: set[int] = set()
 
     def on_arrival(self, queries: int) -> None:
@@ -203,16 +206,18 @@ class DemandMeter:
                 self._calls[member] += queries * min(1.0, share)
                 self._tiers_in_use.add(member_tier)
 
-    def on_votes_requested(self, member: str, queries: int) -> None:
-        """Count the queries that need a model, whether or not it then answers them."""
+    def on_votes_requested(self, member: str, queries: int, work: float | None = None) -> None:
+        """Count the queries that need a model, whether or not it then answers them. By default, each has the work 1."""
         self._calls[member] += queries
+        if work is not None:
+            self._extra_work[member] += work - queries
         self._tiers_in_use.add(self._tier_of[member])
 
-    def on_call(self, run: BatchRun) -> None:
-        """Record the timing of a call that has ended."""
+    def on_call(self, run: BatchRun, work: float | None = None) -> None:
+        """Record the timing of a call that has ended. By default, each of its items has the work 1."""
         batch_time = self._batch_times.get((run.member, run.node_type))
         if batch_time is not None and run.status in ("ok", "late"):
-            batch_time.add_call(run.start_s, run.items, run.busy_s)
+            batch_time.add_call(run.start_s, work or run.items, run.busy_s)
 
     def take_work(self, now_s: float) -> dict[str, float]:
         """Return the replica-seconds of work that have arrived since the last call, by self-hosted deployment."""
@@ -221,7 +226,7 @@ class DemandMeter:
         work_s = {}
         for placement in self._placements:
             member = placement.member
-            calls = self._calls[member]
+            calls = self._calls[member] + self._extra_work[member]
             if self._rejected:
                 calls += self._rejected * self._share_upper_bound(member)
 
@@ -234,6 +239,7 @@ class DemandMeter:
         self._admitted = 0
         self._rejected = 0
         self._calls = dict.fromkeys(self._calls, 0.0)
+        self._extra_work = dict.fromkeys(self._calls, 0.0)
         self._tiers_in_use = set()
         return work_s
 

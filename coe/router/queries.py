@@ -11,7 +11,6 @@ from typing import NamedTuple
 import numpy as np
 
 from coe.cascade.class_probabilities import calibrated_probabilities
-from coe.cost.parts import part_usd
 from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, FloatArray, IntArray, Placement, Probabilities, Tokens
 from coe.types.cascades import ProbabilityScale
@@ -234,12 +233,22 @@ class Query:
     """Set if the request arrived while a later tier was full: each later tier's rejection of it, or None if that tier
     admitted it. All queries of the request share this dictionary.
     """
+    length: int | None = None
+    """The item's characters, bytes or pixels, if the router measures them."""
     decoding_s: float = 0.0
     """For an image file, the estimated time that one thread needs to decode it."""
     request_decoding_s: float = 0.0
     """The same for all files of its request."""
     request_items: int = 1
     """The number of those files."""
+
+
+def work_of(queries: Sequence[Query], placement: Placement) -> list[float]:
+    """Return each query's work for a placement, where 1 is the mean item that it is planned for."""
+    curve = placement.work_by_length
+    if curve is None:
+        return [1.0] * len(queries)
+    return [1.0 if query.length is None else curve.at(query.length) for query in queries]
 
 
 class Answers(list["Answer | Unanswered"]):
@@ -279,7 +288,7 @@ Submit = Callable[[Mapping[str, Item], float, AnswersCallback], None]
 class CostTracker:
     """Attributes the cost of each call to the queries in its batch.
 
-    The queries share the busy time equally. Fees and tokens are attributed per query if the reply itemizes them.
+    The queries share the busy time by their work. Fees and tokens are attributed per query if the reply itemizes them.
 
     Args:
         usd_per_busy_s: The price of one replica, by deployment.
@@ -299,6 +308,7 @@ class CostTracker:
         self,
         placement: Placement,
         queries: Sequence[Query],
+        work: Sequence[float],
         busy_s: float,
         fee_usd: float,
         reply: MemberReply | None,
@@ -309,14 +319,14 @@ class CostTracker:
         Args:
             placement: The placement that was called.
             queries: The queries in the call.
+            work: The work of each query.
             busy_s: The replica time to bill.
             fee_usd: The total API fees.
             reply: The reply, or None if there was no valid one.
             unpriced: For each query, the number of requests that may have been billed at an unknown price.
         """
-        batch_size = len(queries)
-        usd_per_busy_s = self._usd_per_busy_s[placement.deployment]
-        equal_share_usd = part_usd(busy_s, batch_size, usd_per_busy_s, fee_usd / batch_size)
+        usd_per_work = busy_s * self._usd_per_busy_s[placement.deployment] / sum(work)
+        equal_fee_usd = fee_usd / len(queries)
         item_fees_usd = None if reply is None else reply.item_fees_usd
         tokens = None if reply is None else reply.tokens
 
@@ -324,10 +334,8 @@ class CostTracker:
             spent = query.spent
             spent.calls_in_flight -= 1
 
-            if item_fees_usd is None:
-                spent.usd += equal_share_usd
-            else:
-                spent.usd += part_usd(busy_s, batch_size, usd_per_busy_s, float(item_fees_usd[row]))
+            spent.usd += usd_per_work * work[row]
+            spent.usd += equal_fee_usd if item_fees_usd is None else float(item_fees_usd[row])
             if unpriced is not None:
                 spent.unpriced += unpriced[row]
 

@@ -15,7 +15,7 @@ import numpy as np
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import has_missing_vote
 from coe.cascade.probabilities import preprocess_outputs
-from coe.cost.capacity import half
+from coe.cost.capacity import MAX_BATCH_WORK, half
 from coe.router.admission import Admission
 from coe.router.calls import TierCaller
 from coe.router.capacity import ArrivalGaps, ThroughputEstimate, TierCapacity
@@ -114,6 +114,8 @@ class TierQueue:
 
         # Batching
         self.batch_size = self._capacity.batch_size
+        planned = (placement for own in tier_placements.values() for placement in own if not placement.is_standby)
+        self._work_curves = list({placement.work_by_length for placement in planned if placement.work_by_length})
         self.waiting: deque[Query] = deque()
         self.queries_in_flight = 0
         deployments = [placement.deployment for own in tier_placements.values() for placement in own]
@@ -296,6 +298,7 @@ class TierQueue:
         queries: list[Query] = []
         payload_bytes = 0
         longest_bytes = 0
+        work = 0.0
 
         while self.waiting and len(queries) < self.batch_size:
             query = self.waiting[0]
@@ -311,9 +314,20 @@ class TierQueue:
             if queries and (array_bytes > self._context.batch_bytes or padding_bytes > MAX_PADDING_BYTES):
                 break
 
+            # Short texts must not wait for a document in their own batch.
+            if self._work_curves:
+                work += self._work_of(query)
+                if queries and work > MAX_BATCH_WORK * self.batch_size:
+                    break
+
             queries.append(self.waiting.popleft())
 
         return queries
+
+    def _work_of(self, query: Query) -> float:
+        """Return a query's work for the placement that it slows down most."""
+        length = query.length
+        return 1.0 if length is None else max(curve.at(length) for curve in self._work_curves)
 
     def _on_batch_end(self, batch: PendingBatch, error: Exception | None) -> None:
         """Update the throughput estimate and release the slot of a batch that needs no more votes."""
@@ -324,7 +338,8 @@ class TierQueue:
         is_saturated = batch_size == self.batch_size and self._capacity.batches.is_full and bool(self.waiting)
         is_valid_sample = is_saturated and error is None and not batch.failed.any()
         now_s = self._context.clock()
-        self._throughput.on_batch_end(now_s, batch_size, is_full=is_valid_sample)
+        work = sum(map(self._work_of, batch.queries)) if self._work_curves and is_valid_sample else batch_size
+        self._throughput.on_batch_end(now_s, work, is_full=is_valid_sample)
         self.admission.on_batch_end(now_s, batch_size, latency_s=now_s - batch.queries[0].arrival_s)
         self._release_slot()
 

@@ -100,7 +100,7 @@ class Judge:
         return {p.deployment: profile_of(plan, p, self._inputs.profiles).error_factor or 1.0 for p in plan.placements}
 
     def _scenarios(self, plan: Plan, slowdowns: Slowdowns) -> Iterator[tuple[Network, QueryLoad]]:
-        network = network_of(plan, self._inputs.profiles)
+        network = network_of(plan, self._inputs.profiles, self._inputs.sample)
         load = self._load(plan)
 
         factors = np.array([slowdowns.get(placement.deployment, 1.0) for placement in placements_of(plan)])

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from coe.cost.capacity import expected_batch, service_s, tier_latency_s
+from coe.cost.item_work import planned_profiles
 from coe.cost.model import price_factor
 from coe.cost.shared_replicas import placement_profile, shared_models
 from coe.planner.batch_sizes import interpolate_profile
@@ -108,6 +109,7 @@ class _Search:
         self._inputs = inputs
         self._scaling = scaling
         self._judge = Judge(inputs)
+        self._profiles = planned_profiles(plan, inputs.profiles)
 
         self._main = max(placements, key=lambda placement: placement.traffic)
         self._demand_per_s = plan.workload.rate_per_s * calls_per_query(plan, self._main.member)
@@ -186,7 +188,7 @@ class _Search:
         on_vcpus = main.on_vcpus and offer.accelerators_per_node > 0
         device = offer.cpu_side if on_vcpus else offer
 
-        profile = placement_profile(main, device.accelerator, self._inputs.profiles)
+        profile = placement_profile(main, device.accelerator, self._profiles)
         if profile is None or profile.token_rates or profile.timings[-1].batch_size < main.batch_size:
             return []
 
@@ -215,7 +217,7 @@ class _Search:
             "utilisation": min(1.0, self._demand_per_s / (replicas * column.full_per_s[0])),
         }
         if len(main.members) > 1:
-            changes["shared"] = shared_models(main.members, self._inputs.profiles, column.device, column.share, batch)
+            changes["shared"] = shared_models(main.members, self._profiles, column.device, column.share, batch)
 
         return Standby(
             placement=main.model_copy(update=changes),

@@ -19,6 +19,7 @@ import numpy as np
 from coe.cost.capacity import decoding_threads
 from coe.cost.model import usd_per_busy_s
 from coe.data.images import ImageFile
+from coe.data.lengths import length_function
 from coe.errors import Unavailable
 from coe.ledger import LedgerLimits
 from coe.router.audits import AuditSampler
@@ -183,6 +184,7 @@ class ActivePlan:
 
         prices = {p.deployment: usd_per_busy_s(plan.offer(p.node_type), p.billed_share) for p in plan.all_placements}
         free_deployments = [p.deployment for p in plan.all_placements if p.api is not None and plan.api(p.api).is_free]
+        has_work_curves = any(p.work_by_length for p in plan.all_placements)
 
         return RouterContext(
             plan.pool.classes,
@@ -197,6 +199,7 @@ class ActivePlan:
             rejects_degraded=plan.workload.rejects_degraded,
             batch_bytes=_max_batch_bytes(),
             round_trip_s=plan.round_trip_s,
+            item_length=length_function(plan.pool) if has_work_curves else None,
             decoding_s=_decoding_estimate(plan),
             decoding_threads=_decoding_threads(plan),
             call=call,

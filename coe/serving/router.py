@@ -16,6 +16,7 @@ from fastapi import FastAPI
 from ray import serve
 from ray.serve.handle import DeploymentHandle
 
+from coe.data.lengths import length_function
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.ledger import LedgerLimits
 from coe.router.audits import AuditSampler
@@ -138,6 +139,7 @@ class Router(V2Methods):
             self._fetch_addresses,
             self._call_by_serve,
             router=self._replica_id,
+            item_length=length_function(plan.pool),
         )
 
     def _new_active_plan(self, plan: Plan, audits: Audits | None) -> ActivePlan:

@@ -63,6 +63,7 @@ class ConnectionPool:
         call_by_serve: Makes a call if no replica is connected.
         every_s: The interval at which `running` is polled.
         router: The ID of this router.
+        item_length: Measures an item for `Placement.work_by_length`.
 
     Attributes:
         calls: The number of calls so far, by transport.
@@ -76,7 +77,9 @@ class ConnectionPool:
         call_by_serve: Call,
         every_s: float = POLL_INTERVAL_S,
         router: str = "",
+        item_length: Callable[[np.ndarray], int] | None = None,
     ) -> None:
+        self._item_length = item_length
         self._list_replicas = running
         self._fetch_addresses = addresses
         self._call_by_serve = call_by_serve
@@ -118,7 +121,18 @@ class ConnectionPool:
 
         self.calls["direct"] += 1
         connection.last_call = self.calls["direct"]
-        return connection.predict(batch, partial(self._on_call_failure, placement, batch, connection))
+        reply = connection.predict(batch, partial(self._on_call_failure, placement, batch, connection))
+        if extra_batches := self._extra_batches(placement, batch):
+            connection.count_as_more(reply, extra_batches)
+        return reply
+
+    def _extra_batches(self, placement: Placement, batch: np.ndarray) -> int:
+        """Return the full batches beyond one that a call is worth. Only an item that goes alone can have more work."""
+        if len(batch) > 1 or placement.work_by_length is None or self._item_length is None:
+            return 0
+
+        work = placement.work_by_length.at(self._item_length(batch[0]))
+        return max(0, round(work / placement.batch_size) - 1)
 
     def withdraw(self, reply: asyncio.Future[MemberReply]) -> None:
         """Ask the replica of a direct call to drop it, unless it has started."""
@@ -304,6 +318,7 @@ class ReplicaConnection:
         self._is_closed = False
 
         self._in_flight = 0
+        self._extra_batches = 0
         # Other routers' batches at the replica as of the last reply, and when it should have finished them.
         self._foreign_batches = 0
         self._foreign_batches_until_s = 0.0
@@ -318,7 +333,17 @@ class ReplicaConnection:
 
     def ahead(self, now_s: float) -> int:
         """Return the number of batches that a new one would wait for: ours, and an estimate of other routers'."""
-        return self._in_flight + (self._foreign_batches if now_s < self._foreign_batches_until_s else 0)
+        foreign_batches = self._foreign_batches if now_s < self._foreign_batches_until_s else 0
+        return self._in_flight + self._extra_batches + foreign_batches
+
+    def count_as_more(self, reply: asyncio.Future[MemberReply], extra_batches: int) -> None:
+        """Count a call as several batches until it ends, so that short texts do not queue behind a document."""
+        self._extra_batches += extra_batches
+
+        def release(_reply: object) -> None:
+            self._extra_batches -= extra_batches
+
+        reply.add_done_callback(release)
 
     def predict(self, batch: np.ndarray, on_failure: FailureHandler = set_error) -> asyncio.Future[MemberReply]:
         """Send a batch, and return a future for the reply.

@@ -1,7 +1,8 @@
 """The queueing engine, compiled with Numba: millions of queries in seconds.
 
 A tier's queue sends a batch when it is full and a slot is free, or when its oldest query has waited long enough and a replica is
-idle. Every member of the tier is called with the batch; when all have answered, its queries end or join the next tier's queue.
+idle. A batch ends before the query that would take it beyond its limit of work.
+Every member of the tier is called with the batch; when all have answered, its queries end or join the next tier's queue.
 These are the rules of `coe.router`, implemented a second time. `benchmarks.simulator.reference_engine` is a readable
 version; tests compare both it and the router's own code with this one.
 
@@ -17,6 +18,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from coe.cost.capacity import MAX_BATCH_WORK
 from coe.router.capacity import MIN_LONE_ARRIVALS
 from coe.simulator.network import Network, QueryLoad
 from coe.types import FloatArray, IntArray
@@ -121,6 +123,8 @@ def _arguments(network: Network, load: QueryLoad, jitter: FloatArray) -> tuple[o
         network.traffic,
         network.hop_s,
         network.service_s,
+        network.item_work,
+        network.batching_work,
         np.ascontiguousarray(jitter),
         *_initial_state(network, len(load.arrival_s)),
     )
@@ -207,11 +211,21 @@ def _arrive(tier, now, wait_s, others, last_s, alone):  # type: ignore[no-untype
         last_s[tier] = now
 
 
+@inner
+def _seconds_for(work, times_s):  # type: ignore[no-untyped-def]
+    """Interpolate the times of whole numbers of mean items, as `coe.cost.item_work.batch_times_s` does."""
+    last = len(times_s) - 1
+    if work >= last:
+        return times_s[last] * work / last
+    below = int(work)
+    return times_s[below] + (work - below) * (times_s[below + 1] - times_s[below])
+
+
 @compiled(_nrt=False, error_model="numpy")  # It allocates nothing, and reference counts would take half of its time.
 def _simulate(  # type: ignore[no-untyped-def]
     arrival_s, item, end_tier, asked,
     routers, router_query_s, router_call_s, batch_size, in_flight, at_work, wait_s, staged,
-    member_tier, first_placement, first_replica, traffic, hop_s, service_s, jitter,
+    member_tier, first_placement, first_replica, traffic, hop_s, service_s, item_work, batching_work, jitter,
     joined_s, router_free_s, coming, queue, head, tail, under_way, last_s, alone,
     batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit,
     since_s, done_s, by_tier, by_placement, entered_s, batched_s, log, log_times, keep,
@@ -219,6 +233,7 @@ def _simulate(  # type: ignore[no-untyped-def]
     """Run all events, and return the number of calls."""
     queries, tiers, lanes, slots = len(arrival_s), len(batch_size), len(queue), len(free_slots)
     jitters = jitter.shape[1]
+    is_sized = item_work.shape[1] > 0
     # a literal 0 has a type of its own, for which the functions that get it would be compiled once more
     pending = sent = call_number = next_arrival = np.int64(0)
     free_count = slots
@@ -288,6 +303,13 @@ def _simulate(  # type: ignore[no-untyped-def]
                 if waiting < batch_size[t] and not is_due:
                     break
                 count = min(batch_size[t], waiting)
+                if is_sized:
+                    work = 0.0
+                    for j in range(count):
+                        work += batching_work[t, item[queue[u, head[u] + j]]]
+                        if j > 0 and work > MAX_BATCH_WORK * batch_size[t]:
+                            count = j
+                            break
                 free_count -= 1
                 slot = free_slots[free_count]
                 batch_lane[slot], batch_count[slot] = u, count
@@ -328,7 +350,15 @@ def _simulate(  # type: ignore[no-untyped-def]
                         credit[p] -= total
                     lane = free_at[first_replica[p] : first_replica[p + 1]]
                     start = max(asked_s, lane[0])
-                    busy = service_s[p, n] * jitter[p, call_number % jitters]
+                    busy = service_s[p, n]
+                    if is_sized:
+                        work = 0.0
+                        for j in range(count):
+                            row = item[batch_of[slot, j]]
+                            if not staged[t] or asked[row, m]:
+                                work += item_work[p, row]
+                        busy = _seconds_for(work, service_s[p])
+                    busy *= jitter[p, call_number % jitters]
                     lane[0] = start + busy
                     _sift_down(lane)
                     if keep:

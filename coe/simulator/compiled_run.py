@@ -71,7 +71,7 @@ def run_compiled_load(
 ) -> CompiledRun:
     """As `run_compiled`, for queries whose items are known."""
     check_warm_up(load.arrival_s, warm_up_s)
-    network = network_of(plan, profiles)
+    network = network_of(plan, profiles, table)
     jitter = service_jitter(network, seed)
     totals = compiled_engine.run_totals(network, load, jitter, warm_up_s)
     tally = _tally(plan, table, network, load, totals, warm_up_s)

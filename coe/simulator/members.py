@@ -84,7 +84,7 @@ class Members:
 
     def _open(self, plan: Plan, placement: Placement) -> None:
         rng = stream(self._seed, f"service of {placement.deployment} {placement.share:g}")
-        station = station_of(plan, placement, self._profiles, rng)
+        station = station_of(plan, placement, self._profiles, rng, self._table)
         if placement.api:
             station.replicas.append(SimulatedReplica(station, 0, is_up=True))
         link, sites = plan.link(placement), plan.workload.sites

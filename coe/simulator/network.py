@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import ArrayLike
 
 from coe.cascade.evaluate import Routing, route
-from coe.cost.capacity import RouterTime, as_served, at_work, batches_in_flight, in_flight, part_of, service_s
+from coe.cost.capacity import RouterTime, as_served, at_work, batches_in_flight, in_flight, part_of
+from coe.cost.item_work import batch_times_s, planned_profiles, replica_work
 from coe.cost.network import within_bandwidth
 from coe.cost.shared_replicas import placement_profile
 from coe.errors import InvalidInput, Problem
@@ -32,6 +36,10 @@ class Network:
     first_placement: (members + 1,), number of each member's first placement.  replicas, traffic, hop_s, sigma: (placements,).
     service_s: (placements, largest batch + 1), seconds of a replica by batch size.    routers: each with queues and a
     processor of its own; a query takes `router_query_s` of that, and a member's call `router_call_s`.
+
+    If the items differ in size, `service_s` is indexed by a batch's work, and is proportional to it beyond its end.
+    item_work: (placements, rows), the work of each row of the table.  batching_work: (tiers, rows), the work by which a
+    router limits a batch. Both have no columns if all items count as 1.
     """
 
     batch_size: IntArray
@@ -49,6 +57,8 @@ class Network:
     routers: int = 1
     router_query_s: float = 0.0
     router_call_s: float = 0.0
+    item_work: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
+    batching_work: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
 
     def __post_init__(self) -> None:
         for array in (self.batch_size, self.in_flight, self.at_work, self.replicas):
@@ -79,9 +89,9 @@ class QueryLoad:
             raise InvalidInput(Problem("arrivals", "must be in chronological order"))
 
 
-def network_of(plan: Plan, profiles: Profiles) -> Network:
+def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = None) -> Network:
     """The plan's placements with the service times of its profiles, slowed down to the replicas' shares, and the time that a link
-    to another site adds to a call of the expected batch.
+    to another site adds to a call of the expected batch. Queries have the sizes of the rows of `table`, if it has any.
 
     Raises `InvalidInput` for a placement without a profile.
     """
@@ -105,16 +115,23 @@ def network_of(plan: Plan, profiles: Profiles) -> Network:
         )
         for tier in placed
     ]
-    largest = max(batch_size)
+    replicas = [replica_model(plan, p, profiles, table) for p in placements]
+    is_sized = any(replica.item_work is not None for replica in replicas)
+    largest = max(replica.profile.timings[-1].batch_size for replica in replicas) if is_sized else max(batch_size)
+
     tables, hops = [], []
-    for p in placements:
+    for p, replica in zip(placements, replicas, strict=True):
         needed = batch_size[next(t for t, tier in enumerate(plan.cascade.tiers) if p.member in tier.members)]
-        profile = profile_of(plan, p, profiles)
-        times = service_times(p, profile, needed, largest)
-        tables.append(times + [math.inf] * (largest + 1 - len(times)))
+        tables.append(service_times(p, replica.profile, needed, np.arange(largest + 1)))
         link = plan.link(p)
         round_trip_s = link_delay_s(plan.workload.sites, link, max(1, round(p.expected_batch)))
-        hops.append(HOP_PART * profile.hop_p99_s + round_trip_s)
+        hops.append(HOP_PART * replica.profile.hop_p99_s + round_trip_s)
+
+    item_work = batching_work = np.empty((0, 0))
+    if is_sized and table is not None:
+        item_work = np.array([np.ones(len(table)) if r.item_work is None else r.item_work for r in replicas])
+        batching_work = np.array([_batching_work([p for own in tier for p in own], table) for tier in placed])
+
     starts = np.cumsum([0, *(len(own) for own in by_member)])
     return Network(
         batch_size=np.array(batch_size, dtype=np.int64),
@@ -127,17 +144,51 @@ def network_of(plan: Plan, profiles: Profiles) -> Network:
         replicas=np.array([p.replicas for p in placements], dtype=np.int64),
         traffic=np.array([p.traffic for p in placements]),
         hop_s=np.array(hops),
-        sigma=np.array([jitter_sigma(profile_of(plan, p, profiles), p) for p in placements]),
+        sigma=np.array([jitter_sigma(r.profile, p) for p, r in zip(placements, replicas, strict=True)]),
         service_s=np.array(tables),
         routers=plan.router.replicas,
         router_query_s=router.query_s,
         router_call_s=router.call_s,
+        item_work=item_work,
+        batching_work=batching_work,
     )
 
 
-def profile_of(plan: Plan, placement: Placement, profiles: Profiles) -> Profile:
-    """The profile of a placement: that on its node's accelerator, or that of the hosted model. `InvalidInput` without one."""
+def _batching_work(placements: Sequence[Placement], table: PredictionTable) -> FloatArray:
+    """Return the work that a router sees in each row: the most for any of a tier's placements, or else 1."""
+    curves = [placement.work_by_length for placement in placements if placement.work_by_length]
+    if not curves or table.sizes is None:
+        return np.ones(len(table))
+
+    work: FloatArray = np.max([curve.at_each(table.sizes.lengths) for curve in curves], axis=0)
+    return work
+
+
+class ReplicaModel(NamedTuple):
+    """A placement's profile, and the work of each row of a table; None if all rows count as 1."""
+
+    profile: Profile
+    item_work: FloatArray | None
+
+
+def replica_model(plan: Plan, placement: Placement, profiles: Profiles, table: PredictionTable | None) -> ReplicaModel:
+    """Return what determines a replica's times. Without the rows' sizes, the profile's p99 stands for large items."""
+    item_work = None
+    if table is not None and placement.api is None:
+        device = plan.device(placement)
+        item_work = replica_work(placement.members, device, placement.share, table, profiles, plan.stats.work)
+    return ReplicaModel(profile_of(plan, placement, profiles, has_tail=item_work is None), item_work)
+
+
+def profile_of(plan: Plan, placement: Placement, profiles: Profiles, *, has_tail: bool = True) -> Profile:
+    """Return a placement's profile for the items that reach it: that of its device, or that of the hosted model.
+
+    `has_tail` is that of `coe.cost.item_work.with_work`. Raises `InvalidInput` without a profile.
+    """
     accelerator = HOSTED if placement.api else plan.device(placement).accelerator
+    own = [profile for member in placement.members if (profile := profiles.find(member, accelerator))]
+    profiles = planned_profiles(plan, profiles.model_copy(update={"profiles": tuple(own)}), has_tail=has_tail)
+
     profile = placement_profile(placement, accelerator, profiles)
     if profile is None:
         rule, remedy = f"has no profile on {accelerator}", "use the profiles that the plan was made from"
@@ -149,17 +200,19 @@ def profile_of(plan: Plan, placement: Placement, profiles: Profiles) -> Profile:
     return within_bandwidth(as_served(profile, device, placement.share), device, plan.workload.payload)
 
 
-def service_times(placement: Placement, profile: Profile, needed: int, largest: int) -> list[float]:
-    """Seconds of a replica for batches of 0 (as for 1), 1, ... items, up to `largest` or the end of the profile.
+def service_times(placement: Placement, profile: Profile, needed: int, work: ArrayLike) -> FloatArray:
+    """Return the seconds of a replica for batches with the work of so many mean items.
 
-    Raises `InvalidInput` where it ends below the `needed` size.
+    Raises `InvalidInput` if the profile ends below the `needed` batch size.
     """
     known = profile.timings[-1].batch_size
     if needed > known:
         where, found = f"profile of {placement.member} on {profile.accelerator}", f"batches of at most {known}"
         rule = f"must cover the plan's batch size of {needed}"
         raise InvalidInput(Problem(where, rule, found, "use the profiles that the plan was made from"))
-    return [service_s(profile, max(1, n)) / placement.share for n in range(min(largest, known) + 1)]
+
+    sizes = [timing.batch_size for timing in profile.timings]
+    return batch_times_s(sizes, [timing.latency_p50_s for timing in profile.timings], work) / placement.share
 
 
 def jitter_sigma(profile: Profile, placement: Placement) -> float:

@@ -55,6 +55,7 @@ class SimulatedRouter:
         self.demand = None if scaling is None else DemandMeter(plan, scaling)
         cold_tiers = None if scaling is None else ColdTiers(plan, scaling, self._has_replica, self.cold_starts.add)
 
+        sizes = self._setting.table.sizes
         account = None if sampler is None else Account(sampler, plan, write, clock, journal.tell)
         context = RouterContext(
             self._setting.table.classes,
@@ -66,6 +67,7 @@ class SimulatedRouter:
             hedge_after=plan.workload.hedge_after,
             rejects_degraded=plan.workload.rejects_degraded,
             round_trip_s=plan.round_trip_s,
+            item_length=None if sizes is None else lambda item: int(sizes.lengths[item[0]]),
             call=self._call,
             clock=clock,
             record=write if account is None else account.record,

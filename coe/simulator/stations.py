@@ -17,8 +17,9 @@ import numpy as np
 
 from coe.cost.capacity import service_s
 from coe.planner.columns import covering_rate
-from coe.simulator.network import HOP_PART, jitter_sigma, profile_of, service_times
+from coe.simulator.network import HOP_PART, jitter_sigma, replica_model, service_times
 from coe.types import IntArray, Placement, Plan, Profiles
+from coe.types.tables import PredictionTable
 
 _ROUNDING = 1e-9
 
@@ -151,10 +152,16 @@ class Station:
             turn.set_result(replica)
 
 
-def station_of(plan: Plan, placement: Placement, profiles: Profiles, rng: np.random.Generator) -> Station:
+def station_of(
+    plan: Plan,
+    placement: Placement,
+    profiles: Profiles,
+    rng: np.random.Generator,
+    table: PredictionTable | None = None,
+) -> Station:
     """The station of a placement, without replicas. The lengths of requests to a language model are drawn from the workload's
     classes by their shares. Raises `InvalidInput` where profiles lack data that the plan needs."""
-    profile = profile_of(plan, placement, profiles)
+    profile, item_work = replica_model(plan, placement, profiles, table)
     sigma = jitter_sigma(profile, placement)
     hop_s = HOP_PART * profile.hop_p99_s
 
@@ -186,9 +193,13 @@ def station_of(plan: Plan, placement: Placement, profiles: Profiles, rng: np.ran
             return [parts[i] for i in drawn]
 
         return Station(placement, by_tokens, hop_s, profile.load_s)
-    times = service_times(placement, profile, placement.batch_size, placement.batch_size)
+    times = service_times(placement, profile, placement.batch_size, np.arange(placement.batch_size + 1)).tolist()
 
     def by_batch(rows: IntArray) -> list[ReplicaWork]:
-        return [ReplicaWork(1.0, times[len(rows)] * factor())]
+        if item_work is None:
+            return [ReplicaWork(1.0, times[len(rows)] * factor())]
+
+        seconds = float(service_times(placement, profile, placement.batch_size, item_work[rows].sum()))
+        return [ReplicaWork(1.0, seconds * factor())]
 
     return Station(placement, by_batch, hop_s, profile.load_s)

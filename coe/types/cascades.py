@@ -22,6 +22,7 @@ from coe.types.base import (
     refuse_repeats,
 )
 from coe.types.seen import ItemHashes, Looks
+from coe.types.sizes import RelativeWork
 
 FRACTION_RULES = frozenset(
     {"score", "mean", "both", "pool", "margin", "entropy", "vote_entropy", "jensen_shannon", "similarity"}
@@ -588,7 +589,7 @@ class ProbabilityScale(ExtendedModel):
 class CascadeStats(ExtendedModel):
     """Reach, accuracy and calls of a cascade on a labelled sample, weighted as in service. Tuples have one entry per tier."""
 
-    added: ClassVar[tuple[str, ...]] = ("mistakes_usd",)
+    added: ClassVar[tuple[str, ...]] = ("mistakes_usd", "work")
     items: PositiveCount
     accuracy: Fraction
     accuracy_low: Fraction
@@ -604,3 +605,5 @@ class CascadeStats(ExtendedModel):
     """Member -> calls per query."""
     mistakes_usd: NotNegative | None = None
     """The price of its mistakes, per query; None where mistakes have no price."""
+    work: dict[str, RelativeWork] | None = None
+    """In a plan: the work of the items that reach each member whose time depends on their size."""

@@ -22,6 +22,7 @@ from coe.types.cascades import Cascade, CascadeStats, ProbabilityScale
 from coe.types.hardware import ApiPrice, Offer, Prices
 from coe.types.loads import Month
 from coe.types.pool import Pool
+from coe.types.sizes import SizeCurve
 from coe.types.workloads import Link, Workload
 
 _MAX_LABEL_CHARS = 80
@@ -44,6 +45,7 @@ class Placement(ExtendedModel):
         "is_standby",
         "price_factor",
         "memory_gib",
+        "work_by_length",
     )
     member: Name
     node_type: Name
@@ -77,6 +79,8 @@ class Placement(ExtendedModel):
     None means that the GPUs carry the whole price."""
     memory_gib: Positive | None = None
     """The memory that a replica takes of its node, not counting that of a GPU; None if it is unknown."""
+    work_by_length: SizeCurve | None = None
+    """An item's work by its length, where 1 is the mean item that the times above hold for. None if all are equal."""
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -122,12 +126,16 @@ class Placement(ExtendedModel):
         """Seconds of one replica for a full batch, from the mean time per item where nothing better is known."""
         return self.batch_size * self.expected_busy_s if self.full_batch_s is None else self.full_batch_s
 
-    def batch_s(self, items: int) -> float:
+    def batch_s(self, items: float) -> float:
         """Predicted seconds of one replica for a batch of `items`: interpolated between the expected and the full batch; smaller
         batches take as long as the expected one."""
         expected_s = self.expected_batch * self.expected_busy_s
         more = max(0.0, items - self.expected_batch) / max(1.0, self.batch_size - self.expected_batch)
         return expected_s + more * max(0.0, self.full_s - expected_s)
+
+    def work_s(self, work: float) -> float:
+        """Return `batch_s` for a batch with the work of so many mean items, which may exceed that of a full one."""
+        return self.batch_s(work) if work <= self.batch_size else self.full_s * work / self.batch_size
 
     @property
     def deployment(self) -> str:

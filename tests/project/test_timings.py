@@ -19,6 +19,7 @@ from coe.project.classifiers.stages import timings
 from coe.report.money import usd_range
 from coe.storage import files
 from coe.types import BatchTiming, Member, Pool, Profile, Profiles
+from coe.types.sizes import WorkBySize
 
 MODELS = """
 import time
@@ -70,9 +71,8 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         names.append(member.name)
         seconds = {size: 1e-3 + 1e-5 * size * float(lengths(sample).mean()) for size in (1, 4, 16, 64)}
         code = fingerprint(member, folder)
-        return CoreTimes(
-            member=member.name, seconds=seconds, memory_gib=0, load_s=0, uses_gpu=False, machine="a CPU", code=code
-        )
+        facts = {"memory_gib": 0, "load_s": 0, "uses_gpu": False, "machine": "a CPU", "by_size": WorkBySize()}
+        return CoreTimes(member=member.name, seconds=seconds, code=code, **facts)
 
     monkeypatch.setattr(timings, "core_times", core_times)
     return names

@@ -8,8 +8,6 @@ from collections.abc import Sequence
 import numpy as np
 import pytest
 
-from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
-from coe.cost.parts import part_usd
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import Answers, CostTracker, MemberReply, Query
@@ -21,13 +19,6 @@ from tests.core_case import items, placement, recorded, running, until_idle
 
 PRICE = {"small": 1.0, "middle": 2.0, "other": 3.0, "large": 5.0}
 TABLE = factories.table(n=60)
-
-
-def test_query_share_matches_a_hand_calculation() -> None:
-    """Half of one of two T4s at $0.72/h, for 0.4 s and 8 items: 0.4 x 0.72 / 2 x 0.5 / 3600 / 8, plus a fee."""
-    offer = factories.offer(usd_per_hour=0.72, accelerators_per_node=2)
-    got = part_usd(0.4, 8, usd_per_busy_s(offer, 0.5), 0.001)
-    assert got == pytest.approx(0.4 * 0.72 / 2 * 0.5 / SECONDS_PER_HOUR / 8 + 0.001)
 
 
 class World:

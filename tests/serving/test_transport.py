@@ -32,6 +32,7 @@ from coe.serving.transport import (
 )
 from coe.serving.wire import NONCE_BYTES, PROOF_BYTES, HandshakeFailed, ReplicaClosing
 from coe.types import Placement
+from coe.types.sizes import SizeCurve
 from tests.core_case import placement
 from tests.skips import needs_linux
 
@@ -505,7 +506,9 @@ class World:
         self.slow = Event()
         """Replicas answer when it is set."""
         self.slow.set()
-        self.lines = ConnectionPool([NAME], self._running, self._addresses, self._by_serve, every_s=0.005)
+        self.lines = ConnectionPool(
+            [NAME], self._running, self._addresses, self._by_serve, every_s=0.005, item_length=lambda item: int(item[0])
+        )
 
     def start(self, name: str) -> None:
         """One more replica."""
@@ -584,6 +587,24 @@ def test_calls_use_serve_until_connected_then_rotate_over_replicas() -> None:
         assert world.lines.calls == {"direct": 6, "serve": 1}
 
     in_a_world(seen, "a", "b", "c")
+
+
+def test_short_texts_do_not_queue_behind_a_document() -> None:
+    by_length = SizeCurve(sizes=(0, 1), work=(1, 10 * MEMBER.batch_size))
+    placement = MEMBER.model_copy(update={"work_by_length": by_length})
+    document, short = np.ones((1, 1), dtype=np.float32), np.zeros((1, 1), dtype=np.float32)
+
+    async def seen(world: World) -> None:
+        await world.settled()
+        world.slow.clear()
+        calls = [world.lines.call(placement, batch) for batch in (document, short, short, short)]
+        world.slow.set()
+        with_document, *others = (reply.node for reply in await asyncio.gather(*calls))
+
+        assert with_document not in others
+        assert sorted(await world.ask(4)) == ["a", "a", "b", "b"]
+
+    in_a_world(seen, "a", "b")
 
 
 def test_replica_with_the_shorter_queue_is_preferred() -> None:

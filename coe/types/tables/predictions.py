@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem
 from coe.types.base import BoolArray, Classes, FloatArray, IntArray, Probabilities, Tokens
+from coe.types.sizes import ItemSizes
 from coe.types.strata import Strata
 from coe.types.tables.batches import Outputs
 from coe.types.tables.duplicates import CountedOnce, Sample
@@ -43,6 +44,8 @@ class PredictionTable:
         groups: The group of each item, such as its patient, shape (n,), or None if items are independent. Each group
             belongs to one split.
         caps: The `group_caps` of the groups outside the certification split, set by `split`; empty in a complete table.
+        sizes: The length and the tokens of each item, or None if they are unknown or about equal. Plans price each tier
+            on the sizes of the items that reach it. They are not stored, and are no part of the fingerprint.
 
     >>> predictions = coe.open(".").predictions()
     >>> predictions.answers.shape, predictions.probs.shape
@@ -64,6 +67,7 @@ class PredictionTable:
     prevalence: Mapping[str, float] = field(default_factory=dict)
     groups: NDArray[np.str_] | None = None
     caps: tuple[int, ...] = ()
+    sizes: ItemSizes | None = None
 
     def __post_init__(self) -> None:
         problems = table_problems(self)
@@ -207,6 +211,7 @@ class PredictionTable:
             tokens=None if self.tokens is None else self.tokens[mask],
             content=None if self.content is None else self.content[mask],
             groups=None if self.groups is None else self.groups[mask],
+            sizes=None if self.sizes is None else self.sizes.rows(mask),
         )
 
     def as_in_service(self) -> tuple[IntArray, PredictionTable]:
@@ -229,6 +234,7 @@ class PredictionTable:
             prevalence={},
             groups=None,
             caps=(),
+            sizes=None if self.sizes is None else self.sizes.rows(positions),
         )
         return positions, resample
 

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from coe.errors import Problem
 from coe.types.base import ABSTAINED, BoolArray, Classes, FloatArray, IntArray, Probabilities, Tokens
+from coe.types.sizes import ItemSizes
 from coe.types.strata import share_problems
 from coe.types.tables.duplicates import Sample, duplicate_keys
 from coe.types.tables.splits import SPLITS, describe_divided_group
@@ -40,6 +41,7 @@ class TableFields(Protocol):
     sample: Sample
     prevalence: Mapping[str, float]
     groups: NDArray[np.str_] | None
+    sizes: ItemSizes | None
 
 
 def table_problems(table: TableFields) -> list[Problem]:
@@ -75,6 +77,7 @@ def _shape_problem(table: TableFields) -> Problem | None:
         ("tokens", table.tokens, (num_items, num_members, 2)),
         ("content", table.content, (num_items,)),
         ("groups", table.groups, (num_items,)),
+        ("sizes", None if table.sizes is None else table.sizes.lengths, (num_items,)),
     )
     for name, array, shape in expected_shapes:
         if array is not None and array.shape != shape:

@@ -22,6 +22,7 @@ from coe.project.classifiers.check.instance_notes import find_cheaper_types, int
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
 from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.project.classifiers.check.simpler_option import find_simpler_option
+from coe.project.classifiers.check.size_notes import size_notes
 from coe.project.classifiers.check.timing_notes import timing_notes
 from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
 from coe.project.classifiers.notes import Note, Remark, Tip
@@ -106,6 +107,7 @@ def _notes(
     yield from stages.students.notes()
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)
+    yield from size_notes(plan)
     yield from int8_notes(stages.plans, plan)
 
     planned_offers = [plan.offer(node.node_type) for node in plan.nodes]

@@ -6,6 +6,7 @@ is recorded by `ErrorBudget`, because repeated tests on the same rows share one 
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -210,9 +211,9 @@ class Cascades:
     def _cached_front(self, name: str, extra_inputs: Mapping[str, str], compute: Callable[[], Front]) -> Front:
         table = self._predictions.table()
         workload = self._requirements.workload()
-        costs = [self._call_costs(table, workload, batch).per_call.tolist() for batch in (SMALL_BATCH_SIZE, None)]
+        costs = [self._call_costs(table, workload, batch).per_call.tobytes() for batch in (SMALL_BATCH_SIZE, None)]
 
-        inputs = {**self._certificate_inputs(), _COSTS: digest(*costs), **extra_inputs}
+        inputs = {**self._certificate_inputs(), _COSTS: hashlib.sha256(b"".join(costs)).hexdigest(), **extra_inputs}
         if self._project.file.escalate_on != "uncertainty":
             inputs["escalate_on"] = self._project.file.escalate_on
         if self._learns_gates:

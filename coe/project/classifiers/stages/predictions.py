@@ -37,6 +37,7 @@ from coe.project.cache import digest
 from coe.project.classifiers.stages import hub_models
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.inputs import Inputs, data_settings
+from coe.project.classifiers.stages.item_sizes import item_sizes
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.folder import ProjectFolder, announce, location
@@ -67,7 +68,7 @@ class Predictions:
         self._is_cache_verified = False
         self._nondeterministic: list[str] = []
         # The last results of two steps that every later stage repeats, each with the input that it belongs to.
-        self._last_weighted: tuple[PredictionTable, PredictionTable] | None = None
+        self._last_completed: tuple[PredictionTable, PredictionTable] | None = None
         self._last_comparison: tuple[dict[str, str], list[str]] | None = None
 
     def table(self) -> PredictionTable:
@@ -91,7 +92,9 @@ class Predictions:
             read=files.read_predictions,
             write=files.write_predictions,
         )
-        return self._with_prevalence(table) if self._project.file.prevalence else table
+        if self._last_completed is None or self._last_completed[0] is not table:
+            self._last_completed = (table, self._with_sizes(self._with_prevalence(table), fingerprints))
+        return self._last_completed[1]
 
     @property
     def prevalence(self) -> dict[str, float]:
@@ -140,8 +143,8 @@ class Predictions:
 
     def _with_prevalence(self, table: PredictionTable) -> PredictionTable:
         """Return the predictions weighted by the class shares in production."""
-        if self._last_weighted is not None and self._last_weighted[0] is table:
-            return self._last_weighted[1]
+        if not self._project.file.prevalence:
+            return table
 
         prevalence = self.prevalence
         try:
@@ -150,9 +153,12 @@ class Predictions:
         except InvalidInput as error:
             problems = (replace(problem, where=location(self._project, problem.where)) for problem in error.problems)
             raise InvalidInput(problems) from None
-
-        self._last_weighted = (table, weighted)
         return weighted
+
+    def _with_sizes(self, table: PredictionTable, fingerprints: Mapping[str, str]) -> PredictionTable:
+        students = self._students
+        sizes = item_sizes(self._project, students.pool, students.data, table.items, self._cache_inputs(fingerprints))
+        return table if sizes is None else replace(table, sizes=sizes)
 
     # --- Running the models -------------------------------------------------------------------------------------------
 

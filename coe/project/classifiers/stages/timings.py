@@ -19,15 +19,17 @@ from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cost import accelerators
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.cost.machines import HERE, is_here
+from coe.data.lengths import item_lengths
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members.code import fingerprint
 from coe.members.devices import local_hardware
 from coe.planner.columns import HOSTED
 from coe.planner.hosted import hosted_model
-from coe.profiling.estimate import ON_GPU, core_times, library_versions
+from coe.profiling.estimate import ON_GPU, core_times, library_versions, with_size_curves
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.quote import MIN_RUNS, WARM_UP_RUNS
+from coe.profiling.size_curves import has_mixed_sizes
 from coe.profiling.steps import with_common_step_times
 from coe.profiling.threads import ThreadSpeedups, may_gain_from_threads, measure_thread_speedups, thread_counts
 from coe.profiling.timing_sample import SAMPLE_ROWS, lengths, sample_fingerprint, timing_sample
@@ -56,6 +58,7 @@ SIMILAR_ROWS_FACTOR = 1.5
 """A paid measurement stays valid for other rows whose length and CPU time are within this factor."""
 
 _PROFILING = "profiling the models"
+_BRIEF_S = 0.1
 
 
 @dataclass(frozen=True)
@@ -125,6 +128,8 @@ class CpuTimer:
         )
         if self.pool.is_picture and times.host_share and times.step_shares is None:
             times = self._with_step_shares(times, member, version)
+        if times.by_size is None and self._has_mixed_rows:
+            times = self._with_sizes(times, member, inputs, for_gpus=for_gpus, is_stated=bool(stated_s))
         if stated_s:
             return times.model_copy(update={"seconds": stated_s, "machine": GIVEN_MACHINE, "used_vnni": None})
         if times.used_vnni is None and times.machine == local_hardware.cpu_name():  # earlier releases did not record it
@@ -149,6 +154,24 @@ class CpuTimer:
         scale = times.host_share / retimed.host_share
         step_shares = {key: scale * share for key, share in retimed.step_shares.items()}
         return times.model_copy(update={"step_shares": step_shares})
+
+    @cached_property
+    def _has_mixed_rows(self) -> bool:
+        return has_mixed_sizes(item_lengths(self.rows, self.pool))
+
+    def _with_sizes(
+        self, times: CoreTimes, member: Member, inputs: Mapping[str, str], *, for_gpus: bool, is_stated: bool
+    ) -> CoreTimes:
+        """Add the size curves to the times of an earlier release, and replace the operations that it counted."""
+        retimed = self.project.cache.get(
+            f"sizes/{digest(member.name)[:16]}.yaml",
+            inputs,
+            compute=lambda: self._run(member, budget_s=0.0 if is_stated else _BRIEF_S, for_gpus=for_gpus),
+            read=lambda path: files.read(path, CoreTimes),
+            write=files.write,
+            survives_upgrade=True,
+        )
+        return times.model_copy(update={"by_size": retimed.by_size, "work": retimed.work or times.work})
 
     def _thread_speedups(self, member: Member, version: str) -> dict[int, float]:
         return self.project.cache.get(
@@ -293,7 +316,8 @@ class Timings:
         )
 
     def _all_profiles(self, nodes: NodeProfiles, measured: Sequence[Profile]) -> Profiles:
-        return Profiles(profiles=(*nodes.merge(measured), *self._hosted_profiles(measured)))
+        on_nodes = (with_size_curves(profile, nodes.cpu_times[profile.member]) for profile in nodes.merge(measured))
+        return Profiles(profiles=(*on_nodes, *self._hosted_profiles(measured)))
 
     def _hosted_profiles(self, measured: Sequence[Profile]) -> list[Profile]:
         """Return the hosted models' profiles. Those not in `measured` are timed, if the user approves the cost."""
@@ -400,7 +424,7 @@ class Timings:
 
             current = self._for_current_rows(profile, cpu_times.get(model))
             if current is not None:
-                valid.append(current)
+                valid.append(current.model_copy(update={"by_size": None}))  # that of the current rows is added later
         return valid
 
     def _for_current_rows(self, profile: Profile, times: CoreTimes | None) -> Profile | None:
@@ -438,7 +462,7 @@ def _without_noise(stored: CoreTimes, new: CoreTimes) -> CoreTimes:
         _is_within(NOISE_FACTOR, seconds, new.seconds[size]) for size, seconds in stored.seconds.items()
     )
     if is_confirmed:
-        new = new.model_copy(update={"seconds": stored.seconds})
+        new = new.model_copy(update={"seconds": stored.seconds, "by_size": stored.by_size or new.by_size})
     if _is_within(NOISE_FACTOR, stored.host_item_s, new.host_item_s):
         new = new.model_copy(update={"host_item_s": stored.host_item_s})
     return new
