@@ -120,7 +120,10 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
         "# that of the planned peak; or write dollars, such as $5/h. Without `scaling`, the fleet is fixed.",
         "# If a model is down, the queries that need it get 503; with `degraded: answer`, an uncertified answer.",
         "# Monthly statements charge each client's token for the work that it caused.",
-        "service: {scaling: {max_cost: 3x}, degraded: reject, billing: {split: work}}",
+        "# On Kubernetes, drains spare the head pod and take one worker at a time. To keep the ledger when pods go, add",
+        "# `ledger: {parquet: s3://BUCKET/FOLDER}`, or `ledger_volume: {storage_class: efs-sc}` under `kubernetes`.",
+        "service: {scaling: {max_cost: 3x}, degraded: reject, billing: {split: work}, "
+        "kubernetes: {protect_head: true, budget_controller: true}}",
     ]
 
 
