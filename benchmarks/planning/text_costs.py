@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import argparse
 import tempfile
+import time
 from collections.abc import Callable, Iterator
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -152,6 +154,31 @@ def rents(folder: Path) -> Iterator[dict[str, object]]:
         }
 
 
+def tokenizing_times(data: Path) -> Iterator[dict[str, object]]:
+    """Yield the CPU time of the fast path on the review sentences, relative to the call of `transformers`."""
+    import transformers
+
+    from coe.members.hub.tokenizing import TextEncoder
+
+    texts = list(_reviews(data)["text"])
+    batches = [texts[start : start + 64] for start in range(0, len(texts), 64)]
+    models = {
+        "DistilBERT": (DISTILBERT["transformers"], DISTILBERT["revision"], []),
+        "zero-shot": (NLI_MINILM["zero-shot"], NLI_MINILM["revision"], [f"This is {topic}." for topic in TOPICS]),
+    }
+
+    for name, (model, revision, hypotheses) in models.items():
+        encoder = TextEncoder(transformers.AutoTokenizer.from_pretrained(model, revision=revision), 512, "", hypotheses)
+        seconds = {encoder.encode: 0.0, encoder.encode_with_library: 0.0}
+        for batch, encode in product(3 * batches, seconds):
+            start_s = time.process_time()
+            encode(batch)
+            seconds[encode] += time.process_time() - start_s
+
+        fast_s, library_s = seconds.values()
+        yield {"model": name, "ms per text": 1000 * fast_s / (3 * len(texts)), "of the library's": fast_s / library_s}
+
+
 def main() -> None:
     """Print the rents of each project."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -169,6 +196,7 @@ def main() -> None:
                 folder = write_project(name, precision, args.data, args.folder or Path(temporary), args.tokenization)
                 rows += rents(folder)
     publish("text_costs", rows, args.json)
+    publish("tokenizing", list(tokenizing_times(args.data)), None)
 
 
 if __name__ == "__main__":

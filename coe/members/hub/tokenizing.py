@@ -1,7 +1,7 @@
 """Turns texts into a network's inputs, with the same token IDs as a call of the `transformers` tokenizer.
 
-That call spends most of its time outside the tokenizer, and splits a text again for every pair that it is part of. The
-fast path has two steps instead:
+That call computes offsets and masks that no network needs, and splits a text again for every pair that it is part of.
+The fast path has two steps instead:
 
 1. The `tokenizers` backend splits each text once, without special tokens or truncation. Models with equal tokenizers
    can share this step, whatever their limits.
