@@ -87,8 +87,11 @@ def test_dashboard_and_alerts_ask_for_metrics_and_labels_that_there_are() -> Non
         metrics = set(re.findall(r"coe_\w+", query))
         assert metrics
         assert metrics <= labels_of.keys(), query
-        named = {name for names in re.findall(r"by \(([^)]*)\)", query) for name in names.split(", ")} - {"job"}
-        assert named | set(re.findall(r"{(\w+)=", query)) <= set.union(*(labels_of[each] for each in metrics)), query
+        named = {name for names in re.findall(r"by \(([^)]*)\)", query) for name in names.split(", ")}
+        named |= set(re.findall(r"(\w+)=~?\"", query))
+        assert named - {"cluster", "namespace", "job", "service", "alertname"} <= set.union(
+            *(labels_of[each] for each in metrics)
+        ), query
     for target in targets:
         assert set(re.findall(r"{{(\w+)}}", target["legendFormat"])) <= set(re.findall(r"by \((\w+)\)", target["expr"]))
     assert len(targets) > 10
