@@ -16,13 +16,19 @@ from coe.deploy.manifests import Fields
 from coe.deploy.node_groups import MARK
 from coe.report.money import EXPLICIT_CASCADE
 
-ESTIMATE_TOLERANCE = 0.1
-"""The relative change of an estimate that counts as noise. Two shares of a device always differ by more."""
+ESTIMATE_TOLERANCE = 0.2
+"""The relative change of an estimate that counts as noise: a factor of 1.25, as for stored timings."""
 
-_EXPLANATIONS = {"inputs", "rejected", "sensitivities", "tried", "solver", "simulated", "note"}
-_ORIGINS = {"profile_origins", "profile_origin", "source", "date"}
-_EXACT = {"workload", "scales", "offer", "offers", "nodes", "apis", "allocation_lines", "usd_per_hour_allocation"}
-"""The parts of a plan that hold requirements and prices. Fractional numbers elsewhere are estimates."""
+_IGNORED = {
+    *("inputs", "rejected", "sensitivities", "tried", "solver", "simulated", "note"),
+    *("profile_origins", "profile_origin", "source", "date", "cost_per_1k", "reference_cost_per_1k"),
+}
+"""The keys that only explain how the plan was found."""
+_EXACT = {
+    *("cascade", "workload", "scales", "share", "traffic", "vcpus", "memory_gib", "target_utilization"),
+    *("offer", "offers", "nodes", "apis", "allocation_lines", "usd_per_hour_allocation", "loads"),
+}
+"""The keys of decisions, requirements and prices. Fractional numbers elsewhere are estimates."""
 
 
 def written_service(path: Path) -> Fields | None:
@@ -52,10 +58,10 @@ def with_kept_plan(serve: Fields, service: Fields | None) -> Fields | None:
 
 def _is_equivalent(old: Any, new: Any, tolerance: float = ESTIMATE_TOLERANCE) -> bool:
     if isinstance(old, dict) and isinstance(new, dict):
-        keys = (old.keys() | new.keys()) - _EXPLANATIONS - _ORIGINS
+        keys = (old.keys() | new.keys()) - _IGNORED
         return all(
             old.get(key) == new.get(key)
-            if key in ("cascade", "stats", "pool")  # These have keys that the user names.
+            if key in ("stats", "pool")  # These have keys that the user names.
             else _is_equivalent(old.get(key), new.get(key), 0.0 if key in _EXACT else tolerance)
             for key in keys
         )

@@ -52,6 +52,8 @@ def kustomize_config() -> Fields:
         "PersistentVolumeClaim": _field_specs("RayService", _in_pods("volumes/persistentVolumeClaim/claimName")),
         "PriorityClass": _field_specs("RayService", _in_pods("priorityClassName")),
         "RayService": _references_to_service(),
+        "PodDisruptionBudget": _field_specs("Role", ["rules/resourceNames"])
+        + _field_specs("Deployment", ["spec/template/spec/containers/args"]),
     }
 
     labels = _field_specs("RayService", (f"{template}/metadata/labels" for template in _TEMPLATES), create=True)
@@ -65,7 +67,7 @@ def kustomize_config() -> Fields:
 
 
 def _references_to_service() -> list[Fields]:
-    """Return the fields that hold the RayService's name, which is also that of its budget."""
+    """Return the fields that hold the RayService's name."""
     owner = OWNER_LABEL.replace("/", r"\/")
     controller = CONTROLLER_LABEL.replace("/", r"\/")
     affinity = "affinity/podAffinity/requiredDuringSchedulingIgnoredDuringExecution/labelSelector/matchLabels"
