@@ -97,6 +97,7 @@ nav:
           - on-premises.md
           - clusters.md
           - cluster-files.md
+          - kubernetes.md
           - autoscaling.md
           - high-availability.md
       - Operations:
