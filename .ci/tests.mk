@@ -42,7 +42,7 @@ test-gpu: $(GPU_VENV)/dev
 	"onnxruntime-gpu[cuda,cudnn]==$$(sed -n 's/^onnxruntime==\([^ ;]*\).*/\1/p' constraints.txt)"
 	@touch $@
 
-# Test the generated manifests on a real API server and scheduler, which micromamba downloads (650 MB).
+# Test the generated manifests on a real Kubernetes control plane, which micromamba downloads (650 MB).
 test-kubernetes: .venv/kubernetes
 	KUBERNETES=.venv/kubernetes $(BIN)/pytest tests/deploy/on_kubernetes.py
 
