@@ -108,6 +108,7 @@ VARIABLES = {
     "NO_COLOR": "If set, output has no colors.",
     "XDG_DATA_HOME": "The parent of the `coe` folder with your updated price list; `~/.local/share` by default.",
     "XDG_CONFIG_HOME": "The parent of the `coe` folder with your confirmations; `~/.config` by default.",
+    "COE_REPLICA_PORTS": "The ports on which a node's replicas and LLM servers listen, such as `31001-31020`.",
 }
 
 INTERNAL_VARIABLES = {"COE_CALL_S", "COE_CLUSTER_ID", "COE_CONTENT", "COE_FOLDER", "COE_RELEASE", "COE_SERVER_ID"}
