@@ -32,6 +32,14 @@ _PLACEMENT = ("vision_imagenet", "prices_cloud", "throughput_mlperf")
 FOLDERS: Mapping[str, tuple[str, ...]] = {
     "autoscaling": ("trace_days", *_PLACEMENT),
     "edge_cloud": ("vision_cifar10", *_PLACEMENT),
+    "gains": (
+        "llm_mmlu_pro",
+        "llm_qa_human",
+        "llm_tools_bfcl",
+        "llm_zeroeval",
+        "vision_cifar10",
+        "vision_imagenet",
+    ),
     "gpu_estimates": ("throughput_timm",),
     "heterogeneous": _PLACEMENT,
     "learned": ("vision_imagenet",),

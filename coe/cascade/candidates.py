@@ -24,6 +24,13 @@ _MAX_CANDIDATES = 12
 _MAX_PATH_POINTS = 20
 """The number of points of the pooled path that certification tests."""
 
+SAFE_MARGIN = 4.0
+"""The safety margin beyond which a cascade is hardly more likely to be certified."""
+
+_MAX_LEADERS = 4
+LEAD_MARGIN = 3.0
+"""The standard errors by which a gain must exceed its limit to be likely to pass, despite `_SELECTION_BIAS`."""
+
 _CERTAIN_MARGIN = 7.0
 """A cascade with at least this safety margin is practically certain to pass."""
 
@@ -105,6 +112,21 @@ def ordered_candidates(
 
     kept = evenly_spaced(len(ordered), _MAX_CANDIDATES)
     return tuple(point for index, point in enumerate(ordered) if index in kept or point is preferred)
+
+
+def expensive_leaders(points: Sequence[FrontPoint], reference: FrontPoint, claim: Claim) -> tuple[FrontPoint, ...]:
+    """Select a few points that cost more than the reference model and are clearly more accurate, the best first.
+
+    They are nearly certain to pass a test that allows a loss, so they take almost nothing from later candidates.
+    """
+    leaders = [
+        point
+        for point in pareto_front(points)
+        if point.cost_per_1k >= reference.cost_per_1k
+        and PairedCounts.from_point(point, claim).safety_margin(0.0) >= LEAD_MARGIN
+    ]
+    leaders.reverse()
+    return tuple(leaders[index] for index in evenly_spaced(len(leaders), _MAX_LEADERS))
 
 
 def path_points_to_test(
@@ -196,6 +218,21 @@ def evenly_spaced(length: int, max_count: int) -> list[int]:
     """Return up to `max_count` evenly spaced indices into a sequence of this length, including both ends."""
     positions = np.linspace(0, length - 1, min(length, max_count))
     return sorted({round(position) for position in positions.tolist()})
+
+
+def spread_along(front: Sequence[FrontPoint], max_count: int) -> list[FrontPoint]:
+    """Return up to `max_count` points of a Pareto front at even distances along its curve, including both ends.
+
+    Accuracy and the logarithm of cost count alike, each relative to its range.
+    """
+    smallest_cost = min((point.cost_per_1k for point in front if point.cost_per_1k), default=1.0)
+    curve = np.array([(np.log(max(point.cost_per_1k, smallest_cost)), point.stats.accuracy) for point in front])
+    extent = np.maximum(np.ptp(curve, axis=0), 1e-12)
+    distance = np.concatenate([[0.0], np.linalg.norm(np.diff(curve, axis=0) / extent, axis=1).cumsum()])
+
+    targets = np.linspace(0.0, distance[-1], max_count)
+    nearest = np.abs(distance[:, np.newaxis] - targets).argmin(axis=0)
+    return [front[index] for index in np.unique(nearest)]
 
 
 def pareto_front(points: Sequence[FrontPoint]) -> tuple[FrontPoint, ...]:

@@ -17,8 +17,10 @@ METHODS: dict[Claim, str] = {
     "excess": "Learn-then-Test in a fixed order, exact paired (Berger-Boos)",
     "loss": "Learn-then-Test in a fixed order, exact binomial",
     "disagreement": "Learn-then-Test in a fixed order, exact binomial, label-free",
+    "error": "simultaneous exact binomial bounds (Bonferroni)",
 }
 GROUPED_METHOD = "Learn-then-Test in a fixed order, betting on independent groups"
+GROUPED_ERROR_METHOD = "simultaneous bounds (Bonferroni), betting on independent groups"
 
 _RECERTIFY = "certify it again"
 
@@ -43,6 +45,9 @@ def issue_certificate(
         # The test has passed, so only rounding can put the bound above epsilon.
         return min(counts.upper_bound(outcome.level, epsilon), epsilon)
 
+    # The reference model has no loss, but no gain either.
+    epsilon = max(0.0, guarantee.epsilon) if _is_reference_alone(cascade, guarantee.reference) else guarantee.epsilon
+
     counts = outcome.counts
     classes = tuple(
         loss.model_copy(update={"upper_bound": upper_bound(class_counts(loss), loss.epsilon)})
@@ -52,7 +57,7 @@ def issue_certificate(
     return Certificate(
         claim=counts.claim,
         reference=guarantee.reference,
-        epsilon=guarantee.epsilon,
+        epsilon=epsilon,
         delta=delta,
         level=outcome.level,
         items=counts.items,
@@ -65,6 +70,41 @@ def issue_certificate(
         cascade_fingerprint=cascade.tiers_fingerprint(),
         looks=looks,
         classes=classes,
+        strata=counts.strata,
+        groups=counts.groups,
+    )
+
+
+def issue_error_certificate(
+    cascade: Cascade, sample: PredictionTable, reference: str, level: float, delta: float, looks: Looks
+) -> Certificate:
+    """Build a certificate whose epsilon is an upper bound on a cascade's error rate.
+
+    Args:
+        cascade: The cascade, which must not depend on the sample.
+        sample: The items.
+        reference: The model that the cascade is compared with. The bound does not depend on it.
+        level: The probability with which this bound may be wrong.
+        delta: The error probability of all attempts together.
+        looks: The attempts so far, including this one.
+    """
+    counts = PairedCounts.from_answers(route(cascade, sample).answer, sample, reference, "error")
+    counts, bound = counts.with_upper_bounds(level)
+
+    return Certificate(
+        claim="error",
+        reference=reference,
+        epsilon=bound,
+        delta=delta,
+        level=level,
+        items=counts.items,
+        losses=counts.losses,
+        upper_bound=bound,
+        method=METHODS["error"] if counts.groups is None else GROUPED_ERROR_METHOD,
+        split=str(sample.splits[0]),
+        data_fingerprint=_data_fingerprint(cascade, sample, reference),
+        cascade_fingerprint=cascade.tiers_fingerprint(),
+        looks=looks,
         strata=counts.strata,
         groups=counts.groups,
     )
@@ -87,7 +127,8 @@ def verify_certificate(cascade: Cascade, table: PredictionTable | None = None) -
     if certificate.cascade_fingerprint != cascade.tiers_fingerprint():
         raise Stale(Problem(_location(cascade), "its tiers changed after they were certified", remedy=_RECERTIFY))
 
-    if not _is_reference_alone(cascade, certificate.reference):
+    is_trivial = _is_reference_alone(cascade, certificate.reference) and certificate.epsilon >= 0
+    if not is_trivial or certificate.claim == "error":
         _check_tests_pass(cascade, certificate)
     if table is not None:
         _check_counts_match(cascade, certificate, table.split(certificate.split))

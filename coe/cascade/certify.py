@@ -57,13 +57,13 @@ class _TestedPoint:
 
 
 @dataclass(frozen=True)
-class _Obstacles:
+class Obstacles:
     """The reasons why no cheaper cascade was certified, as in the fields of `ReferenceComparison`."""
 
-    few_groups: FewGroups | None
-    scarce: tuple[ScarceClass, ...]
-    new_labels: int | None
-    passed_over: PassedOver | None
+    few_groups: FewGroups | None = None
+    scarce: tuple[ScarceClass, ...] = ()
+    new_labels: int | None = None
+    passed_over: PassedOver | None = None
 
 
 def certify(front: Front, predictions: PredictionTable, looks: Looks | None = None) -> Cascade:
@@ -112,9 +112,14 @@ def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None 
     by the price of their nodes. The arguments are those of `certify`.
 
     Returns:
-        The cascades that passed, cheapest first, followed by the reference model alone.
+        The cascades that passed, cheapest first, followed by the reference model alone. If the front requires a gain,
+        the reference model's certificate has the epsilon 0.
     """
-    sample = _held_out_sample(front, predictions)
+    if front.is_for_budget:
+        remedy = "take the project's `cascades()`, or search with a `max_loss`"
+        raise InvalidInput(Problem("front", "was searched for a budget, so it has no limit to test", remedy=remedy))
+
+    sample = held_out_sample(front, predictions)
     guarantee = Guarantee.from_front(front)
     points = (*front.candidates, *front.path)
     cascades = [point.cascade for point in points]
@@ -146,7 +151,7 @@ def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None 
     if outcomes and not passed:
         new_labels = additional_labels(outcomes[0], guarantee, FIRST_CANDIDATE_SHARE * front.delta, looks)
     passed_over = _rejected_for_collapsed_recall(front, passed, sample, below_cost=proposals[0].point.cost_per_1k)
-    obstacles = _Obstacles(few_groups, scarce, new_labels, passed_over)
+    obstacles = Obstacles(few_groups, scarce, new_labels, passed_over)
 
     return tuple(_certified_cascade(front, proposal, sample, looks, obstacles) for proposal in proposals)
 
@@ -195,7 +200,7 @@ def fallback_procedure(
     return outcomes
 
 
-def _held_out_sample(front: Front, predictions: PredictionTable) -> PredictionTable:
+def held_out_sample(front: Front, predictions: PredictionTable) -> PredictionTable:
     """Return the certification split, after checking that no cascade of the front was selected on its items."""
     if front.chosen_on is None:
         rule = "does not record which items its search used, because release 0.1.0 wrote it"
@@ -258,21 +263,25 @@ def _rejected_for_collapsed_recall(
 
 
 def _certified_cascade(
-    front: Front, tested: _TestedPoint, sample: PredictionTable, looks: Looks, obstacles: _Obstacles
+    front: Front, tested: _TestedPoint, sample: PredictionTable, looks: Looks, obstacles: Obstacles
 ) -> Cascade:
     """Return a tested cascade with its certificate and its comparison with the reference model."""
     cascade = tested.point.cascade
-    compared = _reference_comparison(front, tested, sample, obstacles)
+    new_groups = additional_groups(tested.outcome.counts, obstacles.new_labels)
+    compared = reference_comparison(front, tested.point, sample, obstacles).model_copy(
+        update={"new_groups": new_groups}
+    )
     certificate = issue_certificate(cascade, sample, Guarantee.from_front(front), tested.outcome, front.delta, looks)
     chosen_on = (*cascade.chosen_on, front.chosen_on)
 
     return cascade.model_copy(update={"certificate": certificate, "compared": compared, "chosen_on": chosen_on})
 
 
-def _reference_comparison(
-    front: Front, tested: _TestedPoint, sample: PredictionTable, obstacles: _Obstacles
+def reference_comparison(
+    front: Front, point: FrontPoint, sample: PredictionTable, obstacles: Obstacles
 ) -> ReferenceComparison:
-    cascade = tested.point.cascade
+    """Compare a point of a front with the reference model: in cost on the searched items, in accuracy on a sample."""
+    cascade = point.cascade
     stats = routing_stats(cascade, route(cascade, sample), sample)
 
     is_reference_correct = reference_answers(sample, front.reference) == sample.labels
@@ -284,12 +293,12 @@ def _reference_comparison(
         accuracy=stats.accuracy if uses_labels else None,
         reference_accuracy=reference_accuracy if uses_labels else None,
         answered_early=1 - stats.accepted[-1],
-        cost_per_1k=tested.point.cost_per_1k,
+        cost_per_1k=point.cost_per_1k,
         reference_cost_per_1k=front.alone.cost_per_1k,
         cost_unit=front.cost_unit,
         new_labels=obstacles.new_labels,
         passed_over=obstacles.passed_over,
         scarce=obstacles.scarce,
         few_groups=obstacles.few_groups,
-        new_groups=additional_groups(tested.outcome.counts, obstacles.new_labels),
+        required_gain=-front.epsilon if front.epsilon < 0 else None,
     )

@@ -7,7 +7,8 @@ claim names the risk and determines the test:
 - ``loss``: the rate of losses, with the exact binomial test.
 - ``disagreement``: the rate of differing answers, with the same test. It needs no labels.
 
-Each risk is at most the next one. A recall target is the claim ``excess`` on the rows of one class.
+Each risk is at most the next one. With ``excess``, a negative epsilon claims a gain. A recall target is the claim
+``excess`` on the rows of one class. The claim ``error`` ignores the reference model: every wrong answer is a loss.
 
 A rebalanced sample has strata with known shares of the queries (`coe.types.strata`). Each stratum gets a limit before
 its rows are seen, and the limits, weighted by the shares, add up to epsilon. If the overall risk exceeds epsilon, some
@@ -39,6 +40,9 @@ _MAX_SAMPLE_SIZE = 1_000_000
 """A test that needs more independent labels or groups than this is reported as hopeless."""
 
 _BISECTION_STEPS = 50
+_MIN_GAIN_SAMPLE = 10
+_ROUNDING = 1e-9
+"""Added to a bound, so that a test of that very limit passes."""
 
 
 def p_value(observed: int, items: int, epsilon: float) -> float:
@@ -121,6 +125,9 @@ class PairedCounts:
 
         is_loss = loss_mask(answer, reference_answer, table.labels)
         is_gain = loss_mask(reference_answer, answer, table.labels)
+        if claim == "error":
+            is_loss = answer != table.labels
+            is_gain = np.zeros_like(is_loss)
         net_loss = is_loss.astype(np.int64) - (is_gain & (claim == "excess"))
 
         counts = cls(
@@ -151,6 +158,8 @@ class PairedCounts:
         if self.rate > epsilon:  # cannot pass, and the exact test is slow
             return False
 
+        if epsilon >= 1:
+            return True
         if self.strata:
             return self._all_strata_pass(epsilon, level)
         if self.groups is not None:
@@ -174,6 +183,17 @@ class PairedCounts:
         if self.claim == "excess":
             return excess_upper_bound(self.losses, self.gains, self.items, delta, target=epsilon)
         return loss_upper_bound(self.losses, self.items, delta)
+
+    def with_upper_bounds(self, delta: float) -> tuple[PairedCounts, float]:
+        """Bound a risk that has no limit to test, with confidence ``1 - delta``. The claim must not be ``excess``.
+
+        Returns:
+            The counts, in which each stratum has its own bound as its limit (Bonferroni correction), and the bound.
+        """
+        strata = self._weighted_strata()
+        bounds = [min(1.0, counts.upper_bound(delta / len(strata), 1.0) + _ROUNDING) for _, counts in strata]
+        total = min(1.0, sum(share * bound for (share, _), bound in zip(strata, bounds, strict=True)))
+        return self.with_limits(bounds if self.strata else ()), total
 
     def safety_margin(self, epsilon: float) -> float:
         """Return how far the observed risk is below epsilon, in standard errors."""
@@ -342,14 +362,16 @@ def _allocate_limits(shares: FloatArray, rates: FloatArray, errors: FloatArray, 
     weights = shares * errors
     extra_z_squared = 2 * np.log(weights.max() / weights)
 
+    lowest = -1.0 if epsilon < 0 else 0.0
+
     def limits_at(min_z: float) -> FloatArray:
-        limits: FloatArray = np.clip(rates + np.sqrt(min_z**2 + extra_z_squared) * errors, 0.0, 1.0)
+        limits: FloatArray = np.clip(rates + np.sqrt(min_z**2 + extra_z_squared) * errors, lowest, 1.0)
         return limits
 
     smallest_total = shares @ limits_at(0.0)
     if smallest_total >= epsilon:  # the tests are almost certain to fail
-        scaled_down: FloatArray = epsilon / smallest_total * limits_at(0.0)
-        return scaled_down
+        shifted: FloatArray = np.maximum(-1.0, limits_at(0.0) + epsilon - smallest_total)
+        return shifted if epsilon < 0 else epsilon / smallest_total * limits_at(0.0)
 
     # Bracket and then bisect the z-score at which the limits add up to epsilon.
     low = 0.0
@@ -457,7 +479,7 @@ def required_labels(observed: PairedCounts, epsilon: float, level: float) -> int
             return None
         return math.ceil(multiple * observed.items)
 
-    min_size = _lossless_sample_size(epsilon, level)
+    min_size = _lossless_sample_size(epsilon, level) if epsilon > 0 else _MIN_GAIN_SAMPLE
     sizes = np.geomspace(min_size, max(min_size, _MAX_SAMPLE_SIZE), 400).astype(int).tolist()
     first_passing = bisect_left(sizes, True, key=lambda size: observed.scaled_to(size).passes(epsilon, level))
     return sizes[first_passing] if first_passing < len(sizes) else None

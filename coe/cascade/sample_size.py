@@ -35,11 +35,12 @@ def group_shortfall(front: Front, lossless: Outcome, predictions: PredictionTabl
         level: The significance level of the test.
 
     Returns:
-        None if the rows are not grouped, there are enough groups, or nothing is cheaper than the reference model.
+        None if the rows are not grouped, there are enough groups, nothing is cheaper than the reference model, or
+        the front requires a gain.
     """
     groups = lossless.counts.groups
     points = (*front.candidates, *front.path)
-    if groups is None or not (points or front.singles[0].cost_per_1k < front.alone.cost_per_1k):
+    if groups is None or front.epsilon < 0 or not (points or front.singles[0].cost_per_1k < front.alone.cost_per_1k):
         return None
 
     requirements = [_Requirement(lossless.counts.required_multiple(front.epsilon, level), front.epsilon, None)]

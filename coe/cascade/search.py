@@ -7,6 +7,7 @@ candidates for certification. The other (`coe.cascade.path`) yields a path of ca
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -14,7 +15,10 @@ from functools import partial
 import numpy as np
 
 from coe.cascade.candidates import (
+    LEAD_MARGIN,
+    SAFE_MARGIN,
     by_cost,
+    expensive_leaders,
     is_path_worth_testing,
     min_safety_margin,
     ordered_candidates,
@@ -54,6 +58,7 @@ def search(
     extra: Sequence[Cascade] = (),
     threads: int = 1,
     progress: Callable[[int, int], None] | None = None,
+    allow_expensive: bool = False,
 ) -> Front:
     """Search for the Pareto front of cascades and single models by cost and accuracy.
 
@@ -65,7 +70,8 @@ def search(
         costs: A mapping from model names to US dollars per call, or a `Costs`. Per-item costs must align with all rows
             of `predictions`, or with the rows of `split`.
         reference: The name of the model to compare with. ``"best"`` selects the most accurate one.
-        max_loss: The largest allowed risk, as defined by `claim`; 0.01 is one percentage point.
+        max_loss: The largest allowed risk, as defined by `claim`; 0.01 is one percentage point. A negative value
+            requires a gain: -0.01 asks for one point more accuracy than the reference model has, at any cost.
         delta: The allowed probability of a false certificate. The confidence level is ``1 - delta``.
         space: The cascades to consider, as a `coe.cascade.space.Space`. The default has two tiers.
         max_class_loss: The largest allowed drop in recall relative to the reference model: one number for every class,
@@ -79,12 +85,14 @@ def search(
             other rows.
         threads: The number of threads for the search.
         progress: A callback that receives the number of first tiers done and their total.
+        allow_expensive: Whether to also certify a few cascades that cost more than the reference model and are more
+            accurate. That suits a plan in which mistakes have a price.
 
     Returns:
         A `Front` with the Pareto-optimal cascades, the single models, and the candidates for certification.
 
     Raises:
-        InvalidInput: If a model has no cost, the reference model is unknown, a limit is not strictly between 0 and 1,
+        InvalidInput: If a model has no cost, the reference model is unknown, a limit is out of range,
             or an `extra` cascade was trained on the rows being searched.
 
     Examples:
@@ -93,7 +101,7 @@ def search(
         >>> print(front)
         first + ..., then large: $0... per 1,000 queries instead of $1.00 for large alone (...% less)...
     """
-    _check_fraction("max_loss", max_loss)
+    _check_max_loss(max_loss, claim)
     _check_fraction("delta", delta)
     costs = _as_call_costs(costs, predictions)
 
@@ -129,8 +137,9 @@ def search(
             method=f"{result.method}; and {len(extra)} cascades of other origin",
         )
 
-    path = pooled_path(loss_sample, prepared.cost, reference, max_loss)
-    return _build_front(prepared, result, path, max_loss, delta, claim, split)
+    # The pooled path approaches the reference model, so it has no gain to offer.
+    path = pooled_path(loss_sample, prepared.cost, reference, max_loss) if max_loss > 0 else ()
+    return _build_front(prepared, result, path, max_loss, delta, claim, split, allow_expensive=allow_expensive)
 
 
 def most_accurate(sample: PredictionTable) -> str:
@@ -164,6 +173,16 @@ def class_limits(
         rule = "needs labels, but the claim 'disagreement' does not use labels"
         raise InvalidInput(Problem("max_class_loss", rule, remedy="pass the reference model's answers as the labels"))
     return limits
+
+
+def _check_max_loss(max_loss: float, claim: Claim) -> None:
+    if claim == "error":
+        raise InvalidInput(Problem("claim", "must be 'excess', 'loss' or 'disagreement'", claim))
+    if -1 < max_loss < 0 and claim != "excess":
+        rule = "is negative, which requires a gain; only the claim 'excess' counts gains"
+        raise InvalidInput(Problem("max_loss", rule, f"{max_loss:g}", "use the claim 'excess', which needs labels"))
+    if not -1 < max_loss < 0:
+        _check_fraction("max_loss", max_loss)
 
 
 def _check_fraction(name: str, value: float) -> None:
@@ -203,6 +222,8 @@ def _build_front(
     delta: float,
     claim: Claim,
     split: str,
+    *,
+    allow_expensive: bool,
 ) -> Front:
     """Evaluate the cascades of both searches, propose one, and order the candidates for certification."""
     evaluate = partial(prepared.front_point, claim=claim)
@@ -213,12 +234,16 @@ def _build_front(
     other_points = [evaluate(cascade) for cascade in result.other_candidates]
     reference_point = next(point for point in singles if point.cascade.members == (prepared.reference,))
 
-    # A candidate must be cheaper than the reference model, and its recall must not collapse in any class.
+    # A candidate must be cheaper than the reference model or gain accuracy. Its recall must not collapse in any class.
     all_points = (*singles, *accuracy_points, *other_points)
-    cheaper = sorted((point for point in all_points if point.cost_per_1k < reference_point.cost_per_1k), key=by_cost)
-    eligible = [point for point in cheaper if point.missed is None]
+    max_cost = reference_point.cost_per_1k if epsilon > 0 else math.inf
+    affordable = sorted((point for point in all_points if point.cost_per_1k < max_cost), key=by_cost)
+    eligible = [point for point in affordable if point.missed is None]
 
-    cheapest_passing, chosen = _cheapest_passing(cheaper, reference_point, claim, epsilon, delta)
+    cheapest_passing, chosen = _cheapest_passing(affordable, reference_point, claim, epsilon, delta)
+    if epsilon < 0:
+        # The costs of similar gains differ widely, so the share of the level for `chosen` must not be wasted.
+        chosen = next((point for point in eligible if safety_margin(point) >= LEAD_MARGIN), chosen)
     candidates = ordered_candidates(eligible, chosen, claim, epsilon)
 
     # The limits of the strata are tuned for the candidate that is most likely to be certified.
@@ -233,6 +258,10 @@ def _build_front(
     outlooks = (candidate_outlook, path_outlook, reference_point.cost_per_1k, delta)
     if not is_path_worth_testing(*outlooks, were_models_selected=len(singles) > 2):
         path_points = ()
+
+    if allow_expensive and epsilon > 0:
+        leaders = [point for point in all_points if point.missed is None and safety_margin(point) >= SAFE_MARGIN]
+        candidates = (*expensive_leaders(leaders, reference_point, claim), *candidates)
 
     cost_unit = prepared.costs.unit
     return Front(

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import math
 
-from coe.cascade.candidates import evenly_spaced, min_safety_margin
+from coe.cascade.candidates import SAFE_MARGIN, evenly_spaced, min_safety_margin
 from coe.types import Front, FrontPoint
 
 _MAX_ADDED = 8
-_SAFE_MARGIN = 4.0
-"""The safety margin, in standard errors, beyond which a cascade is hardly more likely to be certified."""
 
 
 def united_front(first: Front, second: Front) -> Front:
@@ -42,9 +40,9 @@ def _missing_in(front: Front, other: Front) -> list[FrontPoint]:
     """Return the proposals of another front that are clearly safer than all that a front has with the same models."""
 
     def margin(point: FrontPoint) -> float:
-        return min(_SAFE_MARGIN, min_safety_margin(point, front.claim, front.epsilon))
+        return min(SAFE_MARGIN, min_safety_margin(point, front.claim, front.epsilon))
 
-    safest = {_models(front.alone): _SAFE_MARGIN}
+    safest = {_models(front.alone): SAFE_MARGIN}
     for point in (*front.candidates, *front.path):
         safest[_models(point)] = max(margin(point), safest.get(_models(point), -math.inf))
 

@@ -53,7 +53,11 @@ class WrittenTier:
 
 
 class WrittenCascade:
-    """A user-defined cascade, with all its settings evaluated on the calibration split."""
+    """A user-defined cascade, with all its settings evaluated on the calibration split.
+
+    Attributes:
+        settings: The evaluated settings, cheapest first.
+    """
 
     def __init__(
         self, tiers: Sequence[WrittenTier], predictions: PredictionTable, costs: CallCosts, workload: Workload
@@ -70,7 +74,7 @@ class WrittenCascade:
 
         single_models = [Cascade(tiers=(Tier(members=(member,)),)) for member in sample.members]
         self._singles = self._evaluate(with_top_k_of(cascade, sample) for cascade in single_models)
-        self._settings = self._evaluate(_all_settings(tiers, sample))
+        self.settings = self._evaluate(_all_settings(tiers, sample))
 
     def front(self, epsilon: float) -> Front:
         """Return the front for a risk of at most `epsilon`.
@@ -82,7 +86,7 @@ class WrittenCascade:
         claim = self._workload.claim
 
         # Prefer settings without collapsed recall, and among these the cheapest that passes on the calibration split.
-        eligible = [point for point in self._settings if point.missed is None] or self._settings
+        eligible = [point for point in self.settings if point.missed is None] or self.settings
         safest = max(eligible, key=lambda point: min_safety_margin(point, claim, epsilon))
         chosen = next((point for point in eligible if passes_all_tests(point, claim, epsilon, delta)), safest)
 
@@ -101,11 +105,11 @@ class WrittenCascade:
             split=SPLIT,
             items=len(prepared.sample),
             method="written",
-            evaluated=len(self._singles) + len(self._settings),
+            evaluated=len(self._singles) + len(self.settings),
             cost_unit=prepared.costs.unit,
             unit_cost={member: prepared.sample.mean(cost) for member, cost in member_costs},
             cost_source=prepared.costs.source,
-            points=pareto_front([*self._singles, *self._settings]),
+            points=pareto_front([*self._singles, *self.settings]),
             singles=self._singles,
             candidates=candidates,
             chosen=chosen,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from coe.types import Claim, FloatArray, FrontPoint
-from coe.types.cascades import PassedOver, cost_in_words, saving_in_words
+from coe.types.cascades import PassedOver, cost_in_words, points, saving_in_words
 from coe.types.tables import PredictionTable
 
 
@@ -73,6 +73,12 @@ def verdict_in_words(
 def _nothing_cheaper(reference: FrontPoint, epsilon: float, unit: str, claim: Claim, mention_recall: bool) -> str:
     cost = cost_in_words(reference.cost_per_1k, unit)
     recall = " that meets every recall target" if mention_recall else ""
+    if epsilon < 0:
+        name = reference.cascade.in_words
+        return (
+            f"No cascade{recall} could be shown to gain {points(-epsilon)} over {name} on {_items_in_words(reference)}."
+        )
+
     if claim == "disagreement":
         requirement = f"disagree with it on at most {epsilon:.2%} of"
     else:

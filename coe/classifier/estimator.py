@@ -75,6 +75,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             classifier: ``fit(X)`` then needs no `y`, and distills cheap students from that model's predictions.
         max_loss: The largest allowed drop in accuracy relative to the reference model; 0.01 is one percentage point.
             Without `y`, the largest allowed fraction of rows on which the cascade disagrees with the fitted model.
+        min_gain: If set, it replaces `max_loss`: the cascade must be at least this much more accurate than the
+            reference model, even if it costs more. It needs `y`.
         max_class_loss: The largest allowed drop in recall relative to the reference model: one number for every class,
             or a mapping from labels to numbers. It is certified together with accuracy, which says little about a rare
             class.
@@ -116,6 +118,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     classes_: NDArray[Any]
     named_estimators_: Mapping[str, Any]
 
+    min_gain: float | None = None  # the default for pickles of earlier releases
+
     # Users' pickles contain the next five attributes, so their names must not change.
     _held_back: tuple[Any, CountedOnce] | None
     """The held-out rows, with their labels and splits."""
@@ -133,6 +137,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         estimators: Any,
         *,
         max_loss: float = 0.01,
+        min_gain: float | None = None,
         max_class_loss: float | Mapping[Any, float] | None = None,
         costs: Mapping[str, float] | None = None,
         reference: str = BEST,
@@ -141,6 +146,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     ) -> None:
         self.estimators = estimators
         self.max_loss = max_loss
+        self.min_gain = min_gain
         self.max_class_loss = max_class_loss
         self.costs = costs
         self.reference = reference
@@ -170,6 +176,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         is_one_fitted_model = len(estimators) == 1 and all(hasattr(model, "classes_") for model in estimators.values())
         self._is_label_free = y is None and is_one_fitted_model
+        if self._is_label_free and self.min_gain is not None:
+            raise ValueError("min_gain needs labels: pass y, or use max_loss")
         if self._is_label_free:
             return self._fit_students(estimators, X, groups)
 
@@ -191,7 +199,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         shares = FROZEN_SHARES if all(map(_is_frozen, estimators.values())) else SHARES
         split = split_rows(x, labels, len(self.classes_), groups, shares, self._draw_seed())
         estimators = {name: self._clone_with_seed(estimator) for name, estimator in estimators.items()}
-        if reason := split.why_too_small(self.max_loss, 1 - self.confidence):
+        if reason := split.why_too_small(self._allowed_loss, 1 - self.confidence):
             return self._fit_reference_alone(estimators, x, y, groups, reason)
 
         self._fit_estimators(estimators, _safe_indexing(x, split.training_rows), y[split.training_rows])
@@ -264,7 +272,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         guarantee = Guarantee(
             reference=self.cascade_.compared.reference if self.cascade_.compared else BEST,
-            max_loss=self.max_loss,
+            max_loss=self._allowed_loss,
             max_class_loss=self._class_limits(),
             confidence=self.confidence,
             is_label_free=self._is_label_free,
@@ -280,8 +288,13 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         tags.input_tags.allow_nan = first_rejecting_nan(self.estimators) is None
         return tags
 
+    @property
+    def _allowed_loss(self) -> float:
+        """The largest allowed drop in accuracy, which is negative if a gain is required."""
+        return self.max_loss if self.min_gain is None else -self.min_gain
+
     def _check_parameters(self) -> None:
-        for parameter in ("max_loss", "confidence"):
+        for parameter in ("max_loss", "confidence") if self.min_gain is None else ("min_gain", "confidence"):
             value = getattr(self, parameter)
             if not 0 < value < 1:
                 raise ValueError(f"{parameter} must be between 0 and 1, got {value}")
@@ -384,7 +397,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         cheapest = certified[0]
         if self.costs is None:
             certified = self._with_measured_costs(certified, x_held_out)
-            cheapest = min(reversed(certified), key=_cost_per_1k)  # the reference model wins a tie
+            choices = certified[:-1] if self.min_gain is not None and len(certified) > 1 else certified
+            cheapest = min(reversed(choices), key=_cost_per_1k)  # the reference model wins a tie
         self.cascade_ = _with_total_group_count(cheapest, split.held_out_share)
         if self._is_label_free:
             self._fit_scales(table, front.reference)
@@ -399,7 +413,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             self.certificate_ = None
             if self.costs is None and len(certified) > 1:
                 reason = _slower_than_reference(certified)
-            elif front.singles[0].cascade.members == (front.reference,):
+            elif front.singles[0].cascade.members == (front.reference,) and self.min_gain is None:
                 reason = f"{front.reference} alone: it is the cheapest estimator, so no cascade costs less."
             else:
                 reason = self.cascade_.explain()
@@ -456,7 +470,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         if self._is_label_free:
             teacher = table.members[-1]
             return threshold_front(table, call_costs(costs, table), teacher, self.max_loss, delta, class_limits)
-        return search(table, costs, self.reference, self.max_loss, delta, max_class_loss=class_limits)
+        return search(table, costs, self.reference, self._allowed_loss, delta, max_class_loss=class_limits)
 
     def _class_limits(self) -> float | dict[str, float] | None:
         """Return `max_class_loss` with its labels converted to the class names of a project."""

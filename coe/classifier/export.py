@@ -17,6 +17,7 @@ from coe.project.file import FILE, read_project
 from coe.storage import files
 from coe.storage.permissions import private_folder
 from coe.types import Looks
+from coe.types.cascades import accuracy_line
 
 
 @dataclass(frozen=True)
@@ -34,7 +35,7 @@ class Guarantee:
         if self.is_label_free:
             lines = [f"differs: at most {percent} from {self.reference}"]
         else:
-            lines = [f"accuracy: within {percent} of {self.reference}"]
+            lines = [accuracy_line(self.max_loss, self.reference)]
 
         if self.max_class_loss is not None:
             lines.append(f"each_class: {json.dumps(self.max_class_loss)}")

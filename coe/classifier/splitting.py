@@ -51,6 +51,9 @@ class DataSplit:
 
     def why_too_small(self, max_loss: float, delta: float) -> str:
         """Explain why even a cascade without errors could not be certified; empty if the rows may suffice."""
+        if max_loss < 0:
+            return self._why_too_small_for_gain(delta)
+
         required = required_labels(PairedCounts("excess", 0, 0, 1), max_loss, delta)
         max_group_rows = max((1, *self.caps))
         certification_rows = (self.distinct.splits == "certification").sum()
@@ -74,6 +77,11 @@ class DataSplit:
 
         reason = f", since the largest has {imbalance:.1f} times the mean number of rows" if imbalance >= 2 else ""
         return f"{count:,} {unit} are too few to certify a loss of at most {max_loss:.2%}: {needed} are needed{reason}."
+
+    def _why_too_small_for_gain(self, delta: float) -> str:
+        """No gain is significant on fewer rows than a fair coin needs to be that unlikely to always win."""
+        rows = min(int((self.distinct.splits == split).sum()) for split in ("calibration", "certification"))
+        return "" if 0.5**rows < delta else f"{len(self.distinct.rows):,} rows are too few to certify a gain."
 
 
 def split_rows(

@@ -37,7 +37,7 @@ from coe.project.by_class import ClassLimits, MistakePrices, Prevalence
 from coe.project.entries import Places, TierEntry, as_tuple
 from coe.project.load.settings import LoadSettings, parse_load
 from coe.project.price_settings import PriceSettings
-from coe.project.quantities import seconds, share
+from coe.project.quantities import seconds, share, usd_per_period
 from coe.project.traffic import Traffic
 from coe.storage import files
 from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Tracing, Workload
@@ -49,7 +49,7 @@ from coe.types.pool import STUDENT, Preprocessing, Tokenization
 from coe.types.redis_address import RedisAddress
 from coe.types.scenarios import ScalingSettings, with_ceiling
 from coe.types.variants import with_variants
-from coe.types.workloads import LATENCIES, RequestFormat
+from coe.types.workloads import LATENCIES, Budget, RequestFormat
 
 FILE = "coe.yaml"
 CORE = "core"
@@ -63,23 +63,46 @@ Timings = dict[Name, dict[str, Annotated[dict[PositiveCount, Seconds], Field(min
 _PLACE_OF_CODE = re.compile(r"(s3|gs)://[^/]+.*|local:///.+|/.+")
 
 
-class Accuracy(FrozenModel):
-    """The accuracy guarantee. Short form: ``within 1% of large``."""
+class Accuracy(ExtendedModel):
+    """The accuracy guarantee. Short forms: ``within 1% of large``, or ``at least 1 point above large``."""
 
+    added: ClassVar[tuple[str, ...]] = ("above",)
     within: Share = 0.01
     """Maximum accuracy loss against the reference model; 1% is one percentage point."""
+    above: Share | None = None
+    """Replaces `within`: the minimum gain in accuracy. The plan may then cost more than the reference model."""
     of: Name = BEST
     """The reference model; `best` selects the most accurate one."""
 
+    @property
+    def max_loss(self) -> float:
+        """The allowed loss, which is negative if a gain is required."""
+        return self.within if self.above is None else -self.above
+
 
 def _accuracy(value: object) -> object:
-    """``within 1% of large`` as a mapping; other values are left to pydantic."""
-    if not isinstance(value, str):
+    """Convert a short form to a mapping, and a negative `within` to `above`. Other values are left to pydantic."""
+    if isinstance(value, str):
+        value = _accuracy_keys(value)
+    if not isinstance(value, dict):
         return value
-    found = re.fullmatch(r"\s*within\s+(.+?)(?:\s+of\s+(\S+))?\s*", value)
+
+    if "within" in value and value.get("above") is not None:
+        raise ValueError("has both within and above; keep one of them")
+    within = value.get("within")
+    if isinstance(within, float | str) and str(within).startswith("-"):
+        others = {key: entry for key, entry in value.items() if key != "within"}
+        return {**others, "above": -within if isinstance(within, float) else within[1:]}
+    return value
+
+
+def _accuracy_keys(text: str) -> dict[str, str]:
+    loss = re.fullmatch(r"\s*within\s+(?P<within>.+?)(?:\s+of\s+(?P<of>\S+))?\s*", text)
+    gain = re.fullmatch(r"\s*(?:at least\s+)?(?P<above>.+?)\s+above(?:\s+(?P<of>\S+))?\s*", text)
+    found = loss or gain
     if found is None:
-        raise ValueError("must be written like 'within 1% of MODEL'")
-    return {"within": found[1], **({"of": found[2]} if found[2] else {})}
+        raise ValueError("must be written like 'within 1% of MODEL' or 'at least 1 point above MODEL'")
+    return {key: part for key, part in found.groupdict().items() if part}
 
 
 class Differs(FrozenModel):
@@ -114,6 +137,10 @@ class Promise(FrozenModel):
     """The accuracy guarantee."""
     differs: Annotated[Differs, BeforeValidator(_differs)] | None = None
     """Replaces `accuracy` for unlabeled data. `each_class` then uses the reference model's answers as labels."""
+    budget: Annotated[Budget, BeforeValidator(usd_per_period, json_schema_input_type=str | Budget)] | None = None
+    """Replaces `accuracy`: plan the most accurate cascade for at most `2000 USD/month` or `0.05 USD per 1000 queries`.
+    It needs labels. `accuracy: {of: large}` may name the model to compare with.
+    """
     each_class: ClassLimits = None
     """Maximum loss of recall per class against the reference model: `within 5 points`, or `{fraud: within 2 points}`.
     Use it with class imbalance.
@@ -167,6 +194,22 @@ class Promise(FrozenModel):
             )
         return self
 
+    @model_validator(mode="after")
+    def _one_objective(self) -> Self:
+        if self.budget is None:
+            return self
+
+        if self.differs is not None:
+            raise ValueError("has both budget and differs, but a budget needs labels; remove one of them")
+        if self.accuracy.model_fields_set - {"of"}:
+            raise ValueError(
+                "has both a budget and a limit on accuracy; remove budget for the cheapest plan within that limit, or "
+                f"write `accuracy: {{of: {self.accuracy.of}}}` for the most accurate plan within the budget"
+            )
+        if self.each_class is not None:
+            raise ValueError("has both budget and each_class, but a budget certifies only accuracy; remove one of them")
+        return self
+
     def _latencies(self) -> list[tuple[float, float]]:
         """(quantile, seconds) of each that was given."""
         limits = ((quantile, getattr(self, key)) for key, quantile in LATENCIES.items())
@@ -194,7 +237,8 @@ class Promise(FrozenModel):
             latency_s=latency_s,
             latency_quantile=quantile,
             reference=reference,
-            max_accuracy_loss=self.accuracy.within if self.differs is None else self.differs.at_most,
+            budget=self.budget,
+            max_accuracy_loss=self.accuracy.max_loss if self.differs is None else self.differs.at_most,
             is_label_free=self.differs is not None,
             max_class_loss=max_class_loss,
             delta=round(1 - self.confidence, 12),

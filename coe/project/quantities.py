@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 
 from coe.errors import InvalidInput, Problem
-from coe.types.workloads import LATENCIES
+from coe.types.workloads import LATENCIES, Budget
 
 MAX_WITHOUT_UNIT_S = 10
 
@@ -55,6 +56,19 @@ def usd(value: object) -> float:
     return float(found["number"])
 
 
+def usd_per_period(value: object) -> object:
+    """A limit on dollars: ``2000 USD/month``, ``$2,000 a month`` or ``0.05 USD per 1,000 queries``."""
+    if isinstance(value, dict | Budget):
+        return value
+
+    periods = r"(?P<month>month|mo)|(?:1,?000|1k|thousand)(?:\s+(?:queries|requests))?"
+    found = re.fullmatch(rf"(?P<amount>.+?)\s*(?:/|\sper\s|\sa\s)\s*(?:{periods})", str(value).strip().lower())
+    with suppress(ValueError):
+        if found is not None and usd(found["amount"]) > 0:
+            return Budget(usd=usd(found["amount"]), per="month" if found["month"] else "1,000 queries")
+    raise ValueError("must be an amount such as 2000 USD/month or 0.05 USD per 1000 queries")
+
+
 def share(value: object) -> float:
     """A part of a whole, between 0 and 1, ends excluded: ``1%``, ``1.5 points``, or a number such as 0.01."""
     part = float(value) if _is_number(value) else _percent(value)  # type: ignore[arg-type]
@@ -73,7 +87,9 @@ def increase(value: object) -> float:
 
 def in_numbers(what_if: Mapping[str, str | float]) -> dict[str, str | float]:
     """Changes with loads per second and latencies in seconds, whatever their units."""
-    read = {"load": per_second, "target_utilization": share, **dict.fromkeys(LATENCIES, seconds)}
+    read: dict[str, Callable[[object], str | float]] = {"load": per_second, "target_utilization": share}
+    read |= dict.fromkeys(LATENCIES, seconds)
+    read["budget"] = lambda value: Budget.model_validate(usd_per_period(value)).model_dump_json()
     try:
         return {key: read[key](value) if key in read else value for key, value in what_if.items()}
     except ValueError as error:

@@ -42,6 +42,7 @@ class Monthly(ExtendedModel):
         "is_only_single_autoscaled",
         "unserved",
         "is_shadow",
+        "is_for_accuracy",
     )
     usd: float
     single_usd: float | None = None
@@ -58,6 +59,8 @@ class Monthly(ExtendedModel):
     """The share of the requests that the plan has no capacity for, if that alone misses the SLO; otherwise 0."""
     is_shadow: bool = False
     """True in shadow mode, which is not meant to save anything."""
+    is_for_accuracy: bool = False
+    """True if the plan pays for accuracy, through a required gain or a budget. A higher cost is then intended."""
     is_prescribed: bool = False
     """True if the plan is one model because `coe.yaml` says so, and not as the result of a search."""
     infeasible_model: str = ""
@@ -107,7 +110,9 @@ class Monthly(ExtendedModel):
         """The title of a card with the amount of `saved_usd`, which is shown without its sign."""
         if self.saved_usd is None or self.is_single:
             return "a month"
-        return "saved a month" if self.saved_usd >= 0 else "lost a month"
+        if self.saved_usd < 0:
+            return "more a month" if self.is_for_accuracy else "lost a month"
+        return "saved a month"
 
     @property
     def sentence(self) -> str:
@@ -125,6 +130,8 @@ class Monthly(ExtendedModel):
             return f"Shadow mode: {costs}."
         if self.is_single and self.is_prescribed:
             return f"One model, as coe.yaml specifies: {self.single} alone costs {costs}."
+        if self.is_single and self.is_for_accuracy:
+            return f"One model: {self.single} alone costs {costs}."
         if self.is_single:
             return f"One model is enough: {self.single} alone costs {costs}."
         if self.single_usd is None and self.infeasible_model:
@@ -133,6 +140,11 @@ class Monthly(ExtendedModel):
         if self.single_usd is None or self.saved is None:
             return f"{_capital(costs)}. No single model meets the requirements on these instance types."
         alone = f"{dollars(self.single_usd)} for {self.single_in_words}"
+        if self.is_same and self.is_for_accuracy:
+            return f"No extra cost: {self.what} costs {costs}, as does {self.single_in_words}."
+        if self.saved < 0 and self.is_for_accuracy:
+            extra = f"{about}{dollars(self.usd - self.single_usd)} a month more ({-self.saved:.0%}) for accuracy"
+            return f"{_capital(extra)}: {dollars(self.usd)} instead of {alone}."
         if self.is_same:
             return f"Nothing saved: {self.what} costs {costs}, as does {self.single_in_words}."
         if self.saved < 0:
@@ -182,6 +194,7 @@ def monthly_against(
         is_only_single_autoscaled=plan.month is not None and not plan.month.is_autoscaled,
         unserved=_unserved(plan) if usd_per_hour is None else 0.0,
         is_shadow=plan.cascade.shadow_of is not None,
+        is_for_accuracy=plan.workload.seeks_accuracy,
         is_prescribed=len(plan.cascade.members) == 1 and EXPLICIT_CASCADE in plan.inputs,
         is_single_uncertified=single is not None and single.is_uncertified,
         what=plan.cascade.members[0] if len(plan.cascade.unmonitored.members) == 1 else CASCADE,

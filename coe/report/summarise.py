@@ -165,7 +165,7 @@ def _assemble(
         against=best_single(comparison, usage, costs, quality),
         saving_breakdown=saving_breakdown(side_by_side(plan, usage.window.clusters)),
         # Accuracy and latency
-        promises=tuple(check_promises(plan, served, latency, quality)),
+        promises=tuple(check_promises(plan, served, latency, quality, comparison.month)),
         measure=plan.workload.measure,
         max_accuracy_loss=plan.workload.max_accuracy_loss,
         certificate=claim_in_words(plan),

@@ -96,7 +96,7 @@ class AccuracyLoss(FrozenModel):
     """
 
     reference: Name
-    epsilon: OpenFraction
+    epsilon: Annotated[float, Field(gt=-1, le=1)]
     delta: OpenFraction
     items: Count
     claim: Claim = "loss"
@@ -384,7 +384,7 @@ class Report(ExtendedModel):
     served: ServedQueries
     accuracy: tuple[AccuracyRow, ...]
     """Empty where no label is known."""
-    max_accuracy_loss: OpenFraction
+    max_accuracy_loss: Annotated[float, Field(gt=-1, lt=1)]
     loss: AccuracyLoss | None
     """None without a certificate, or without the reference's answers to the served queries."""
     certificate: str

@@ -212,13 +212,13 @@ def certified_rate(cascade: Cascade) -> float | None:
     Audits measure how often an answer differs from the last tier's. This relates to the certificate only if the last
     tier is the reference model alone. A `disagreement` claim limits exactly this rate. The `loss` and `excess` claims
     concern a subset of the differing answers: a rate below their epsilon confirms them, but a higher one does not
-    refute them.
+    refute them. Disagreement says nothing about a gain, or about the error rate.
     """
     certificate = cascade.certificate
     last_tier = cascade.tiers[-1]
     if certificate is None or last_tier.members != (certificate.reference,) or last_tier.carry:
         return None
-    return certificate.epsilon
+    return None if certificate.epsilon <= 0 or certificate.claim == "error" else certificate.epsilon
 
 
 def audits_can_refute(cascade: Cascade) -> bool:

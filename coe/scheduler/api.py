@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from coe.cascade.accuracy_bounds import most_accurate_first
 from coe.cascade.certificates import verify_certificate
 from coe.errors import InvalidInput, Problem
 from coe.planner.branch_and_bound import RemainingTime
@@ -38,7 +39,8 @@ def plan(
 ) -> Plan:
     """Find the cheapest cascade and placement that meet the workload's guarantee and latency SLO.
 
-    The cost is rent plus fees plus misclassifications. At equal cost, the most accurate cascade wins. The plan and its
+    The cost is rent plus fees plus misclassifications. At equal cost, the most accurate cascade wins. If the workload
+    has a `budget`, the plan has the cascade within it that is most accurate on the calibration split. The plan and its
     baseline must both meet the SLO in a simulation, which includes queueing and bursts.
 
     Args:
@@ -79,6 +81,8 @@ def plan(
     """
     candidates = [cascades] if isinstance(cascades, Cascade) else list(cascades)
     validate_members(pool, candidates, predictions, workload)
+    if workload.max_accuracy_loss < 0:  # `certify_all` ends with the reference model, which has no gain
+        candidates = [cascade for cascade in candidates if cascade.members != (workload.reference,)] or candidates
     if not uncertified:
         validate_certificates(candidates, predictions, workload)
 
@@ -92,7 +96,8 @@ def plan(
         prices,
         workload,
         pins,
-        cascades=tuple(candidates),
+        cascades=tuple(candidates) if workload.budget is None else most_accurate_first(candidates, predictions),
+        budget=workload.budget,
         baseline_profiles=baseline_profiles,
         is_simulated=simulated,
         has_reasons=reasons,
@@ -147,8 +152,13 @@ def _certificate_problems(cascade: Cascade, certificate: Certificate, workload: 
     if certificate.reference != workload.reference:
         yield Problem(where, f"must be certified against {workload.reference}", certificate.reference)
 
-    if certificate.epsilon > workload.max_accuracy_loss + _ROUNDING:
-        rule = f"must be certified for a loss of at most {workload.max_accuracy_loss:.2%}"
+    max_loss = workload.max_accuracy_loss
+    if (certificate.claim == "error") != (workload.budget is not None):
+        rule = "must have a bound on its accuracy if the workload has a budget, and only then"
+        yield Problem(where, rule, f"the claim '{certificate.claim}'", "certify it for this workload")
+    elif workload.budget is None and certificate.epsilon > max_loss + _ROUNDING:
+        limit = f"a gain of at least {-max_loss:.2%}" if max_loss < 0 else f"a loss of at most {max_loss:.2%}"
+        rule = f"must be certified for {limit}"
         yield Problem(where, rule, f"{certificate.epsilon:.2%}", "certify it for this workload")
 
     certified_loss = {guarantee.name: guarantee.epsilon for guarantee in certificate.classes}

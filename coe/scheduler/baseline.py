@@ -41,7 +41,7 @@ class Baselines:
         certified.add(single_model_cascade(request.workload.reference).tiers)
 
         baseline = _record(best, self.baseline, certified, _engine_of(self.baseline, request))
-        cheapest = _record(best, self.cheapest, certified)
+        cheapest = baseline if self.cheapest is self.baseline else _record(best, self.cheapest, certified)
         return {
             "baseline": baseline,
             "cheapest_single": None if cheapest == baseline else cheapest,
@@ -53,6 +53,8 @@ def choose_baselines(best: PlacedCandidate, request: PlanRequest) -> Baselines:
     """Choose the single models that a plan is compared with. Students and variants are never the baseline."""
     if request.is_price_only:
         return Baselines()
+    if request.workload.seeks_accuracy:
+        return _reference_alone(request)
 
     all_models = request.sample.members
     user_models = _user_models(request)
@@ -68,6 +70,13 @@ def choose_baselines(best: PlacedCandidate, request: PlanRequest) -> Baselines:
 
     baseline, _ = _choose_among(user_models, best, request)
     return Baselines(baseline, cheapest, unproven)
+
+
+def _reference_alone(request: PlanRequest) -> Baselines:
+    """Return the reference model as the baseline. A plan that pays for accuracy is measured against it alone."""
+    models = [request.workload.reference]
+    reference = cheapest_single_model(request.as_run_today(), models) or cheapest_single_model(request, models)
+    return Baselines(reference, reference)
 
 
 def _user_models(request: PlanRequest) -> list[str]:
@@ -145,7 +154,7 @@ def _is_accurate_enough(member: str, request: PlanRequest) -> bool:
     reference_answers = sample.answers[:, sample.members.index(workload.reference)]
 
     accuracy = sample.mean(answers == sample.labels)
-    min_accuracy = sample.mean(reference_answers == sample.labels) - workload.max_accuracy_loss
+    min_accuracy = sample.mean(reference_answers == sample.labels) - max(0.0, workload.max_accuracy_loss)
     if accuracy < min_accuracy or accuracy <= 0:
         return False
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from coe.cost.model import HOURS_PER_MONTH
-from coe.types import CostLine, Placement, Plan, PredictedCost
+from coe.types import Certificate, CostLine, Placement, Plan, PredictedCost
 
 _USD_TOLERANCE = 1e-9
 _RELATIVE_TOLERANCE = 1e-6
@@ -204,8 +204,15 @@ def _format_properties(plan: Plan) -> dict[str, str]:
         "accuracy": "" if workload.is_label_free else f"{plan.stats.accuracy:.2%}",
         "differs": f"{1 - plan.stats.accuracy:.2%}" if workload.is_label_free else "",
         "reach": ", ".join(f"{reach:.1%}" for reach in plan.stats.reach),
-        "certificate": "none" if certificate is None else f"{certificate.epsilon:.2%} below {certificate.reference}",
+        "certificate": "none" if certificate is None else _certified_limit(certificate),
+        "budget": "" if workload.budget is None else str(workload.budget),
     }
+
+
+def _certified_limit(certificate: Certificate) -> str:
+    if certificate.claim == "error":
+        return f"at least {certificate.min_accuracy:.1%}"
+    return f"{abs(certificate.epsilon):.2%} {'above' if certificate.epsilon < 0 else 'below'} {certificate.reference}"
 
 
 # --- Output ---

@@ -10,6 +10,7 @@ from coe.planner.candidates import PlanningInputs
 from coe.planner.pins import without_replica_counts
 from coe.types import Cascade, Profiles, Scaling, Tier
 from coe.types.loads import LoadCurve
+from coe.types.workloads import Budget
 
 SPLIT = "certification"
 """The split of the predictions on which a plan's reach and accuracy are measured."""
@@ -25,7 +26,8 @@ class PlanRequest(PlanningInputs):
     """The solver's inputs, the cascades to choose from, and the conditions under which the plan will run.
 
     Attributes:
-        cascades: The cascades to choose from, with the cheapest calls first.
+        cascades: The cascades to choose from, with the cheapest calls first; with a budget, the most accurate first.
+        budget: If set, the first cascade that it pays for is chosen, and not the cheapest.
         baseline_profiles: The models' profiles as their owner runs them, if coe serves some in a faster engine.
         load: The load over time, whose peak is the workload's rate. None is a constant load.
         scaling: The autoscaling settings, or None for a fixed fleet.
@@ -48,6 +50,7 @@ class PlanRequest(PlanningInputs):
     """
 
     cascades: tuple[Cascade, ...]
+    budget: Budget | None = None
     baseline_profiles: Profiles | None = None
     load: LoadCurve | None = None
     scaling: Scaling | None = None
@@ -70,8 +73,8 @@ class PlanRequest(PlanningInputs):
     remaining: RemainingTime | None = None
 
     def for_cascades(self, *cascades: Cascade) -> PlanRequest:
-        """Return the request for other cascades."""
-        return replace(self, cascades=cascades, progress=None)
+        """Return the request for the cheapest plan of other cascades."""
+        return replace(self, cascades=cascades, budget=None, progress=None)
 
     def for_single_models(self, *models: str) -> PlanRequest:
         """Return the request for any one of these models. The user's pins and time limit apply only to the plan."""

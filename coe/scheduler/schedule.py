@@ -6,6 +6,7 @@ from coe.cascade.class_probabilities import scales_for_workload
 from coe.planner.candidates import PlacedCandidate
 from coe.planner.plan_builder import build_plan
 from coe.scheduler.baseline import choose_baselines
+from coe.scheduler.budget import affordable_cascade
 from coe.scheduler.fleet import FleetResult, cheapest_fleet
 from coe.scheduler.infeasibility import explain_no_fleet
 from coe.scheduler.monitoring import with_monitoring
@@ -22,13 +23,16 @@ PINNED_UTILIZATIONS = (0.8, 0.95)
 
 
 def schedule(request: PlanRequest) -> Plan:
-    """Return the cheapest plan for a request.
+    """Return the cheapest plan for a request, or the most accurate one within its budget.
 
     Raises:
         Infeasible: No plan meets all requirements.
         InvalidInput: The request lacks something that a cascade needs, such as a profile.
         Unavailable: The request's time limit ran out before any placement was found.
     """
+    if request.budget is not None:
+        request = request.for_cascades(affordable_cascade(request, request.budget, schedule))
+
     plan = _unmonitored_plan(request)
     plan = with_monitoring(plan, request, _unmonitored_plan)
     if not request.is_price_only:
@@ -84,7 +88,8 @@ def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) 
     baselines = choose_baselines(best, request)
     single = baselines.unproven or baselines.cheapest
     is_other_cascade = single is not None and single.cascade.tiers != best.cascade.tiers
-    if single is not None and is_other_cascade and single.rounded_total_usd_per_hour < best.rounded_total_usd_per_hour:
+    is_cheaper = single is not None and single.rounded_total_usd_per_hour < best.rounded_total_usd_per_hour
+    if single is not None and is_other_cascade and is_cheaper and not request.workload.seeks_accuracy:
         note = f"A SINGLE MODEL IS CHEAPER at this load: {single.cascade.in_words}, {single.describe_cost()}."
         solver = solver.model_copy(update={"message": f"{solver.message} {note}".strip()})
 

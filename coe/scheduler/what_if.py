@@ -16,7 +16,8 @@ import pydantic
 from coe.cost.machines import name_of
 from coe.errors import Command, InvalidInput, Problem, similar_names
 from coe.types import Offer, Prices, Workload
-from coe.types.workloads import LATENCIES
+from coe.types.cascades import gain_line
+from coe.types.workloads import LATENCIES, Budget
 
 _WHERE = "what if"
 _QUOTA_PREFIX = "quota."
@@ -125,6 +126,11 @@ def _change_workload(workload: Workload, key: str, value: float | str, prices: P
 
     where = f"{_WHERE} {key}={value}"
     field_name = _ALIASES.get(key, key)
+    if field_name == "budget":
+        if workload.budget is None:
+            rule = "needs a new certificate, because `promise` has no budget"
+            raise InvalidInput(Problem(where, rule, remedy=f"set it under `promise`, then run {Command('check')}"))
+        return workload.model_copy(update={"budget": Budget.model_validate_json(str(value))})
     if field_name in _CERTIFIED_KEYS:
         rule = "needs a new certificate, so it cannot be changed in a what-if"
         remedy = (
@@ -150,6 +156,8 @@ def _guarantee_line(workload: Workload, key: str, value: float | str) -> str:
     is_limit = key in ("accuracy", "differs", "max_accuracy_loss") and re.fullmatch(r"[\d.]+ ?%?", str(value))
     limit = value if is_limit else f"{100 * workload.max_accuracy_loss:g}%"
     reference = value if key == "reference" else workload.reference
+    if workload.max_accuracy_loss < 0 and not is_limit:
+        return gain_line(-workload.max_accuracy_loss, str(reference))
     if workload.is_label_free:
         return f"differs: at most {limit} from {reference}"
     return f"accuracy: within {limit} of {reference}"

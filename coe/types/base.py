@@ -19,6 +19,8 @@ NAME = r"^[A-Za-z0-9][A-Za-z0-9_.+\-/]*$"
 Name = Annotated[str, Field(pattern=NAME, max_length=100)]
 Fraction = Annotated[float, Field(ge=0, le=1)]
 OpenFraction = Annotated[float, Field(gt=0, lt=1)]
+LossLimit = Annotated[float, Field(gt=-1, lt=1)]
+"""The largest allowed loss of accuracy. A negative one is the smallest allowed gain."""
 Positive = Annotated[float, Field(gt=0)]
 NotNegative = Annotated[float, Field(ge=0)]
 Count = Annotated[int, Field(ge=0, le=2**53)]

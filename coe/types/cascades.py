@@ -105,10 +105,10 @@ class Tier(FrozenModel):
         return self
 
 
-Claim = Literal["excess", "loss", "disagreement"]
+Claim = Literal["excess", "loss", "disagreement", "error"]
 """The quantity that is at most epsilon: `excess`, the net loss of accuracy; `loss`, the share of queries that the cascade gets
 wrong and the reference right; `disagreement`, the share on which their answers differ, which needs no labels. Each implies the
-one before it.
+one before it. `error` is the cascade's own error rate, which a budget's certificate bounds.
 """
 
 
@@ -158,7 +158,7 @@ class StratumLoss(ExtendedModel):
     items: PositiveCount
     losses: Count
     gains: Count
-    epsilon: Fraction | None = None
+    epsilon: Annotated[float, Field(ge=-1, le=1)] | None = None
     """The most that may be lost of it; with 1 it may be lost altogether. None where that was not fixed."""
     groups: GroupLosses | None = None
     """The same rows by group; None where rows are independent."""
@@ -167,6 +167,16 @@ class StratumLoss(ExtendedModel):
 def points(part: float) -> str:
     """A difference of two shares: ``5 points``."""
     return f"{100 * part:.3g} point{'' if math.isclose(part, 0.01) else 's'}"
+
+
+def gain_line(gain: float, reference: str) -> str:
+    """Return the line of `promise` that requires a gain in accuracy."""
+    return f"accuracy: at least {points(gain)} above {reference}"
+
+
+def accuracy_line(max_loss: float, reference: str) -> str:
+    """Return the line of `promise` that limits the loss of accuracy, or requires a gain if the loss is negative."""
+    return gain_line(-max_loss, reference) if max_loss < 0 else f"accuracy: within {100 * max_loss:.6g}% of {reference}"
 
 
 def _groups(number: int) -> str:
@@ -181,7 +191,8 @@ class Certificate(ExtendedModel):
     added: ClassVar[tuple[str, ...]] = ("classes", "strata", "groups")
     claim: Claim = "loss"
     reference: Name
-    epsilon: OpenFraction
+    epsilon: Annotated[float, Field(gt=-1, le=1)]
+    """The limit of the claim. With `excess`, a negative one certifies a gain in accuracy."""
     delta: OpenFraction
     """Chance that any of the tests so far certified something false."""
     level: OpenFraction | None = None
@@ -189,7 +200,8 @@ class Certificate(ExtendedModel):
     items: PositiveCount
     """Size of the certification sample."""
     losses: Count
-    """Items on which the cascade was wrong and the reference right; for `disagreement`, on which their answers differ."""
+    """Items on which the cascade was wrong and the reference right; for `disagreement`, on which their answers differ.
+    For `error`, all items on which the cascade was wrong."""
     gains: Count = 0
     """Items on which the cascade was right and the reference wrong; they only matter to the claim `excess`."""
     upper_bound: Annotated[float, Field(ge=-1, le=1)]
@@ -229,13 +241,23 @@ class Certificate(ExtendedModel):
         """Level of the test that was passed."""
         return self.delta if self.level is None else min(self.level, self.delta)
 
+    @property
+    def min_accuracy(self) -> float | None:
+        """The certified lower bound on the accuracy, rounded down to 0.1 points. None unless the claim is `error`."""
+        return math.floor(1000 * (1 - self.epsilon) + 1e-9) / 1000 if self.claim == "error" else None
+
     def explain(self) -> str:
         """The claim in one sentence."""
-        if self.claim == "disagreement":
+        if self.claim == "error":
+            what = f"At least {self.min_accuracy:.1%} accurate"
+            seen = f"{self.losses:,} of {self.items:,} items{self.in_groups} were answered wrongly"
+        elif self.claim == "disagreement":
             what = f"Differs from {self.reference} on at most {self.epsilon:.2%} of queries"
             seen = f"{self.losses:,} of {self.items:,} items{self.in_groups} differed"
         else:
             what = f"At most {self.epsilon:.2%} less accurate than {self.reference}"
+            if self.epsilon < 0:
+                what = f"At least {points(-self.epsilon)} more accurate than {self.reference}"
             gains = f" and {self.gains:,} only by the cascade" if self.claim == "excess" else ""
             seen = (
                 f"{self.losses:,} of {self.items:,} items{self.in_groups} were answered correctly only by "
@@ -352,7 +374,7 @@ class PassedOver(FrozenModel):
 class ReferenceComparison(ExtendedModel):
     """A cascade beside the reference model alone: accuracy on the certification items, cost on the items searched."""
 
-    added: ClassVar[tuple[str, ...]] = ("passed_over", "scarce", "few_groups", "new_groups")
+    added: ClassVar[tuple[str, ...]] = ("passed_over", "scarce", "few_groups", "new_groups", "required_gain")
     reference: Name
     accuracy: Fraction | None = None
     reference_accuracy: Fraction | None = None
@@ -373,10 +395,17 @@ class ReferenceComparison(ExtendedModel):
     """Set where there are too few groups for the promise: then nothing was tested."""
     new_groups: Count | None = None
     """The number of new groups over which `new_labels` have to be spread, where rows come in groups."""
+    required_gain: OpenFraction | None = None
+    """The gain in accuracy that the guarantee requires, if it requires one."""
 
     @property
     def why_alone(self) -> str:
         """The reason for the reference alone, and a remedy."""
+        if self.required_gain is not None:
+            remedy = "Ask for a smaller gain, or add models that make other mistakes."
+            if self.new_labels is not None:
+                remedy = f"About {self.new_labels:,} new certification labels would probably be enough."
+            return f"no gain of {points(self.required_gain)} could be certified. {remedy}"
         if self.scarce:
             more = len(self.scarce) - 1
             others = f" The same applies to {more} more class{'' if more == 1 else 'es'}." if more else ""
@@ -413,11 +442,13 @@ def saving_in_words(
 ) -> str:
     """The cost of a cascade beside the reference's, and the share of queries that it answers before its last tier."""
     saved = 1 - cost_per_1k / reference_cost_per_1k
-    less = f"{saved:.0%}" if saved < 0.985 else f"{100 * saved:.4g}%"
+    less = f"{saved:.0%} less" if saved < 0.985 else f"{100 * saved:.4g}% less"
+    if saved < 0:
+        less = f"{-saved:.0%} more"
     early = f", with {answered_early:.0%} answered before the last tier" if answered_early else ""
     return (
         f"{cascade}: {cost_in_words(cost_per_1k, unit)} per 1,000 queries instead of "
-        f"{cost_in_words(reference_cost_per_1k, unit)} for {reference} alone ({less} less){early}."
+        f"{cost_in_words(reference_cost_per_1k, unit)} for {reference} alone ({less}){early}."
     )
 
 
@@ -540,12 +571,17 @@ class Cascade(ExtendedModel):
 
     def explain(self) -> str:
         """Return a summary of the cascade's cost relative to the reference model, and of its certificate."""
-        sentences = [] if self.compared is None else [self.compared.explain(self.in_words)]
+        is_bounded = self.certificate is not None and self.certificate.claim == "error"
+        compared = (
+            None if is_bounded and self.compared and self.members == (self.compared.reference,) else self.compared
+        )
+
+        sentences = [] if compared is None else [compared.explain(self.in_words)]
         if self.compared is not None and self.compared.passed_over is not None:
             sentences.append(str(self.compared.passed_over))
         if self.certificate is None:
             sentences.append("Its accuracy is not certified.")
-        elif self.members != (self.certificate.reference,):
+        elif self.members != (self.certificate.reference,) or is_bounded:
             sentences.append(self.certificate.explain())
         return " ".join(sentences)
 

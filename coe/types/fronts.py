@@ -6,7 +6,17 @@ from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import Field, model_validator
 
-from coe.types.base import Count, Day, ExtendedModel, FrozenModel, Name, NotNegative, OpenFraction, PositiveCount
+from coe.types.base import (
+    Count,
+    Day,
+    ExtendedModel,
+    FrozenModel,
+    LossLimit,
+    Name,
+    NotNegative,
+    OpenFraction,
+    PositiveCount,
+)
 from coe.types.cascades import Cascade, CascadeStats, Claim, ClassFound, ClassLoss, GroupLosses, StratumLoss
 from coe.types.hardware import TokenPrice
 from coe.types.seen import ItemHashes
@@ -78,7 +88,7 @@ class Front(ExtendedModel):
 
     Attributes:
         reference: The reference model.
-        epsilon: The maximum allowed value of `claim`.
+        epsilon: The maximum allowed value of `claim`. A negative one requires a gain in accuracy.
         delta: The allowed probability of a false certificate.
         claim: The bounded quantity: ``excess`` (net accuracy loss), ``loss`` (the share of queries that only the
             reference answers correctly) or ``disagreement``.
@@ -95,25 +105,27 @@ class Front(ExtendedModel):
         cost_source: The source and date of the unit costs.
         points: The Pareto front, cheapest first.
         singles: Every single model, cheapest first.
-        candidates: The cascades that `certify` tests. All are cheaper than the reference, and they are ordered from
-            safest to cheapest.
+        candidates: The cascades that `certify` tests. They are ordered from safest to cheapest, and cost less than
+            the reference unless the search pays for accuracy.
         path: Cascades with pooled votes (`coe.cascade.path`), from safest to cheapest, which `certify` also tests. They
             carry no guarantee until certified, so they appear in no other field.
         chosen: The cheapest point that meets the accuracy target on the searched items, or the reference if none does.
         verdict: A summary of the result.
         chosen_on: The items used in the search, which must not be used for certification. None in files from release
             0.1.0, which need a new search.
+        is_for_budget: Whether `candidates` range from the cheapest to the most accurate, each to get a lower bound on
+            its accuracy. `epsilon` then has no effect.
 
     >>> front = coe.open(".").front()
     >>> front.points[0].cost_per_1k < front.points[-1].cost_per_1k
     True
     """
 
-    added: ClassVar[tuple[str, ...]] = ("max_class_loss", "path", "strata_limits")
+    added: ClassVar[tuple[str, ...]] = ("max_class_loss", "path", "strata_limits", "is_for_budget")
     kind: Literal["front"] = "front"
     version: Literal[2] = 2
     reference: Name
-    epsilon: OpenFraction
+    epsilon: LossLimit
     delta: OpenFraction
     claim: Claim = "excess"
     max_class_loss: dict[str, OpenFraction] | None = None
@@ -133,6 +145,7 @@ class Front(ExtendedModel):
     chosen: FrontPoint
     verdict: str
     chosen_on: ItemHashes | None = None
+    is_for_budget: bool = False
 
     @property
     def alone(self) -> FrontPoint:

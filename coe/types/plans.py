@@ -202,14 +202,21 @@ def _promise_lines(plan: Plan) -> list[str]:
     ]
     if certificate is None:
         return [*lines, "  accuracy: NOT CERTIFIED"]
+    if certificate.claim == "error":
+        return [*lines, f"  budget: {work.budget}", f"  accuracy: {certificate.explain()}"]
+
     gains = f", {certificate.gains} gains" if certificate.claim == "excess" else ""
     promised, lost = f"accuracy: at most {work.max_accuracy_loss:.2%} below {work.reference}", "losses"
+    bound = f"an upper bound of {certificate.upper_bound:.2%}"
+    if work.max_accuracy_loss < 0:
+        promised = f"accuracy: at least {-work.max_accuracy_loss:.2%} above {work.reference}"
+        bound = f"a gain of at least {-certificate.upper_bound:.2%}"
     if work.is_label_free:
         promised, lost = f"differs: at most {work.max_accuracy_loss:.2%} from {work.reference}", "differences"
     return [
         *lines,
         f"  {promised}, with {1 - certificate.delta:.0%} confidence; {certificate.losses} {lost}{gains} in "
-        f"{certificate.items} rows{certificate.in_groups} give an upper bound of {certificate.upper_bound:.2%}",
+        f"{certificate.items} rows{certificate.in_groups} give {bound}",
         *(
             f"  stratum {' or '.join(map(repr, each.classes[:2]))}{' or others' if len(each.classes) > 2 else ''} "
             f"(prevalence {each.share:.3g}): {each.losses} losses, {each.gains} gains in {each.items} rows, at most "

@@ -12,12 +12,14 @@ from coe.types.base import (
     ExtendedModel,
     Fraction,
     FrozenModel,
+    LossLimit,
     Name,
     NotNegative,
     OpenFraction,
     Positive,
     PositiveCount,
     refuse_repeats,
+    significant,
 )
 
 
@@ -87,6 +89,26 @@ class Payload(FrozenModel):
     item_bytes: Count
 
 
+class Budget(FrozenModel):
+    """A limit on the planned rent and fees.
+
+    Attributes:
+        usd: The amount.
+        per: What it pays for.
+    """
+
+    usd: Positive
+    per: Literal["month", "1,000 queries"] = "month"
+
+    def monthly_usd(self, queries_per_month: float) -> float:
+        """Return the limit for a month with this many queries."""
+        return self.usd if self.per == "month" else self.usd * queries_per_month / 1000
+
+    def __str__(self) -> str:
+        amount = significant(self.usd, 9).replace(",", "")  # a comma would end a value in YAML's flow style
+        return f"{amount} USD/month" if self.per == "month" else f"{amount} USD per 1000 queries"
+
+
 SURVIVING_UTILISATION = 0.9
 """The highest utilisation allowed after a node is lost, until it is replaced."""
 
@@ -103,7 +125,9 @@ class Workload(ExtendedModel):
         latency_s: The latency SLO, in seconds, at `latency_quantile`.
         latency_quantile: The quantile that the SLO applies to.
         reference: The reference model.
-        max_accuracy_loss: The maximum accuracy loss against the reference; 0.01 is one percentage point.
+        max_accuracy_loss: The maximum accuracy loss against the reference; 0.01 is one percentage point. A negative
+            value requires a gain.
+        budget: If set, the plan is the most accurate one within it, and `max_accuracy_loss` has no effect.
         is_label_free: Whether `max_accuracy_loss` bounds disagreement with the reference instead. Its answers then
             serve as labels, so every accuracy in the plan is an agreement rate.
         max_class_loss: The maximum loss of recall against the reference, by class.
@@ -141,6 +165,7 @@ class Workload(ExtendedModel):
         "is_label_free",
         "payload",
         "rejects_degraded",
+        "budget",
     )
     kind: Literal["workload"] = "workload"
     version: Literal[1] = 1
@@ -148,7 +173,8 @@ class Workload(ExtendedModel):
     latency_s: Positive
     latency_quantile: OpenFraction = 0.99
     reference: Name
-    max_accuracy_loss: OpenFraction
+    max_accuracy_loss: LossLimit
+    budget: Budget | None = None
     is_label_free: bool = False
     max_class_loss: dict[str, OpenFraction] | None = None
     mistake_usd: dict[str, dict[str, NotNegative]] | None = None
@@ -173,6 +199,11 @@ class Workload(ExtendedModel):
         return "disagreement" if self.is_label_free else "excess"
 
     @property
+    def seeks_accuracy(self) -> bool:
+        """Whether the plan pays for accuracy, through a required gain or a budget. It may cost more than its baseline."""
+        return self.max_accuracy_loss < 0 or self.budget is not None
+
+    @property
     def measure(self) -> str:
         """The name of the quality metric: accuracy, or agreement if `is_label_free`."""
         return "agreement" if self.is_label_free else "accuracy"
@@ -181,6 +212,10 @@ class Workload(ExtendedModel):
     def _makes_sense(self) -> Self:
         if self.tokens and abs(sum(t.share for t in self.tokens) - 1) > 1e-6:
             raise ValueError(f"tokens: the shares must add up to 1, got {sum(t.share for t in self.tokens):g}")
+        if self.max_accuracy_loss == 0:
+            raise ValueError("max_accuracy_loss: must be a loss above 0, or a gain below 0")
+        if self.seeks_accuracy and self.is_label_free:
+            raise ValueError("is_label_free: a gain in accuracy and a budget need labels")
         if self.survive_node_loss and self.router_replicas < 2:
             raise ValueError(
                 "survive_node_loss: a single router cannot survive the loss of its node; set router_replicas to 2 or more"

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from coe.project.kind import Load, WhatIf
     from coe.project.running import RunningService
     from coe.report.types import Report
+    from coe.report.views.trade_offs import TradeOffs
     from coe.simulator.trial import Trial
     from coe.types.billing import BillingPeriod, Export, Statement
 
@@ -66,14 +67,13 @@ class Classifiers(ProjectKind):
         if svg is not None:
             from coe.report.views.front_plot import front_plot
 
-            files.write_text(svg, front_plot(self.results.front()))
+            files.write_text(svg, front_plot(self.results.front(), self._trade_offs(check.plan)))
             notes.append(f"wrote {svg}: {check.plan.workload.measure} versus cost")
 
         failure = None
         if check.refusal:
-            failure = CannotCertify(
-                "the cascade in coe.yaml is not certified, so `coe up` and `serve run` will not deploy it"
-            )
+            what = "the cascade in coe.yaml" if check.is_written else "this cascade"
+            failure = CannotCertify(f"{what} is not certified, so `coe up` and `serve run` will not deploy it")
 
         if as_json:
             return Output(verbatim=json_text(check.as_dict()), notes=notes, failure=failure)
@@ -124,7 +124,16 @@ class Classifiers(ProjectKind):
             notes = write_cluster_files(self.results, options.write)
             return Output(notes=[*notes, written_files_note(options.write)])
 
-        return Output(f"{self.results.estimate().details()}\n\n{plan.explain(self.results.profiles())}")
+        trade_offs = "\n".join(self._trade_offs(plan).lines())
+        paragraphs = (self.results.estimate().details(), trade_offs, plan.explain(self.results.profiles()))
+        return Output("\n\n".join(filter(None, paragraphs)))
+
+    def _trade_offs(self, plan: Plan) -> TradeOffs:
+        from coe.scheduler.trade_offs import trade_offs
+
+        stages = self.results.stages
+        request = stages.plans.request([plan.cascade.unmonitored])
+        return trade_offs(plan, request, stages.cascades.candidate_front(), self.results.predictions())
 
     def simulate(self, options: SimulateOptions) -> Output:
         from coe.simulator.trial import Simulation

@@ -27,6 +27,11 @@ class Tip(Remark):
 
 
 @dataclass(frozen=True)
+class Opportunity(Remark):
+    """A plan that may be more accurate. `coe check` shows it below the guarantee."""
+
+
+@dataclass(frozen=True)
 class UnusedGpu(Remark):
     """The reason why GPUs run no model. `coe check` names all such GPUs in one line.
 

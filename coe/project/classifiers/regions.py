@@ -100,6 +100,11 @@ def split_by_region(project: ClassifierProject, regions: str) -> tuple[RegionalP
         regions: Regions with shares, as in ``us-east-1=60%,eu-central-1=40%``. The shares may total more than 100%, so
             that one region can take over from another. Without shares, the cheapest that the quotas allow are chosen.
     """
+    budget = project.workload().budget
+    if budget is not None and budget.per == "month":
+        rule = "cannot divide a monthly budget among regions"
+        raise InvalidInput(Problem("--regions", rule, str(budget), "write the budget per 1000 queries"))
+
     project.cascades()  # a failed certification is reported first
     entries = [[word.strip() for word in entry.split("=", 1)] for entry in regions.split(",")]
     names = [entry[0] for entry in entries]

@@ -36,7 +36,7 @@ def headline(plan: Plan, month: Monthly, rate_per_s: float, *, has_failures: boo
         return Headline("No answers" if has_failures else "No traffic", f", but the nodes cost {paid}.")
 
     month = downsized_month(plan, month, rate_per_s)
-    if month.is_shadow:
+    if month.is_shadow or month.is_for_accuracy:
         return _in_two_parts(month)
     if month.single_usd is None:
         return Headline(f"{paid} paid", ". The cost of a single model at this load is unknown.")

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.quality import Quality, claimed, observed_in_words
+from coe.report.money import SAME, Monthly, dollars
 from coe.report.types import AccuracyLoss, Latency, PromiseResult, ServedQueries
 from coe.types import Plan, Workload
+from coe.types.workloads import Budget
 
 _IS_MET = {"held": True, "contradicted": False, "not contradicted": None}
 """A loss above the target misses it only if it is too large for chance."""
 
 
 def check_promises(
-    plan: Plan, served: ServedQueries, latency: Latency | None, quality: Quality
+    plan: Plan, served: ServedQueries, latency: Latency | None, quality: Quality, month: Monthly
 ) -> Iterator[PromiseResult]:
     """Yield the results on latency, accuracy, the certificate, failed queries and missing records."""
     workload = plan.workload
@@ -24,11 +27,16 @@ def check_promises(
     hint = "see the audits, or" if workload.is_label_free else "no labels;"
     unknown = f"{hint} run {Command('bench')}, then {Command('report', '--bench')}"
 
-    # Without labels, the certificate's claim is the only accuracy target.
-    if not workload.is_label_free:
+    if workload.budget is not None:
+        yield _budget_result(workload.budget, month, served.rate_per_s, plan.mean_rate_per_s)
+
+    # Without labels, and with a budget, the certificate's claim is the only accuracy target.
+    if not workload.is_label_free and workload.budget is None:
+        loss = workload.max_accuracy_loss
+        limit = f"at least {formatting.points(-loss)} above" if loss < 0 else f"at most {formatting.points(loss)} below"
         yield PromiseResult(
             name="accuracy",
-            promised=f"at most {formatting.points(workload.max_accuracy_loss)} below {workload.reference}",
+            promised=f"{limit} {workload.reference}",
             observed=unknown if quality.on_balance is None else _loss_in_words(quality.on_balance),
             kept=None if quality.on_balance is None else _IS_MET[quality.on_balance.verdict],
         )
@@ -53,6 +61,19 @@ def check_promises(
         promised="every answer is accounted for",
         observed=f"{served.unaccounted:,} unaccounted",
         kept=served.unaccounted == 0,
+    )
+
+
+def _budget_result(budget: Budget, month: Monthly, rate_per_s: float, planned_per_s: float) -> PromiseResult:
+    """Compare the cost with the budget. Below the planned load, a limit per query applies as at that load."""
+    queries_per_month = HOURS_PER_MONTH * SECONDS_PER_HOUR * max(rate_per_s, planned_per_s)
+    limit_usd = budget.monthly_usd(queries_per_month)
+    at_load = "" if budget.per == "month" else f" ({dollars(limit_usd)} a month)"
+    return PromiseResult(
+        name="budget",
+        promised=f"at most {budget}{at_load}",
+        observed=f"{dollars(month.usd)} a month at this rate of spending",
+        kept=month.usd <= (1 + SAME) * limit_usd,
     )
 
 

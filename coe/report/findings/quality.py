@@ -178,6 +178,8 @@ def _is_lost(claim: Claim, block: Block, recorded: IntArray) -> BoolArray:
     """(queries,): True for the events that the certificate claims to be rare."""
     if claim == "disagreement":
         return np.asarray(block.answers != recorded, dtype=np.bool_)
+    if claim == "error":
+        return ~block.correct
     return loss_mask(block.answers, recorded, block.labels)
 
 
@@ -195,7 +197,11 @@ def claimed(certificate: Certificate, *, is_stable: bool = False) -> str:
     if certificate.claim == "excess":
         limits = f"finds {certificate.of_classes}" if is_stable else certificate.recall_limits
         by_class = f", and {limits}" if certificate.classes else ""
+        if epsilon < 0:
+            return f"at least {formatting.points(-epsilon)} more accurate than {reference}{by_class}"
         return f"at most {formatting.points(epsilon)} less accurate than {reference}{by_class}"
+    if certificate.claim == "error":
+        return f"wrong on at most {formatting.percent(1 - (certificate.min_accuracy or 0.0))}"
     if certificate.claim == "disagreement":
         return f"differs from {reference} on at most {formatting.percent(epsilon)}"
     return f"wrong where {reference} is right on at most {formatting.percent(epsilon)}"
@@ -217,11 +223,13 @@ def claim_in_words(plan: Plan) -> str:
     counts = f"{claim.losses} of {claim.items} {claim.split} items"
     if claim.claim == "excess":
         counts = f"{claim.losses} lost and {claim.gains} gained of {claim.items} {claim.split} items"
+    bound = f"upper bound {formatting.percent(claim.upper_bound, 2)}"
+    if claim.epsilon < 0:
+        bound = f"lower bound {formatting.points(-claim.upper_bound)}"
     of_queries = "" if claim.claim == "excess" else " of queries"
     return (
         f"with {formatting.percent(1 - claim.delta, 0)} confidence, {claimed(claim, is_stable=True)}{of_queries} "
-        f"({counts}, upper bound "
-        f"{formatting.percent(claim.upper_bound, 2)}; {claim.method})"
+        f"({counts}, {bound}; {claim.method})"
     )
 
 

@@ -284,6 +284,9 @@ def _course(running: RunningTotals, now_s: float) -> tuple[LiveMoment, ...]:
 
 
 def _least_accuracy(plan: Plan) -> float | None:
+    if plan.workload.budget is not None:
+        return None if plan.cascade.certificate is None else plan.cascade.certificate.min_accuracy
+
     reference = next((tried for tried in plan.tried if tried.name == plan.workload.reference), None)
     return None if reference is None else reference.accuracy - plan.workload.max_accuracy_loss
 

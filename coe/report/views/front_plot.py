@@ -11,6 +11,7 @@ import numpy as np
 from coe.report import formatting
 from coe.report.views.axis import Axis
 from coe.report.views.drawing import FONT_PX, MARGIN_PX, WIDTH_PX, Canvas, max_characters, shortened, text_width_px
+from coe.report.views.trade_offs import TradeOffs, draw_trade_offs
 from coe.types import Front, FrontPoint
 from coe.types.provenance import price_citation
 
@@ -30,14 +31,19 @@ DIAMOND = "M0-6.5 6.5 0 0 6.5-6.5 0Z"
 STAR = "M0-11 2.6-3.6 10.5-3.4 4.2 1.4 6.5 8.9 0 4.4-6.5 8.9-4.2 1.4-10.5-3.4-2.6-3.6Z"
 
 
-def front_plot(front: Front) -> str:
-    """Draw the Pareto front with the single models and the chosen cascade, as a self-contained SVG document."""
+def front_plot(front: Front, trade_offs: TradeOffs | None = None) -> str:
+    """Draw the Pareto front with the single models and the chosen cascade, as a self-contained SVG document.
+
+    `trade_offs` adds a panel with the monthly rent of a few plans.
+    """
     plot = _FrontPlot(front)
     plot.draw_axes()
     plot.draw_accuracy_floor()
     plot.draw_points()
     plot.draw_names()
     height_px = plot.draw_footer()
+    if trade_offs is not None:
+        height_px = draw_trade_offs(plot.canvas, height_px, trade_offs)
     return plot.canvas.document(height_px, "Accuracy versus cost")
 
 
@@ -130,7 +136,8 @@ class _FrontPlot:
 
     def draw_names(self) -> None:
         if self._floor is not None:
-            text = f"{self._front.reference} minus {formatting.points(self._front.epsilon)}"
+            epsilon = self._front.epsilon
+            text = f"{self._front.reference} {'plus' if epsilon < 0 else 'minus'} {formatting.points(abs(epsilon))}"
             self._draw_label(RIGHT_PX, self._accuracy_axis.position(self._floor), text, "good", gap_px=0)
 
         chosen = self._front.chosen
@@ -194,7 +201,10 @@ class _FrontPlot:
 
 
 def _accuracy_floor(front: Front) -> float | None:
-    """Return the lowest accuracy that meets the guarantee, or None if the reference model is not plotted."""
+    """Return the lowest accuracy that meets the guarantee, or None if there is none or it cannot be plotted."""
+    if front.is_for_budget:
+        return None
+
     for single in front.singles:
         if single.cascade.members == (front.reference,):
             return single.stats.accuracy - front.epsilon

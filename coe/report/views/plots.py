@@ -213,6 +213,8 @@ def _accuracy(report: Report) -> str:
     if not rows:
         return ""
     floor = None if reference is None else reference.accuracy - report.max_accuracy_loss
+    if report.loss is not None and report.loss.claim == "error":
+        floor = 1 - report.loss.epsilon
     lowest = min([r.accuracy if r.low is None else r.low for r in rows] + ([] if floor is None else [floor]))
     left = max(0.0, lowest - 0.08 * (1 - lowest) - 1e-9)
 

@@ -59,7 +59,7 @@ def _is_notable(counts: ClassFound, classes: Sequence[ClassFound], workload: Wor
 
     # A gain counts as well as a loss, if it exceeds both chance and the accuracy tolerance.
     differing_rows = abs(counts.by_reference - counts.found)
-    differs = differing_rows >= MIN_DIFFERING_ROWS and differing_rows > workload.max_accuracy_loss * counts.rows
+    differs = differing_rows >= MIN_DIFFERING_ROWS and differing_rows > abs(workload.max_accuracy_loss) * counts.rows
 
     return is_rare or has_guarantee or differs
 

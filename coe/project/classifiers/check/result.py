@@ -20,7 +20,7 @@ from coe.project.classifiers.check.instance_notes import CheaperTypes
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines
 from coe.project.classifiers.check.simpler_option import SimplerOption
-from coe.project.classifiers.notes import Ceiling, NoStandby, Note, Tip, UnusedGpu
+from coe.project.classifiers.notes import Ceiling, NoStandby, Note, Opportunity, Tip, UnusedGpu
 from coe.report.money import against_cheapest_single, monthly, usd_range
 from coe.report.savings import saving_breakdown
 from coe.report.views.month import (
@@ -33,7 +33,7 @@ from coe.report.views.month import (
 )
 from coe.router.audit_sizing import AuditForecast
 from coe.types import Certificate, Plan
-from coe.types.cascades import ClassFound
+from coe.types.cascades import ClassFound, points
 from coe.types.loads import LoadCurve
 
 
@@ -96,12 +96,13 @@ class Check:
         cost = monthly(self.plan)
         warnings = [f"  - {warning}" for warning in self._warning_lines()]
         data = "" if self.found is None else f"Data: {self.found.headline}."
+        opportunities = [note.text for note in self.notes if isinstance(note, Opportunity)]
         tip = self.best_tip
 
         return _join_paragraphs(
             [cost.sentence, self.placement(), cost.basis],
             self.tiers(),
-            [self.accuracy(), *self.by_class(), self.monitoring, *self._fleet_lines(), data],
+            [self.accuracy(), *self.by_class(), *opportunities, self.monitoring, *self._fleet_lines(), data],
             ["Warnings", *warnings] if warnings else [],
             [f"next: {tip}"] if tip else [],
         )
@@ -227,7 +228,7 @@ class Check:
         """
         workload = self.plan.workload
         if (rejected := passed_over(self.plan)) is not None:
-            if rejected.is_single and not workload.is_label_free:
+            if rejected.is_single and not workload.is_label_free and not workload.seeks_accuracy:
                 advice = serve_anyway_advice(rejected.cascade, workload, is_explicit=self.is_written)
                 yield f"{rejected} {advice}".rstrip()
             else:
@@ -283,10 +284,13 @@ class Check:
     def _quality_metrics(self) -> dict[str, float | None]:
         """Return the accuracy. A label-free plan also has a disagreement rate, and its accuracy may be unknown."""
         stats = self.plan.stats
-        if not self.plan.workload.is_label_free:
-            return {"accuracy": stats.accuracy}
-
         certificate = self.plan.cascade.certificate
+        if not self.plan.workload.is_label_free:
+            metrics: dict[str, float | None] = {"accuracy": stats.accuracy}
+            if certificate is not None and certificate.min_accuracy is not None:
+                metrics["min_accuracy"] = certificate.min_accuracy
+            return metrics
+
         return {
             "accuracy": None if self.on_labels is None else self.on_labels.accuracy,
             "differs": 1 - stats.accuracy if certificate is None else certificate.losses / certificate.items,
@@ -301,9 +305,21 @@ class Check:
             return self.refusal or cascade.explain()
 
         reference_accuracy = f"{comparison.reference_accuracy:.1%}"
+        if certificate.claim == "error":
+            others = (
+                ""
+                if cascade.members == (certificate.reference,)
+                else f" ({certificate.reference}: {reference_accuracy})"
+            )
+            guarantee = self._guarantee_text(certificate, f"at least {certificate.min_accuracy:.1%}")
+            return (
+                f"Accuracy: {comparison.accuracy:.1%}{others}, the best within {self.plan.workload.budget}. {guarantee}"
+            )
+
         if cascade.members != (certificate.reference,):
-            unit = "point" if certificate.epsilon == 0.01 else "points"
-            guarantee = self._guarantee_text(certificate, f"{100 * certificate.epsilon:.3g} {unit} lower")
+            epsilon = certificate.epsilon
+            bound = f"at least {points(-epsilon)} higher" if epsilon < 0 else f"at most {points(epsilon)} lower"
+            guarantee = self._guarantee_text(certificate, bound)
             return f"Accuracy: {comparison.accuracy:.1%} ({certificate.reference}: {reference_accuracy}). {guarantee}"
 
         # The plan is the reference model alone, so explain why.
@@ -324,7 +340,7 @@ class Check:
         reference = self.plan.workload.reference
         if cascade.members != (reference,):
             disagreement_rate = certificate.losses / certificate.items
-            guarantee = self._guarantee_text(certificate, f"{100 * certificate.epsilon:.3g}% of queries differ")
+            guarantee = self._guarantee_text(certificate, f"at most {100 * certificate.epsilon:.3g}% of queries differ")
             return f"Differs from {reference} on {disagreement_rate:.1%} of the held-out rows. {guarantee}"
 
         # The plan is the reference model alone, so explain why.
@@ -347,11 +363,11 @@ class Check:
         return f"{text}."
 
     def _guarantee_text(self, certificate: Certificate, bound: str) -> str:
-        """State a certificate's bound, such as ``1 point lower``, with its confidence level and evidence."""
+        """State a certificate's bound, such as ``at most 1 point lower``, with its confidence level and evidence."""
         confidence = 100 * (1 - certificate.delta)
         evidence = certificate.evidence(self.found.group if self.found else "")
 
-        text = f"Certified: at most {bound}, with {confidence:.4g}% confidence, based on {evidence}."
+        text = f"Certified: {bound}, with {confidence:.4g}% confidence, based on {evidence}."
         if certificate.classes:
             text += f" Also certified: {certificate.recall_limits}."
         return text

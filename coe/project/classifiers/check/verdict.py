@@ -17,6 +17,7 @@ from coe.planner.cpu_time import planned_cpu_time
 from coe.project.classifiers.check.bottlenecks import bottleneck_notes
 from coe.project.classifiers.check.cheaper_model import CheaperModel
 from coe.project.classifiers.check.fleet_notes import fleet_notes, standby_notes
+from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
@@ -57,6 +58,10 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
 
     request = stages.plans.request(cascades, load, what_if)
     plan = stages.plans.plan_for(request)
+    cheapest = stages.plans.unpinned_plan(request)
+    if request.budget is not None:  # from here on, "cheaper" means the same cascade for less
+        request = request.for_cascades(plan.cascade.unmonitored)
+    has_simpler_options = not (file.cascade or file.placement or plan.workload.seeks_accuracy)
 
     pool = stages.students.pool
     table = stages.predictions.table()
@@ -82,10 +87,10 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         ),
         is_written=bool(file.cascade),
         refusal=refusal,
-        cheapest=stages.plans.unpinned_plan(request),
-        cheaper_model=_cheaper_model(stages, plan, request),
+        cheapest=cheapest,
+        cheaper_model=None if plan.workload.seeks_accuracy else _cheaper_model(stages, plan, request),
         on_labels=_true_accuracy(stages, plan) if file.is_label_free else None,
-        simpler_option=None if file.cascade or file.placement else find_simpler_option(stages, plan, request),
+        simpler_option=find_simpler_option(stages, plan, request) if has_simpler_options else None,
         cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits),
         audits=forecast,
         monitoring=monitoring_line(file, plan, forecast),
@@ -108,6 +113,7 @@ def _notes(
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)
     yield from size_notes(plan)
+    yield from gain_notes(stages, plan, request)
     yield from int8_notes(stages.plans, plan)
 
     planned_offers = [plan.offer(node.node_type) for node in plan.nodes]

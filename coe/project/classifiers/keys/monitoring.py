@@ -37,7 +37,7 @@ def audits_of(file: ProjectFile, plan: Plan, predictions: PredictionTable) -> Au
 
 def _default_threshold(plan: Plan, predictions: PredictionTable, settings: AuditSettings) -> float:
     """Return the allowed loss, or more if the cascade differed more often when its accuracy was certified."""
-    allowed_loss = plan.workload.max_accuracy_loss
+    allowed_loss = 0.0 if plan.workload.seeks_accuracy else plan.workload.max_accuracy_loss
     if audits_can_refute(plan.cascade):
         return allowed_loss
 
@@ -96,9 +96,12 @@ def _audits_line(plan: Plan, forecast: AuditForecast) -> str:
 
     doubled = _percent(min(1.0, 2 * forecast.threshold))
     delay = "would go unnoticed" if forecast.delay_s is None else f"alerts in about {duration(forecast.delay_s)}"
+    limit = ""
+    if plan.workload.seeks_accuracy:
+        limit = " Some disagreement is intended, so audits show a change in traffic, but only labels show the accuracy."
     return (
         f"Audits: {auditor} rechecks {_percent(forecast.share)} of early answers, for {cost}. "
-        f"Disagreement of {doubled}, twice the threshold, {delay}."
+        f"Disagreement of {doubled}, twice the threshold, {delay}.{limit}"
     )
 
 

@@ -9,6 +9,7 @@ from coe.project.file import ProjectFile, Promise
 from coe.project.folder import ProjectFolder
 from coe.storage.proposed_keys import DataKeys, LabelFreeGuarantee
 from coe.types import BEST
+from coe.types.cascades import accuracy_line
 
 
 def guarantee_line(file: ProjectFile, *, is_label_free: bool) -> str:
@@ -16,7 +17,8 @@ def guarantee_line(file: ProjectFile, *, is_label_free: bool) -> str:
     limit = f"{100 * _max_loss(file.promise):g}%"
     reference = list(file.models)[-1] if file.reference == BEST else file.reference
     if not is_label_free:
-        return f"accuracy: within {limit} of {reference}"
+        gain = None if file.promise is None else file.promise.accuracy.above
+        return accuracy_line(-gain if gain else _max_loss(file.promise), reference)
     return f"differs: at most {limit}" + (f" from {reference}" if len(file.models) > 1 else "")
 
 

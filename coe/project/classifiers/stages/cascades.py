@@ -7,6 +7,7 @@ is recorded by `ErrorBudget`, because repeated tests on the same rows share one 
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -14,6 +15,7 @@ from pathlib import Path
 
 import numpy as np
 
+from coe.cascade.accuracy_bounds import bound_all, with_ladder
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
 from coe.cascade.rules import rule_of
 from coe.cascade.search import SPLIT, search
@@ -31,6 +33,7 @@ from coe.project.classifiers.keys.cascade_key import parse_tiers
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.error_budget import ErrorBudget
 from coe.project.classifiers.stages.missing_students import check_students_exist
+from coe.project.classifiers.stages.no_gain import no_gain
 from coe.project.classifiers.stages.not_certified import NotCertified, explain_failure
 from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.classifiers.stages.pricing import Pricing
@@ -39,7 +42,7 @@ from coe.project.classifiers.stages.timings import Timings
 from coe.project.entries import TierEntry
 from coe.project.folder import ProjectFolder, location
 from coe.storage import files
-from coe.types import Cascade, Front, Workload
+from coe.types import Cascade, Front, Looks, Workload
 from coe.types.tables import PredictionTable
 
 FRONT_FILE = "front.json"
@@ -79,25 +82,45 @@ class Cascades:
     def certified(self) -> tuple[Cascade, ...]:
         """Return the certified cascades, from the cheapest to the reference model alone.
 
-        With an explicit cascade, only its certified configurations are returned.
+        With an explicit cascade, only its certified configurations are returned. A required gain excludes the reference
+        model. With a budget, the cascades range from the cheapest to the most accurate.
 
         Raises:
-            NotCertified: No configuration of the explicit cascade passes.
+            NotCertified: No configuration of the explicit cascade passes, or no cascade has the required gain.
         """
         check_students_exist(self._project, self._students)
-        if not self._project.file.cascade:
-            return self._certify(self.front())
+        is_explicit = bool(self._project.file.cascade)
 
-        for name in (FRONT_FILE, EXPLICIT_FRONT_FILE):
+        for name in (FRONT_FILE, EXPLICIT_FRONT_FILE) if is_explicit else ():
             already_certified = self._explicit_cascade_in(name)
             if already_certified is not None:
                 return (already_certified,)
 
         front = self.candidate_front()
+        if front.epsilon < 0:
+            return self._with_gain(front)
+        if front.is_for_budget or not is_explicit:
+            return self._certify(front)
+
         *passed, reference = self._certify(front)
         if front.candidates and not passed:
             raise self._not_certified(front, reference)
         return tuple(passed) or (reference,)
+
+    def _with_gain(self, front: Front) -> tuple[Cascade, ...]:
+        *passed, reference = self._certify(front)
+        if passed:
+            return tuple(passed)
+
+        table = self._predictions.table()
+        looks = self._error_budget().looks
+
+        def would_pass(gain: float) -> bool:
+            workload = self._requirements.workload().model_copy(update={"max_accuracy_loss": -gain})
+            front = self._explicit_cascade().front(-gain) if self._project.file.cascade else self._search(workload)
+            return len(certify_all(front, table, looks)) > 1
+
+        raise no_gain(front, reference, table, would_pass)
 
     def preview(self, models: Sequence[str]) -> tuple[Cascade, ...]:
         """Return what `certified` would return for an explicit cascade with one of these models in each tier.
@@ -115,7 +138,8 @@ class Cascades:
 
     def front(self) -> Front:
         """Return the Pareto front of cost and accuracy that the search finds."""
-        return self._cached_front(FRONT_FILE, {"most_tiers": str(self._project.file.most_tiers)}, self._search)
+        inputs = {"most_tiers": str(self._project.file.most_tiers)}
+        return self._cached_front(FRONT_FILE, inputs, lambda: self._search(self._requirements.workload()))
 
     def candidate_front(self) -> Front:
         """Return the front that is certified: that of the explicit cascade if there is one, or else the search's."""
@@ -127,26 +151,32 @@ class Cascades:
             return files.read(self._project.cache.path(EXPLICIT_FRONT_FILE), Front)
 
         inputs = {"cascade": digest(*self._explicit_tiers())}
-        max_loss = self._requirements.workload().max_accuracy_loss
-        return self._cached_front(EXPLICIT_FRONT_FILE, inputs, lambda: self._explicit_cascade().front(max_loss))
+        return self._cached_front(EXPLICIT_FRONT_FILE, inputs, self._explicit_front)
+
+    def _explicit_front(self) -> Front:
+        workload = self._requirements.workload()
+        written = self._explicit_cascade()
+        front = written.front(workload.max_accuracy_loss)
+        return front if workload.budget is None else with_ladder(front, [written.settings])
 
     # --- Search -------------------------------------------------------------------------------------------------------
 
-    def _search(self) -> Front:
+    def _search(self, workload: Workload) -> Front:
         table = self._predictions.table()
-        workload = self._requirements.workload()
         in_small_batches = self._call_costs(table, workload)
         in_full_batches = self._call_costs(table, workload, batch=None)
 
-        front = self._search_at(in_small_batches)
-        if _are_proportional(in_small_batches, in_full_batches):
-            return front
-        return united_front(front, self._search_at(in_full_batches))
+        fronts = [self._search_at(in_small_batches, workload)]
+        if not _are_proportional(in_small_batches, in_full_batches):
+            fronts.append(self._search_at(in_full_batches, workload))
 
-    def _search_at(self, costs: CallCosts) -> Front:
+        if workload.budget is not None:
+            return with_ladder(fronts[-1], [(*front.points, *front.singles) for front in fronts])
+        return united_front(*fronts) if len(fronts) > 1 else fronts[0]
+
+    def _search_at(self, costs: CallCosts, workload: Workload) -> Front:
         project = self._project
         table = self._predictions.table()
-        workload = self._requirements.workload()
 
         gates = LogisticGateLearner(project.folder) if self._learns_gates else None
         if workload.is_label_free and (project.file.trains_students or gates is not None):
@@ -160,13 +190,14 @@ class Cascades:
                 gates,
             )
 
-        # A cascade that costs more than the reference model alone cannot save anything.
+        # A cascade that costs more than the reference model alone saves nothing, unless accuracy is worth money.
+        pays_for_accuracy = workload.seeks_accuracy or workload.mistake_usd is not None
         is_searched = table.splits == SPLIT
         reference_cost = costs.rows(is_searched).of([workload.reference], int(is_searched.sum())).mean()
         space = Space(
             rules=self._allowed_rules,
             tiers=project.file.most_tiers,
-            most_cost=float(reference_cost),
+            most_cost=math.inf if pays_for_accuracy else float(reference_cost),
             most_cells=MAX_CONFIGURATIONS,
         )
 
@@ -180,6 +211,7 @@ class Cascades:
             max_class_loss=workload.max_class_loss,
             claim=workload.claim,
             progress=lambda done, total: project.progress("searching cascades", done, total),
+            allow_expensive=workload.mistake_usd is not None,
         )
         if self._allowed_rules is None:
             return front
@@ -212,6 +244,8 @@ class Cascades:
         table = self._predictions.table()
         workload = self._requirements.workload()
         costs = [self._call_costs(table, workload, batch).per_call.tobytes() for batch in (SMALL_BATCH_SIZE, None)]
+        if workload.mistake_usd is not None:
+            costs.append(b"mistakes")
 
         inputs = {**self._certificate_inputs(), _COSTS: hashlib.sha256(b"".join(costs)).hexdigest(), **extra_inputs}
         if self._project.file.escalate_on != "uncertainty":
@@ -237,12 +271,16 @@ class Cascades:
     def _certify(self, front: Front) -> tuple[Cascade, ...]:
         """Test a front's cascades, record the test, and return those that pass."""
         budget = self._error_budget()
-        passed = certify_all(front, self._predictions.table(), budget.looks)
+        passed = self._test(front, budget.looks)
 
         certificate = passed[0].certificate
         assert certificate is not None
         budget.record(certificate.looks)
         return passed
+
+    def _test(self, front: Front, looks: Looks) -> tuple[Cascade, ...]:
+        test = bound_all if front.is_for_budget else certify_all
+        return test(front, self._predictions.table(), looks)
 
     def _error_budget(self) -> ErrorBudget:
         sample = self._predictions.table().split(CERTIFICATION_SPLIT)
@@ -254,6 +292,8 @@ class Cascades:
         workload = self._requirements.workload()
         class_limits = sorted((workload.max_class_loss or {}).items())
         guarantee = digest(workload.reference, workload.max_accuracy_loss, workload.delta, *class_limits)
+        if workload.budget is not None:  # the amount changes neither the search nor the certificates
+            guarantee = digest(workload.reference, "budget", workload.delta)
         return {"predictions": self._predictions.table().fingerprint(), f"{workload.measure} promised": guarantee}
 
     # --- Explicit cascades --------------------------------------------------------------------------------------------
@@ -298,7 +338,10 @@ class Cascades:
 
         explicit = tuple(tier.choices[0] for tier in tiers)
         front = files.read(cache.path(front_file), Front)
-        for cascade in certify_all(front, self._predictions.table(), looks):
+        for cascade in self._test(front, looks):
+            if cascade.members == (front.reference,) and front.epsilon < 0:
+                continue  # it has no gain
+
             # Unchanged looks show that this test has been recorded before.
             if cascade.tiers == explicit and cascade.certificate and cascade.certificate.looks == looks:
                 return cascade

@@ -134,7 +134,7 @@ def early_results(preflight: FirstLook, total_rows: int, workload: Workload | No
     if remaining_s < LONG_RUN_S:
         return
 
-    if workload is not None and len(sample.members) > 1:
+    if workload is not None and not workload.seeks_accuracy and len(sample.members) > 1:
         yield _predict_savings(preflight, workload.reference, workload.max_accuracy_loss)
     duration = f"{remaining_s / 60:.0f} minutes" if remaining_s >= 90 else f"{remaining_s:.0f} seconds"
     yield f"The remaining {remaining_rows:,} rows will take about {duration}."

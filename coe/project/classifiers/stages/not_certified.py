@@ -20,10 +20,10 @@ LIMIT_STEP = 0.001
 
 
 class NotCertified(CannotCertify):
-    """An explicit cascade does not meet the accuracy guarantee.
+    """An explicit cascade does not meet the accuracy guarantee, or no cascade has the required gain.
 
     Attributes:
-        cascade: Its most accurate configuration, without a certificate.
+        cascade: The most accurate configuration, without a certificate.
     """
 
     def __init__(self, reason: str, cascade: Cascade) -> None:

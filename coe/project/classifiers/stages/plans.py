@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from coe.cascade.accuracy_bounds import most_accurate_first
 from coe.errors import Command, Infeasible
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.placement_key import parse_placement
@@ -93,14 +94,16 @@ class Plans:
         if scaling is not None and not UTILIZATION_KEYS.isdisjoint(what_if or {}):
             scaling = scaling.model_copy(update={"target_utilization": workload.target_utilisation})
 
+        table = self.predictions.table()
         return PlanRequest(
             self.students.pool,
-            self.predictions.table().split(SPLIT),
+            table.split(SPLIT),
             self.timings.profiles(),
             prices,
             workload,
             pins,
-            cascades=tuple(cascades),
+            cascades=tuple(cascades) if workload.budget is None else most_accurate_first(cascades, table),
+            budget=workload.budget,
             baseline_profiles=self.timings.baseline_profiles(),
             load=None if curve.kind == "constant" else curve,
             scaling=scaling,
@@ -230,7 +233,7 @@ class Plans:
         if not request.pins:
             return []
 
-        unsimulated = replace(request.for_price_only(), is_simulated=False)
+        unsimulated = replace(request.for_price_only(), is_simulated=False, budget=None)
         relaxed = unsimulated.with_workload(latency_s=_UNLIMITED_LATENCY_S, target_utilisation=PINNED_UTILIZATIONS[-1])
         without_load = relaxed.with_workload(rate_per_s=_NEGLIGIBLE_LOAD_PER_S)
         for attempt, qualifier in ((relaxed, ""), (without_load, "at least ")):
@@ -240,7 +243,7 @@ class Plans:
 
     def _guarantee_conflict(self, cascades: Sequence[Cascade]) -> list[str]:
         """Name the accuracy guarantee as part of the conflict, if it leaves only the reference model."""
-        if len(cascades) > 1 or self.project.file.cascade:
+        if len(cascades) > 1 or self.project.file.cascade or self.requirements.workload().seeks_accuracy:
             return []
 
         comparison = cascades[0].compared

@@ -88,6 +88,10 @@ class Requirements:
             return None
 
         where = location(self._project, "mistakes")
+        if promise_settings(self._project).budget is not None:
+            rule = "cannot be combined with `promise.budget`, because the price of mistakes decides what to spend"
+            raise InvalidInput(Problem(where, rule, remedy="remove one of them"))
+
         classes = self._students.pool.classes
         by_true_class = named(where, file.mistakes, classes)
         costs = {name: named(f"{where}.{name}", by_answer, classes) for name, by_answer in by_true_class.items()}
