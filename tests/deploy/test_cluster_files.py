@@ -585,4 +585,4 @@ def test_every_offer_of_the_snapshot_on_aws_and_google_has_a_machine() -> None:
     assert len(clouds) > 100
     assert all(instance(o) for o in clouds)
     assert all(google_accelerator(o) for o in clouds if o.provider == "gcp" and o.accelerators_per_node)
-    assert {o.provider for o in offers if o not in clouds and instance(o)} == {"azure"}
+    assert {o.provider for o in offers if o not in clouds and instance(o)} == {"Azure"}

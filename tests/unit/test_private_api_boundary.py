@@ -22,6 +22,7 @@ PUBLIC_MODULES = {
     "ray",
     "ray.exceptions",
     "ray.serve",
+    "ray.serve.autoscaling_policy",
     "ray.serve.config",
     "ray.serve.deployment",
     "ray.serve.exceptions",
@@ -32,7 +33,8 @@ PUBLIC_MODULES = {
     "uvicorn",
 }
 DOCUMENTED_SETTINGS = re.compile(
-    r"RAY_(ADDRESS|AUTH_\w*|REDIS_ADDRESS|SERVE_HAPROXY_BINARY_PATH|TMPDIR|USAGE_STATS_ENABLED|USE_TLS)"
+    r"RAY_(ADDRESS|AUTH_\w*|REDIS_ADDRESS|TMPDIR|USAGE_STATS_ENABLED|USE_TLS)"
+    r"|RAY_SERVE_(HAPROXY_BINARY_PATH|USE_GRPC_BY_DEFAULT)"
 )
 STANDARD_LIBRARY = {"_asdict", "_exit", "_fields", "_replace"}
 PRIVATE_OBJECTS = {"GcsClient", "get_serve_client", "internal_kv_get_gcs_client", "serve_controller"}

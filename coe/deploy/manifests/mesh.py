@@ -28,8 +28,9 @@ NODE_PORTS = {
 """The ports of every Ray node, by the option of `ray start`."""
 FALLBACK_PROXY_PORTS = {"fallback-http": 8500, "fallback-grpc": 9500}
 """The ports of Serve's proxy on the head, which takes requests while no router runs."""
-ROUTER_HTTP_PORTS = range(30000, 30008)
-ROUTER_GRPC_PORTS = range(40000, 40008)
+ROUTER_HTTP_PORTS = range(30000, 30016)
+ROUTER_GRPC_PORTS = range(40000, 40016)
+"""Serve gives a router the lowest port that has been free for a few minutes, so these allow for several restarts."""
 
 _FIRST_WORKER_PORT = 10002
 _FIRST_REPLICA_PORT = 31001
@@ -69,8 +70,6 @@ class FixedPorts:
             REPLICA_PORTS_ENV: f"{self.replicas[0]}-{self.replicas[-1]}",
             # Each replica's gRPC server has a random port, so handles must use Ray's own calls.
             "RAY_SERVE_USE_GRPC_BY_DEFAULT": "0",
-            "RAY_SERVE_DIRECT_INGRESS_MAX_HTTP_PORT": str(ROUTER_HTTP_PORTS.stop),
-            "RAY_SERVE_DIRECT_INGRESS_MAX_GRPC_PORT": str(ROUTER_GRPC_PORTS.stop),
         }
 
     def by_name(self) -> dict[str, int]:

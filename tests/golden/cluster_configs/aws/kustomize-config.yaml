@@ -104,6 +104,12 @@ nameReference:
     path: spec/template/metadata/labels/coe.dev\/budget-controller
   - kind: Deployment
     path: spec/template/spec/affinity/podAffinity/requiredDuringSchedulingIgnoredDuringExecution/labelSelector/matchLabels/coe.dev\/rayservice
+- kind: PodDisruptionBudget
+  fieldSpecs:
+  - kind: Role
+    path: rules/resourceNames
+  - kind: Deployment
+    path: spec/template/spec/containers/args
 commonLabels:
 - kind: RayService
   path: spec/rayClusterConfig/headGroupSpec/template/metadata/labels
