@@ -46,7 +46,7 @@ GPU_BATCH_SIZES = (1, 4, 16, 64)
 _FINER_BATCH_SIZES = (2, 8, 32, 6, 12, 24, 48, 10, 20, 40)
 LARGE_BATCH_SIZES = (128, 256, 512, 1024)
 """The sizes that are offered to a model as long as they lower its time per item. Plans keep to those within the SLO."""
-MIN_BATCH_GAIN = 1.05
+MIN_BATCH_GAIN = 1.1
 """The factor by which a large batch must lower the time per item."""
 ESTIMATED_BATCH_SIZES = (*GPU_BATCH_SIZES, *_FINER_BATCH_SIZES, *LARGE_BATCH_SIZES)
 _INTERPOLATION_ERROR = 1.02
@@ -271,16 +271,17 @@ def _device_times_s(times: CoreTimes, gpu: accelerators.Accelerator) -> dict[int
     def batch_s(size: int) -> float:
         return sum(gpu_time.batch_s(work, gpu, times.variant, items) or 0.0 for items in times.passes_of(size))
 
-    seconds = {size: batch_s(size) for size in GPU_BATCH_SIZES}
-    for size in _FINER_BATCH_SIZES:
-        known = sorted(seconds)
-        if np.interp(size, known, [seconds[n] for n in known]) > _INTERPOLATION_ERROR * batch_s(size):
-            seconds[size] = batch_s(size)
-
     fitting = [size for size in LARGE_BATCH_SIZES if times.gpu_memory_gib(size) <= gpu.memory_gib]
     item_s = {size: batch_s(size) / size for size in (GPU_BATCH_SIZES[-1], *fitting)}
     largest = min(size for size in item_s if item_s[size] <= MIN_BATCH_GAIN * min(item_s.values()))
-    return seconds | {size: batch_s(size) for size in fitting if size <= largest}
+
+    # Every size adds to the planner's work.
+    seconds = {size: batch_s(size) for size in (*GPU_BATCH_SIZES, largest)}
+    for size in (*_FINER_BATCH_SIZES, *(size for size in fitting if size < largest)):
+        known = sorted(seconds)
+        if np.interp(size, known, [seconds[n] for n in known]) > _INTERPOLATION_ERROR * batch_s(size):
+            seconds[size] = batch_s(size)
+    return seconds
 
 
 def _gain(times: CoreTimes, gpu: accelerators.Accelerator) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -205,6 +206,13 @@ class Runner(ABC):
             The counts, or None if they are unknown.
         """
         del batch
+        return None
+
+    def without_network(self) -> AbstractContextManager[None] | None:
+        """Return a context in which `predict` does only what the host would do beside a GPU, for timing that part.
+
+        The outputs are then meaningless. None means that `time_shares` gives the host's part.
+        """
         return None
 
     def gpu_passes(self, batch: Batch, batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]] | None:

@@ -44,7 +44,7 @@ from coe.planner.hosted import hosted_model
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
 from coe.profiling.size_curves import COUNTED_ROWS, profile_sizes
-from coe.profiling.steps import StepTimer
+from coe.profiling.steps import StepTimer, time_host
 from coe.profiling.stopwatch import CallTime, core_speed, time_call
 from coe.profiling.timing_sample import lengths, representative
 from coe.types import Member, Offer, Pool, Prices, Profile, Profiles
@@ -210,8 +210,17 @@ def core_times(
             runs = time_batches(timer.predict, rows, max_seconds)
         memory_gib = runner.memory_gib()
         host_share, network_share = timer.time_shares()
-        host_s = host_share * fmean(run.cpu_s for run in runs[max(runs)]) / max(runs)
+        step_shares = timer.step_shares()
+        item_s = fmean(run.cpu_s for run in runs[max(runs)]) / max(runs)
+        host_s = host_share * item_s
+
         is_counted = uses_gpu and for_gpus
+        if is_counted and (on_host := time_host(runner, rows)):
+            host_s, shares_of_host = on_host
+            speedup = network_share / max(SHORTEST_S, 1 - host_share)
+            host_share = min(1.0, host_s / max(SHORTEST_S, item_s))
+            network_share = speedup * (1 - host_share)
+            step_shares = {key: share * host_share for key, share in shares_of_host.items()}
         on_gpus = _for_gpus(runner, rows, host_s) if is_counted else {}
         with placed_on(CPU), one_thread():
             work, by_size = profile_sizes(runner, rows, pool, is_counted=is_counted, is_timed=max_seconds > 0)
@@ -232,7 +241,7 @@ def core_times(
         code=fingerprint(member, folder),
         host_share=host_share,
         network_share=network_share,
-        step_shares=timer.step_shares() or None,
+        step_shares=step_shares or None,
         precision=runner.inner.variant.precision,
         engine=runner.inner.variant.engine if uses_gpu else "torch",
         used_vnni=uses_vnni(member, folder),

@@ -8,10 +8,16 @@ from contextlib import suppress
 from statistics import fmean
 from typing import Any
 
+import numpy as np
+
 from coe.cost.estimate import CoreTimes
 from coe.data.images import BadPicture
 from coe.members.base import Batch, Checked
 from coe.members.preprocessing import takes_batches
+from coe.profiling.timing_sample import representative
+
+HOST_BATCH_SIZE = 64
+HOST_RUNS = 4
 
 
 class StepTimer:
@@ -77,6 +83,29 @@ class StepTimer:
             item = step.apply(item)
             self._step_s[step.key] += time.process_time() - start_s
         return item
+
+
+def time_host(runner: Checked, sample: Batch) -> tuple[float, dict[str, float]] | None:
+    """Time what a model leaves to the host beside a GPU, in full batches and without running its network.
+
+    Beside the network on a CPU, that part would mostly consist of the fixed costs of many small passes.
+
+    Returns:
+        The CPU seconds per item, and each step's share of them. None if the runner cannot leave out its network.
+    """
+    without_network = runner.inner.without_network()
+    if without_network is None:
+        return None
+
+    warm_up, *batches = np.split(representative(sample, (1 + HOST_RUNS) * HOST_BATCH_SIZE), 1 + HOST_RUNS)
+    timer = StepTimer(runner)
+    with without_network:
+        runner.predict(warm_up)
+        start_s = time.process_time()
+        for batch in batches:
+            timer.predict(batch)
+        total_s = time.process_time() - start_s
+    return total_s / (HOST_RUNS * HOST_BATCH_SIZE), timer.step_shares()
 
 
 def with_common_step_times(times: Sequence[CoreTimes]) -> list[CoreTimes]:

@@ -20,6 +20,7 @@ from coe.members.hub.texts import Texts
 from coe.members.hub.tokenizing import TextEncoder
 from coe.members.preprocessing import Step, apply_chains_to_batch
 from coe.members.shorthand import member_from
+from coe.profiling.steps import time_host
 from coe.serving.member import build_pipeline
 from coe.serving.pipeline import LoadedModel, ModelWorker, Pipeline
 from coe.types import Placement, Pool
@@ -176,3 +177,15 @@ def test_an_item_that_a_step_refuses_fails_alone():
     (first,), (refused,), (last,) = apply_chains_to_batch([[step]], ["1", "x", "3"])
 
     assert (first, type(refused), last) == (1, ValueError, 3)
+
+
+def test_the_host_is_timed_without_the_network_which_then_answers_again(tmp_path):
+    model = saved(tmp_path / "m")
+    runner = loaded(tmp_path, "m")
+    batch = np.array(TEXTS)[:, None]
+
+    with runner.inner.without_network():
+        assert len(np.unique(runner.predict(batch), axis=0)) == 1
+
+    assert time_host(runner, batch)[0] > 0
+    assert runner.predict(batch) == close(alone(*model))

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
@@ -88,6 +89,19 @@ class Texts(Task):
         """Return the passes in which a GPU would run typical batches of these texts, with their padding."""
         lengths = np.array([[self._width([row]) for row in sequences] for sequences in self._encoder.encode(items)])
         return {size: padded_passes(lengths, size, lambda own: self._groups(own, "cuda")) for size in batch_sizes}
+
+    @contextmanager
+    def without_network(self) -> Iterator[None]:
+        """Return a context in which texts are grouped as on a GPU, and the network repeats one earlier output."""
+        engine, device = self.engine, self.device
+        output = engine.run(self._padded(self._rows(self.made_up())[:1]))
+
+        self.engine = replace(engine, run=lambda inputs: output.repeat(len(inputs["input_ids"]), axis=0))
+        self.device = "cuda"
+        try:
+            yield
+        finally:
+            self.engine, self.device = engine, device
 
     # --- Loading ------------------------------------------------------------------------------------------------------
 

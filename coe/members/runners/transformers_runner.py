@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -169,6 +170,11 @@ class TransformersRunner(Runner):
         """The operations of the network, without the steps before and after it."""
         with reading(self._source):
             return self._inspected().work(self._items(batch))
+
+    def without_network(self) -> AbstractContextManager[None] | None:
+        """Return the context for texts, whose part on the host is too small to be timed beside the network."""
+        task = self._inspected()
+        return task.without_network() if isinstance(task, Texts) else None
 
     def gpu_passes(self, batch: Batch, batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]] | None:
         """Describe the passes in which batches would run on a GPU."""

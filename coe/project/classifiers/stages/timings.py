@@ -171,7 +171,8 @@ class CpuTimer:
             write=files.write,
             survives_upgrade=True,
         )
-        return times.model_copy(update={"by_size": retimed.by_size, "work": retimed.work or times.work})
+        counted = {"work": retimed.work or times.work, "gpu_passes": retimed.gpu_passes}
+        return times.model_copy(update={"by_size": retimed.by_size, **counted})
 
     def _thread_speedups(self, member: Member, version: str) -> dict[int, float]:
         return self.project.cache.get(
