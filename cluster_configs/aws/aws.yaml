@@ -1,4 +1,4 @@
-# Written by coe from plan 3ced1dd6cb60 (digits): Ray cluster launcher config for ray up
+# Written by coe from plan e9e74e726be9 (digits): Ray cluster launcher config for ray up
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Run these commands in this folder, which is copied to every node:
@@ -42,9 +42,11 @@ available_node_types:
       CPU: 4
       GPU: 1
       accelerator_type:T4: 1
+      memory: 13454278656
     labels:
       coe.dev/node-type: g4dn.xlarge
       ray.io/accelerator-type: T4
+      coe.dev/memory: declared
     min_workers: 0
     max_workers: 0
     docker:
@@ -76,6 +78,7 @@ available_node_types:
       CPU: 4
       GPU: 1
       accelerator_type:L4: 1
+      memory: 14849933312
     labels:
       coe.dev/node-type: g6.xlarge
       ray.io/accelerator-type: L4

@@ -1,10 +1,14 @@
-# Written by coe from plan 3ced1dd6cb60 (digits): disruption budget that lets Kubernetes drain one node at a time
+# Written by coe from plan e9e74e726be9 (digits): limits on evictions
+# Drains take one pod at a time.
+# Evicting the head interrupts the service; set service.kubernetes.protect_head to forbid it.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: digits
 spec:
   minAvailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       coe.dev/service: digits
+      coe.dev/rayservice: digits

@@ -1,9 +1,11 @@
-# Written by coe from plan 3ced1dd6cb60 (digits): entry point for kubectl apply -k .
+# Written by coe from plan e9e74e726be9 (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
 - rayservice.yaml
 - disruption-budget.yaml
+configurations:
+- kustomize-config.yaml
 secretGenerator:
 - name: digits-tokens
   files:

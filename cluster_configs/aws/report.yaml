@@ -1,4 +1,4 @@
-# Written by coe from plan 3ced1dd6cb60 (digits): settings for coe report in this folder
+# Written by coe from plan e9e74e726be9 (digits): settings for coe report in this folder
 name: digits
 models:
   dense: deployed

@@ -1,7 +1,7 @@
-# Written by coe from plan 3ced1dd6cb60 (digits): Ray Serve config for serve run and serve deploy
+# Written by coe from plan e9e74e726be9 (digits): Ray Serve config for serve run and serve deploy
 # conv + recurrent + dense, then large: $1.331 per hour at 50 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: 3ced1dd6cb60fa894d6f734b70cc20bed6596a57991426536823f925d7eb5ae9
+# Plan: e9e74e726be9bd201f73659c5ecfede7f376c347df89d99cf6304e39a97fd2b2
 # Run it with: serve run serve.yaml
 # This stops all applications deployed from another config file, including other users'. `coe up` does not.
 # The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
@@ -58,21 +58,21 @@ applications:
           delta: 0.05
           level: 0.034999999999999996
           items: 640
-          losses: 5
-          gains: 2
-          upper_bound: 0.015149089584937691
+          losses: 6
+          gains: 1
+          upper_bound: 0.01754902892063508
           method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
           split: certification
-          data_fingerprint: 4eb51bdcecf0ecb4de2e5355b21d342bf1b0d71d62b4205c8924a1c64eca6cda
+          data_fingerprint: cdca7ccccb41908de8a198923619c90cbe594266b52f85d844a3202fedced009
           cascade_fingerprint: b5a2f33b15db4e22486d815a39deac699a3e19998b99c0be1239a441ab315b8b
           looks:
             kind: looks
             version: 1
-            questions: [0ce2ab6ef09bd335]
+            questions: [a5b41a967654fa78]
         compared:
           reference: large
           accuracy: 0.984375
-          reference_accuracy: 0.9890625
+          reference_accuracy: 0.9921875
           answered_early: 0.8625
           cost_per_1k: 1.074444094215969e-05
           reference_cost_per_1k: 4.665814814814814e-05
@@ -108,10 +108,10 @@ applications:
           dense: 1.0
           large: 0.1375
       scales:
-      - slope: 2.430449982312906
-        shifts: [0.5547947711237239, 0.8454819951647619, 0.15568131359748213, -0.2742165945471649, -0.5496169234215321,
-          0.6272737076894085, -0.36526108628712917, -0.14451890959350613, -0.5104292270977718, -0.3391890466282709]
-      - slope: 2.156956268141294
+      - slope: 2.430449797500156
+        shifts: [0.5547951538562242, 0.8454820168154448, 0.15568194979030853, -0.27421617750357224, -0.5496169422859417,
+          0.62727413570273, -0.3652621995246001, -0.14451895895535827, -0.5104294112430953, -0.33918956665214034]
+      - slope: 2.148464301262666
         shifts: []
       pool:
         kind: pool
@@ -127,28 +127,28 @@ applications:
           weights: conv.safetensors
           options: {}
           description: ''
-          sha256: 80ce132f897470c91fcf9c0b507837a3959504d8dfd4fe5216e79041724a2f65
+          sha256: 168ab02bd85413329cbaa0cb27d5bad2e1e19d1cf584857b0a8a28601d3e3fe8
         - name: recurrent
           runner: torch
           model: models:recurrent
           weights: recurrent.safetensors
           options: {}
           description: ''
-          sha256: dce0c44ed17be7d142f10ff3883213e1ea3fa6c66f3dfc7358bd032ed79a10a6
+          sha256: 4486b8da716f7ea589e70538a61b00babcc0c9d054c08e78fc5ce902852d9685
         - name: dense
           runner: torch
           model: models:dense
           weights: dense.safetensors
           options: {}
           description: ''
-          sha256: f8e96ba19e9556599b770bd1dd0bbb05ecc06f3d113a53df64c2212e2a53fd24
+          sha256: 2dc09655aed5e5e43746ff4cfa57d7eb7223c9a0e7a5cfa6b17b258e2ebf2a37
         - name: large
           runner: torch
           model: models:large
           weights: large.safetensors
           options: {}
           description: ''
-          sha256: 6d720eaa312e873131079e40af9db63d4d38ce1f2f13c7e530033e135c3765a7
+          sha256: 13fedf2376c2a7ba8375bc3f1a370a18fdea7b79e907e5213833b6e487ddb844
       placements:
       - member: conv
         node_type: g4dn.xlarge
@@ -160,6 +160,7 @@ applications:
         expected_busy_s: 0.006419504761904763
         full_batch_s: 0.00812
         utilisation: 0.00634375
+        memory_gib: 1.5
       - member: recurrent
         node_type: g4dn.xlarge
         replicas: 1
@@ -170,6 +171,7 @@ applications:
         expected_busy_s: 0.0032226920634920637
         full_batch_s: 0.00412
         utilisation: 0.0032187500000000003
+        memory_gib: 1.5
       - member: dense
         node_type: g4dn.xlarge
         replicas: 1
@@ -180,6 +182,7 @@ applications:
         expected_busy_s: 0.006406425396825397
         full_batch_s: 0.008016
         utilisation: 0.0062625
+        memory_gib: 1.5
       - member: large
         node_type: g6.xlarge
         replicas: 1
@@ -190,6 +193,7 @@ applications:
         expected_busy_s: 0.001986224202715201
         full_batch_s: 0.00434956916210712
         utilisation: 0.0004672388748357258
+        memory_gib: 1.5
       router:
         node_type: g4dn.xlarge
         replicas: 1
@@ -290,14 +294,14 @@ applications:
         member: large
         node_type: g4dn.xlarge
         nodes: 1
-        accuracy: 0.9890625
+        accuracy: 0.9921875
         cost:
           usd_per_hour_usage: 0.04449959999999999
           usd_per_hour_allocation: 0.526
           usd_per_1k_usage: 0.00024722
           usd_per_1k_allocation: 0.0029222222222222223
-          usd_per_1k_correct_usage: 0.0002499538704581359
-          usd_per_1k_correct_allocation: 0.0029545374758644903
+          usd_per_1k_correct_usage: 0.0002491666141732283
+          usd_per_1k_correct_allocation: 0.0029452318460192477
         note: large alone costs $0.526 per hour (usage cost $0.044). By allocation cost, the cascade costs 153.0%
           MORE; by usage cost, it costs 209.4% MORE.
       saving_steps:
@@ -353,32 +357,32 @@ applications:
         is_single: true
         is_chosen: false
       - name: conv + recurrent + dense, then large
-        accuracy: 0.9844155844155844
+        accuracy: 0.987012987012987
         usd_per_1k: 1.074444094215969e-05
         is_single: false
         is_chosen: true
       - name: large
-        accuracy: 0.9818181818181818
+        accuracy: 0.9844155844155844
         usd_per_1k: 4.665814814814814e-05
         is_single: true
         is_chosen: false
       profile_origins:
         conv@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
-          as 50 such cores and 2 ms per call (2026-12-29)
+          as 50 such cores and 2 ms per call
         recurrent@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
-          as 50 such cores and 2 ms per call (2026-12-29)
+          as 50 such cores and 2 ms per call
         dense@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
-          as 50 such cores and 2 ms per call (2026-12-29)
+          as 50 such cores and 2 ms per call
         large@g6.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one L4 counts
-          as 93.6 such cores and 2 ms per call (2026-12-29)
+          as 93.6 such cores and 2 ms per call
       simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0402 s at worst, with the busiest deployment
         at 34% utilization'
       inputs:
         models: a5f5ed64d0437039b0cbca9fa078ae91d175282264593d74633b2fdc6cee0bf0
-        cascades: 07f97ecb43a102534f20654870f6fd7a17ee9b57ad1964adf5c6a4ed7c417363
-        profiles.yaml: 86f371ae475aa3ad9be45229c8f82f1a739dc59fff167ef317773a39c0aaedc4
-        predictions.npz: 3a1c7797d3b2ccb8e78887eee87f386e26a6128888bc759d9e5cdef7885830f3
-        prices: f0f93754cbcc2279d8e2776659e0ae2db9d79d57ba7ac68349e034dd9612c02f
+        cascades: cfa62163db899db7bbc10116c27958ff539018cbc0a1fa49446c670044b523b4
+        profiles.yaml: cbf4071ad31d6b67a0a598f238fd7c31579c7a5f5acf63b7e888df1be6514e15
+        predictions.npz: 7abc7a25161ffe55d3cea2af1f94c3045276ebe6e2ecf412d2cb1e8f34b2f9c1
+        prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
         promise: 9fe9dd1beb098acf2c6206007017dfee4b61f0912eae79d7661b8864807240da
         placement: 2ac9de6a857f4e550356978f0e7562c7de331a94defd116a99c4aa5a30d790f5
     ledger_dir: ~/.coe/digits/ledger

@@ -1,9 +1,11 @@
-# Written by coe from plan 69e79bdbb9ad (digits): entry point for kubectl apply -k .
+# Written by coe from plan 267699826c4a (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
 - rayservice.yaml
 - disruption-budget.yaml
+configurations:
+- kustomize-config.yaml
 secretGenerator:
 - name: digits-tokens
   files:

@@ -1,4 +1,4 @@
-# Written by coe from plan 69e79bdbb9ad (digits): settings for coe report in this folder
+# Written by coe from plan 267699826c4a (digits): settings for coe report in this folder
 name: digits
 models:
   dense: deployed
