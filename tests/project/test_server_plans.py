@@ -124,6 +124,20 @@ def test_cluster_files_have_the_plans_machines(tmp_path: Path, capsys: Capture) 
     assert "vllm serve 8b" in Path("cluster/rayservice.yaml").read_text()
 
 
+def test_kubernetes_options_apply_to_servers_whose_ledger_needs_a_bucket(tmp_path: Path, capsys: Capture) -> None:
+    def write(code: int = 0, **service: Any) -> str:
+        project(tmp_path, machines="aws/g6e.xlarge", service={"access": {"anyone": True}, **service})
+        assert run(["plan", "--write", "cluster"]) == code
+        return " ".join("".join(capsys.readouterr()).split())
+
+    assert "deletes the ledger" in write(kubernetes={"fixed_ports": True, "protect_head": True})
+    assert "HF_TOKEN" in (tmp_path / "cluster/rayservice.yaml").read_text()
+    assert "replica-31001" in (tmp_path / "cluster/mesh-service.yaml").read_text()
+
+    assert "set service.ledger.parquet" in write(2, kubernetes={"ledger_volume": {"claim": "ledgers"}})
+    assert "deletes the ledger" not in write(ledger={"parquet": "s3://ledgers/chat"})
+
+
 def test_the_hubs_refusals_come_before_any_plan(tmp_path: Path) -> None:
     async def hub(scope: Any, _receive: Any, send: Any) -> None:
         if scope["type"] == "http":
