@@ -157,6 +157,12 @@ LIMITS = {"boosting": 0.02, "forest": 0.01}
 
 def student_results(path: Path, reference_kind: str, training_end: int) -> tuple[FloatArray, BoolArray]:
     """Return the student's confidence in each row, and whether its answer differs from the reference's."""
+    learned, taught = student_probabilities(path, reference_kind, training_end)
+    return np.abs(learned - 0.5), (learned > 0.5) != (taught > 0.5)
+
+
+def student_probabilities(path: Path, reference_kind: str, training_end: int) -> tuple[FloatArray, FloatArray]:
+    """Return the student's and the reference's probability of the positive class in each row."""
     import pandas as pd
     from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor, RandomForestClassifier
 
@@ -171,7 +177,7 @@ def student_results(path: Path, reference_kind: str, training_end: int) -> tuple
 
     student = HistGradientBoostingRegressor(max_iter=20, learning_rate=0.4, max_leaf_nodes=16, random_state=0)
     learned = student.fit(features[:training_end], taught[:training_end]).predict(features)
-    return np.abs(learned - 0.5), (learned > 0.5) != (taught > 0.5)
+    return learned, taught
 
 
 def certified_threshold(scores: FloatArray, differs: BoolArray, limit: float) -> float:

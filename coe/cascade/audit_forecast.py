@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 import numpy as np
 
 from coe.cascade.decide import decide
-from coe.types import ABSTAINED, BoolArray, Cascade
+from coe.types import ABSTAINED, BoolArray, Cascade, IntArray
 from coe.types.tables import PredictionTable
 
 
@@ -18,11 +19,31 @@ def disagreement_bound(cascade: Cascade, sample: PredictionTable, delta: float) 
         The number of such items in the sample, the size of the sample, and an exact one-sided upper bound on the share
         with confidence ``1 - delta``.
     """
+    answers, audited = _answers_and_audits(cascade, sample)
+    differs = answers != audited
+    return int(differs.sum()), len(sample), _share_upper_bound(differs, sample, delta)
+
+
+def missed_shares(cascade: Cascade, sample: PredictionTable, classes: Iterable[str], delta: float) -> dict[str, float]:
+    """Bound, for each class, the share of the last tier's answers with it that the cascade answers differently."""
+    from coe.cascade.counts import loss_upper_bound
+
+    answers, audited = _answers_and_audits(cascade, sample)
+
+    bounds = {}
+    for name in classes:
+        in_class = audited == sample.classes.index(name)
+        missed = int((answers != audited)[in_class].sum())
+        bounds[name] = loss_upper_bound(missed, int(in_class.sum()), delta) if in_class.any() else 1.0
+    return bounds
+
+
+def _answers_and_audits(cascade: Cascade, sample: PredictionTable) -> tuple[IntArray, IntArray]:
+    """Return the cascade's answers, and those that audits would compare them with."""
     from coe.cascade.evaluate import route, tier_outputs
 
     if cascade.shadow_of is not None:  # every answer is compared with that model's
-        differs = route(cascade.unmonitored, sample).answer != route(cascade, sample).answer
-        return int(differs.sum()), len(sample), _share_upper_bound(differs, sample, delta)
+        return route(cascade.unmonitored, sample).answer, route(cascade, sample).answer
 
     # As in the router, the voters that the last tier would carry abstain from an audit.
     last_tier = cascade.tiers[-1]
@@ -32,9 +53,7 @@ def disagreement_bound(cascade: Cascade, sample: PredictionTable, delta: float) 
 
     routing = route(cascade, sample)
     is_early = routing.tier < len(cascade.tiers) - 1
-    differs = is_early & (routing.answer != audited.answer)
-
-    return int(differs.sum()), len(sample), _share_upper_bound(differs, sample, delta)
+    return routing.answer, np.where(is_early, audited.answer, routing.answer)
 
 
 def _share_upper_bound(mask: BoolArray, sample: PredictionTable, delta: float) -> float:

@@ -37,7 +37,7 @@ class ChangeDetector:
         rates = [min(multiple * limit, (1 + limit) / 2) for multiple in self.multiples]
         return [(math.log(rate / limit), math.log((1 - rate) / (1 - limit))) for rate in rates]
 
-    def evidence_after(self, evidence: Sequence[float], hits: int, draws: int, limit: float) -> list[float]:
+    def evidence_after(self, evidence: Sequence[float], hits: float, draws: float, limit: float) -> list[float]:
         """Return the evidence after further draws. Adding several at once can delay an alert, but never causes one."""
         return [
             max(0.0, before) + hits * per_hit + (draws - hits) * per_miss

@@ -225,6 +225,13 @@ def report(
     ] = None,
     focus: Annotated[bool, typer.Option("--focus", help="Print the charges of all plans as FOCUS 1.2 CSV.")] = False,
     jobs: Annotated[bool, typer.Option("--jobs", help="Report the jobs of `coe score`.")] = False,
+    labels: Annotated[
+        Path | None,
+        typer.Option("--labels", help="Report the live accuracy from a table with id and label.", callback=place),
+    ] = None,
+    differing: Annotated[
+        bool, typer.Option("--differing", help="Print the audited queries that differ as CSV, to label them.")
+    ] = False,
 ) -> None:
     """Report the service's cost since its plan was deployed, compared with the baseline.
 
@@ -236,13 +243,13 @@ def report(
       coe report --month 2026-12 --focus
     """
     refuse_together(all=every, html=html, jobs=jobs)
-    refuse_together(all=every, bench=benched, jobs=jobs)
-    refuse_together(html=html, json=as_json)
+    refuse_together(all=every, bench=benched, jobs=jobs, labels=labels, differing=differing)
+    refuse_together(html=html, json=as_json, differing=differing)
     if focus or exports or month is not None:
         refuse_together(focus=focus, json=as_json, html=html)
         option = "focus" if focus else "cloud_export" if exports else "month"
         refuse_together(**{option: True}, bench=benched)
-        refuse_together(**{option: True}, jobs=jobs)
+        refuse_together(**{option: True}, jobs=jobs, labels=labels, differing=differing)
         _print_statement(folder, month, exports or (), html, focus=focus, as_json=as_json)
         return
     from coe.project.classifiers.scoring.records import job_report
@@ -250,9 +257,8 @@ def report(
     if benched:  # compares with the models' answers, and makes them again where the models have changed
         ask_first(folder)
     with _opened_for_report(folder) as kind:
-        output = (
-            job_report(kind.project, as_json) if jobs else kind.report(ReportOptions(html, as_json, benched, every))
-        )
+        options = ReportOptions(html, as_json, benched, every, labels, differing)
+        output = job_report(kind.project, as_json) if jobs else kind.report(options)
     _print(output)
 
 

@@ -30,6 +30,7 @@ VERBS = {
     "plan": ("coe.cli.commands:plan", "Show the placement and its cost, or compare plans."),
     "simulate": ("coe.cli.commands:simulate", "Simulate the plan under a load, a trace or failures."),
     "bench": ("coe.cli.commands:bench", "Load test a running service."),
+    "sample": ("coe.cli.sample:sample", "Export live inputs, or recertify on them."),
     "import": ("coe.cli.imports:app", "Import predictions, prices, profiles and traces."),
     "doctor": ("coe.cli.doctor:doctor", "Diagnose this machine or a cluster."),
     "gateway": ("coe.cli.gateway:gateway", "Run the LLM gateway without a cluster."),

@@ -93,6 +93,7 @@ class Tally:
             hour.cover(audit.done_s, audit.done_s)
             if self.auditing is not None and audit.asked_s >= self.auditing.at_s:
                 add_counts(hour.audits.setdefault(audit.outcome, {}), {int(audit.last): 1})
+                hour.audit_weights.add(audit)
 
     def _add_answers(self, answers: Any, weight: int) -> None:
         arrival_s, done_s = _finite(answers.arrival_s), answers.done_s

@@ -97,6 +97,10 @@ class ReportOptions:
     """Report only the last run of `coe bench`."""
     all_plans: bool = False
     """List every plan that has been served."""
+    labels: Path | None = None
+    """A table of query IDs and their true labels."""
+    lists_differing: bool = False
+    """List the audited queries that the last tier answered differently."""
 
 
 class ProjectKind(ABC):

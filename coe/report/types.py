@@ -367,10 +367,42 @@ class BaselineCost(FrozenModel):
     """What the service's misclassifications cost more than the baseline's, if they have a price."""
 
 
+class LiveAccuracy(FrozenModel):
+    """The accuracy from late labels. Each interval holds with confidence 1 - delta, whatever the missing labels are."""
+
+    answers: Count
+    """The answers that the ledger has recorded individually."""
+    labeled: Count
+    correct: Count
+    unmatched_labels: Count
+    labeled_by_answer: dict[str, tuple[Count, Count]]
+    """For each class, the answers with it that have a label, and all answers with it."""
+    sampled: Count | None
+    """The answers in the sample of inputs, if `low` and `high` rest on those instead of on all."""
+    low: Fraction
+    high: Fraction
+    differing: Count
+    """The audited queries that the last tier answered differently."""
+    labeled_differing: Count
+    loss: tuple[float, float] | None
+    """Bounds on the reference model's accuracy minus the service's. None unless audits call that model."""
+    gross_loss: tuple[float, float] | None
+    """Bounds on the share of queries that only the reference model answers correctly."""
+    delta: float
+    says: tuple[str, ...] = ()
+
+
 class Report(ExtendedModel):
     """The results of a plan's service in a window of time: its work, its cost, and the promises that were kept."""
 
-    added: ClassVar[tuple[str, ...]] = ("cloud_lines", "measure", "saving_breakdown", "timeline", "baseline")
+    added: ClassVar[tuple[str, ...]] = (
+        "cloud_lines",
+        "measure",
+        "saving_breakdown",
+        "timeline",
+        "baseline",
+        "live_accuracy",
+    )
     kind: Literal["report"] = "report"
     version: Literal[1] = 1
     plan: Name
@@ -427,6 +459,9 @@ class Report(ExtendedModel):
 
     timeline: Timeline | None = None
     """Load, nodes and cost over time; None for a fixed fleet."""
+
+    live_accuracy: LiveAccuracy | None = None
+    """None unless the report was given labels."""
 
     measure: str = "accuracy"
     """`agreement` where the reference's answers stand in for labels: then that is what every accuracy here is."""

@@ -1,8 +1,11 @@
 """The queue of audits: early answers that wait to be rerun on the last tier, off the path of client queries.
 
-Audits are sent in their own batches, one batch at a time. A batch is sent only if the last tier's queue is empty, and
-either a replica stays idle or no other batch is in flight. An arriving query can therefore be delayed only in a tier
+Audits are sent in their own batches, one batch at a time. Normally, a batch waits until the last tier's queue is empty,
+and either a replica stays idle or no other batch is in flight. An arriving query can then be delayed only in a tier
 with a single replica, and only by one batch, which is planned to take at most half the latency SLO.
+
+Drift can keep the last tier busy indefinitely, so audits have a floor: those that have waited too long are sent anyway,
+and take at most a tenth of the tier's throughput.
 
 With `tighten`, a batch is also sent while the last tier is at most half full, since the limit depends on the audits.
 
@@ -32,9 +35,14 @@ from coe.types import MISSING_VOTE
 from coe.types.records import Answer, Audit
 
 MAX_QUEUED_BATCHES = 2
-"""The capacity of the queue, in full batches of the last tier. Further audits are skipped."""
 MIN_ORDINARY_AUDITS = 32
-"""With `tighten`, unfinished audits count as a backlog only beyond this number and the queue's capacity."""
+"""Unfinished audits count as a backlog only beyond this number, and beyond that many full batches of the last tier."""
+FLOOR_SHARE = 0.1
+"""The share of the last tier's throughput that audits get even if it is busy."""
+MAX_YIELD_S = 3.0
+"""The time for which an audit gives way to client queries, before it uses the floor."""
+MAX_WEIGHT = 2**30
+"""The most sampled answers among which one audit is drawn."""
 MAX_BACKLOG = 10 * HALVING_AUDITS
 """The backlog at which `tighten` withholds all early answers, because it cannot audit them."""
 
@@ -59,6 +67,9 @@ class AuditQueue:
         """Whether a batch's task is running, which outlasts its last result."""
         self._batch_timer: asyncio.TimerHandle | None = None
         self._is_closed = False
+        self._floor_used_until_s = -math.inf
+        self._unpaid_weight = 0
+        """The sampled answers that were skipped for lack of budget since the last audit that was paid for."""
 
         self.controller: GateController | None = None
         """None unless `tighten` is on."""
@@ -82,54 +93,73 @@ class AuditQueue:
             self.controller.count_answer()
 
         early_answer = query.withheld_answer or answer
-        if early_answer.tier == self._last_tier.number or not self.sampler.draw():
+        is_early = early_answer.tier != self._last_tier.number
+        is_found_by_last_tier = answer.tier == self._last_tier.number and answer.answer in self.sampler.limited_classes
+        if not (is_early or is_found_by_last_tier) or not self.sampler.draw():
             return
 
         now_s = self._context.clock()
+        if is_found_by_last_tier:
+            self._context.record(escalation_record(answer, now_s))
+        if not is_early:
+            return
+
         audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=early_answer)
         audit.length = query.length
+        self._set_weight(audit, 1)
 
         if query.withheld_answer is not None:
             self._compare_withheld(audit, query.withheld_answer.answer, answer.answer)
-        elif skip_reason := self._admit(audit):
-            self._record_outcome(audit, skip_reason)
+        elif self._is_closed:
+            self._record_outcome(audit, "dropped")
+        elif self._is_last_tier_cold():
+            self._record_outcome(audit, "busy")
+        elif skip_reason := self._thin_out(audit) or self._pay(audit):
+            self._record_outcome(audit, skip_reason, is_made_up_for=True)
         else:
             self._waiting.append(audit)
             self.send_if_due()
 
-    def _admit(self, audit: Query) -> str | None:
-        """Reserve the cost of an audit, or return the reason for skipping it."""
-        if self._is_closed:
-            return "dropped"
-        if self._is_last_tier_cold():
-            return "busy"
-
-        if self.controller is not None:
-            skip_reason = self._thin_out(audit)
-            if skip_reason is None:
-                self.sampler.reserve_on_credit()
-            return skip_reason
-
-        if self._last_tier.waiting or len(self._waiting) >= self._capacity:
-            return "busy"
-        return None if self.sampler.try_reserve(audit.arrival_s) else "unpaid"
-
     def _thin_out(self, audit: Query) -> str | None:
-        """Draw again to fit the budget and the backlog. Set the audit's probability, or return why it is skipped."""
-        by_budget = self.sampler.affordable_fraction(audit.arrival_s)
+        """Draw again to fit the backlog and an overdraft. Set the audit's weight, or return why it is skipped."""
+        by_budget = 1.0 if self.controller is None else self.sampler.affordable_fraction(audit.arrival_s)
         by_backlog = math.exp2(-self._backlog / HALVING_AUDITS)
-        kept_fraction = min(by_budget, by_backlog)
+        weight = round(1 / max(min(by_budget, by_backlog), 1 / MAX_WEIGHT))
 
-        if self.sampler.rng.random() >= kept_fraction:
+        if weight > 1 and self.sampler.rng.random() >= 1 / weight:
             return "unpaid" if by_budget < by_backlog else "busy"
 
-        audit.audit_probability = self.sampler.audits.share * kept_fraction
+        self._set_weight(audit, weight)
         return None
+
+    def _pay(self, audit: Query) -> str | None:
+        """Reserve the cost of an audit, or return the reason for skipping it."""
+        if self.controller is not None:
+            self.sampler.reserve_on_credit()
+            return None
+
+        self._unpaid_weight += self._weight(audit)
+        if not self.sampler.try_reserve(audit.arrival_s):
+            return "unpaid"
+
+        self._set_weight(audit, self._unpaid_weight)
+        self._unpaid_weight = 0
+        return None
+
+    def _weight(self, audit: Query) -> int:
+        """Return the number of sampled answers that an audit stands for."""
+        return round(self.sampler.audits.share / audit.audit_probability)
+
+    def _set_weight(self, audit: Query, weight: int) -> None:
+        audit.audit_probability = self.sampler.audits.share / weight
 
     def _compare_withheld(self, audit: Query, early_label: int, last_tier_label: int) -> None:
         """Record how the planned gates would have done, so that withholding cannot silence the drift alert."""
         # The comparison is free, but the detector needs withheld and served answers at the same probability.
-        if self._thin_out(audit):
+        is_skipped = self._thin_out(audit) is not None
+        self._set_weight(audit, 1)  # Only the bounds on served answers use weights.
+
+        if is_skipped:
             self._record_outcome(audit, "withheld_skipped")
         else:
             outcome = "withheld_same" if early_label == last_tier_label else "withheld_differs"
@@ -141,7 +171,7 @@ class AuditQueue:
         return max(0, unfinished - max(self._capacity, MIN_ORDINARY_AUDITS))
 
     def send_if_due(self) -> None:
-        """Send a batch if one is due and the last tier has spare capacity. Call this whenever either may change."""
+        """Send a batch if one is due and the last tier has room for it. Call this whenever either may change."""
         if not self._waiting or self._is_batch_running or self._is_closed:
             return
 
@@ -152,11 +182,18 @@ class AuditQueue:
                     self._batch_timer = asyncio.get_running_loop().call_later(delay_s, self._on_batch_timer)
                 return
 
-        if self._last_tier.has_spare_capacity or (self.controller is not None and self._last_tier.has_headroom):
-            audits = self._pop_batch()
-            self._in_flight = {id(audit): audit for audit in audits}
-            self._is_batch_running = True
-            self._context.tasks.start(self._run_batch(audits))
+        now_s = self._context.clock()
+        has_room = self._last_tier.has_spare_capacity or (self.controller is not None and self._last_tier.has_headroom)
+        if not has_room and now_s < max(self._waiting[0].queued_s + MAX_YIELD_S, self._floor_used_until_s):
+            return
+
+        audits = self._pop_batch()
+        if not has_room:
+            self._floor_used_until_s = now_s + len(audits) / (FLOOR_SHARE * self._last_tier.throughput_per_s)
+
+        self._in_flight = {id(audit): audit for audit in audits}
+        self._is_batch_running = True
+        self._context.tasks.start(self._run_batch(audits))
 
     def on_result(self, audit: Query, last_tier_answer: Answer | None) -> None:
         """Compare the last tier's answer with the audited one. The audit fails if the last tier gave no answer."""
@@ -218,12 +255,17 @@ class AuditQueue:
         for audit in unfinished.values():
             self._record_outcome(audit, "dropped")
 
-    def _record_outcome(self, audit: Query, outcome: str, last_tier_label: int = MISSING_VOTE) -> None:
+    def _record_outcome(
+        self, audit: Query, outcome: str, last_tier_label: int = MISSING_VOTE, *, is_made_up_for: bool = False
+    ) -> None:
         early = audit.audited_answer
         assert early is not None
 
         now_s = self._context.clock()
-        record = Audit(audit.query_id, early.tier, early.answer, last_tier_label, audit.arrival_s, now_s, outcome)
+        weight = 0 if is_made_up_for else self._weight(audit)
+        record = Audit(
+            audit.query_id, early.tier, early.answer, last_tier_label, audit.arrival_s, now_s, outcome, weight
+        )
         self._context.record(record)
 
         # The last tier may fail on just those queries that differ.
@@ -232,6 +274,11 @@ class AuditQueue:
 
     def _record_withheld_percent(self, percent: int) -> None:
         self._context.record(self.sampler.settings_record(self._context.clock(), percent))
+
+
+def escalation_record(answer: Answer, now_s: float) -> Audit:
+    """Return the record of a sampled answer of the last tier, which counts toward the recall of its class."""
+    return Audit(answer.query_id, answer.tier, answer.answer, answer.answer, now_s, now_s, "escalated")
 
 
 def _confidence(query: Query, answer: Answer) -> Score:

@@ -9,7 +9,7 @@ from coe.cascade.change_detection import audits_to_detect
 from coe.cost.capacity import AUDIT_WAIT_S
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, usd_per_busy_s
 from coe.planner.columns import call_fee_usd
-from coe.router.audits import alert_threshold, usd_per_audit
+from coe.router.audits import alert_threshold, audit_dependence, usd_per_audit
 from coe.types import Audits, Placement, Plan
 
 TARGET_DELAY_S = 1800.0
@@ -73,7 +73,8 @@ def forecast_audits(plan: Plan, audits: Audits) -> AuditForecast:
         audits_per_s = min(audits_per_s, audits.usd_per_hour / SECONDS_PER_HOUR / (usage_usd + fees_usd))
 
     threshold = alert_threshold(audits, plan.cascade)
-    delay_s = audits_to_detect(2 * threshold, threshold, early) / audits_per_s
+    dependence = audit_dependence(plan.cascade, audits.share)
+    delay_s = dependence * audits_to_detect(2 * threshold, threshold, early) / audits_per_s
     audits_per_month = HOURS_PER_MONTH * SECONDS_PER_HOUR * audits_per_s
     return AuditForecast(
         share=audits_per_s / early_per_s,
@@ -82,6 +83,20 @@ def forecast_audits(plan: Plan, audits: Audits) -> AuditForecast:
         threshold=threshold,
         delay_s=delay_s if math.isfinite(delay_s) else None,
     )
+
+
+def spare_share(plan: Plan, audit_share: float) -> float:
+    """Return the further share of all queries that the last tier can take at the peak load, beside its audits.
+
+    It is infinite for hosted models, whose rate limits are not known here.
+    """
+    capacities_per_s = [
+        placement.replicas * placement.batch_size / placement.full_s / placement.traffic
+        for placement in _last_tier(plan)
+        if placement.api is None and placement.full_s
+    ]
+    used_share = plan.stats.reach[-1] + audit_share * _early_share(plan)
+    return max(0.0, min(capacities_per_s, default=math.inf) / plan.workload.rate_per_s - used_share)
 
 
 def audit_fees_usd(plan: Plan) -> float:

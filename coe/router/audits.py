@@ -1,25 +1,26 @@
 """The sampling, budget and alert threshold of audits, which rerun early answers on the last tier to detect drift.
 
 Every early answer is sampled with the same probability, whatever the client sent, so the results generalize to all
-early answers. A sampled audit is skipped if the budget is spent or the last tier is busy. Neither reason depends on its
-answer.
+early answers. If audits pile up, a second draw thins them out, and each remaining audit stands for the skipped ones.
+Harder traffic keeps the last tier busy, so without these weights, drift would hide itself.
 
-`tighten` must see every audit that is drawn. Instead of skipping any, it lowers the probability before the draw while
-the budget is overdrawn or audits pile up, and weights each result accordingly.
+Audits beyond the budget are skipped, and the next one that is paid for stands for them. `tighten` needs each audit's
+exact probability. It therefore overdraws the budget instead, and thins out the audits until the budget has recovered.
 
 This module is pure: the time and the random generator are arguments.
 """
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from coe.cascade.audit_forecast import disagreement_bound
+from coe.cascade.audit_forecast import disagreement_bound, missed_shares
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.planner.columns import call_fee_usd
 from coe.router.tightening import TARGET_FRACTION
 from coe.types import Audits, Cascade, Placement, Plan
@@ -38,7 +39,9 @@ DEFAULT_SHARE = 0.02
 DEFAULT_BUDGET_FRACTION = 0.02
 """The default audit budget, as a fraction of the plan's cost."""
 HALVING_AUDITS = 10
-"""With `tighten`, the audit probability halves for each this many audits of backlog or of overdraft."""
+"""The audit probability halves for each this many audits of backlog, or with `tighten` of overdraft."""
+MAX_CLASS_THRESHOLD = 0.99
+"""The alert threshold of a class of which the cascade missed nearly all when it was certified."""
 ROUNDING_TOLERANCE = 1e-9
 """The floating-point error that a reservation tolerates, as a fraction of the budget's capacity."""
 
@@ -110,6 +113,10 @@ class AuditSampler:
         self.alarm_above = alert_threshold(audits, plan.cascade)
         self.usd_per_audit = usd_per_audit(plan)
 
+        thresholds = _indexed_class_thresholds(audits, plan)
+        self.limited_classes = frozenset(index for index, _, _ in thresholds)
+        self._class_thresholds = json.dumps(thresholds) if thresholds else ""
+
         usd_per_hour = audits.usd_per_hour / plan.router.replicas
         if self.usd_per_audit > usd_per_hour:
             value = f"{usd_per_hour:g} per router, and an audit is planned to cost {self.usd_per_audit:.4g}"
@@ -138,7 +145,13 @@ class AuditSampler:
         """Return the ledger record of the audit settings that apply from `now_s` on."""
         audits = self.audits
         return Auditing(
-            now_s, audits.share, audits.usd_per_hour, audits.delta, self.alarm_above, withheld_percent=withheld_percent
+            now_s,
+            audits.share,
+            audits.usd_per_hour,
+            audits.delta,
+            self.alarm_above,
+            withheld_percent=withheld_percent,
+            class_thresholds=self._class_thresholds,
         )
 
     def draw(self) -> bool:
@@ -227,6 +240,14 @@ def audits_can_refute(cascade: Cascade) -> bool:
     return certificate is not None and certificate.claim == "disagreement" and certified_rate(cascade) is not None
 
 
+def audit_dependence(cascade: Cascade, share: float) -> float:
+    """Return how many audits count as one independent observation: those of the certificate's largest group."""
+    certificate = cascade.certificate
+    if certificate is None or certificate.groups is None:
+        return 1.0
+    return 1 + share * (certificate.groups.max_rows - 1)
+
+
 def default_audits(plan: Plan) -> Audits | None:
     """Return the default audits of a plan without labels, for which they are the only sign of drift.
 
@@ -241,15 +262,43 @@ def default_audits(plan: Plan) -> Audits | None:
 
 
 def with_alert_threshold(audits: Audits, plan: Plan, predictions: PredictionTable) -> Audits:
-    """Return the settings with `alarm_above` filled in, unless they or the certificate already give a threshold.
+    """Return the settings with the alert thresholds of the limited classes and of the disagreement.
 
-    See `measured_threshold`.
+    The latter stays unset if the certificate gives it. Otherwise, see `measured_threshold`.
     """
+    if by_class := _class_thresholds(plan, predictions, audits.delta) | (audits.class_alarm_above or {}):
+        audits = audits.model_copy(update={"class_alarm_above": by_class})
+
     if audits.alarm_above is not None or audits_can_refute(plan.cascade):
         return audits
 
     threshold = measured_threshold(plan.cascade, predictions, audits.delta, tighten=audits.tighten)
     return audits.model_copy(update={"alarm_above": threshold})
+
+
+def _class_thresholds(plan: Plan, predictions: PredictionTable, delta: float) -> dict[str, float]:
+    """Return each limited class's limit, or more if the cascade missed more of it when its recall was certified."""
+    certificate = plan.cascade.certificate
+    if certificate is None or not certificate.classes:
+        return {}
+
+    limits = {limit.name: limit.epsilon for limit in certificate.classes}
+    if audits_can_refute(plan.cascade):
+        return limits
+
+    measured = missed_shares(plan.cascade, predictions.split(certificate.split), limits, delta)
+    return {name: max(limit, min(measured[name], MAX_CLASS_THRESHOLD)) for name, limit in limits.items()}
+
+
+def _indexed_class_thresholds(audits: Audits, plan: Plan) -> list[tuple[int, str, float]]:
+    """Return the index, name and alert threshold of each class that has one."""
+    classes = plan.pool.classes
+    thresholds = audits.class_alarm_above or {}
+
+    if unknown := [name for name in thresholds if name not in classes]:
+        remedy = did_you_mean(unknown[0], classes)
+        raise InvalidInput(Problem("audits: class_alarm_above", "must name classes of the models", unknown[0], remedy))
+    return [(classes.index(name), name, threshold) for name, threshold in thresholds.items()]
 
 
 def measured_threshold(cascade: Cascade, predictions: PredictionTable, delta: float, *, tighten: bool) -> float:

@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import random
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
@@ -22,6 +24,7 @@ from coe.data.images import ImageFile
 from coe.data.lengths import length_function
 from coe.errors import Unavailable
 from coe.ledger import LedgerLimits
+from coe.ledger.input_sample import InputSampler
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
 from coe.router.cold_start import ColdTiers
@@ -159,6 +162,12 @@ class ActivePlan:
         if node and plan.router.shares_node:
             self._recorder.router_nodes.add(node)
 
+        self._inputs = None
+        if ledger_dir is not None and limits is not None and limits.input_rows:
+            self._inputs = InputSampler(Path(ledger_dir).expanduser(), plan.pool, limits, clock(), random.Random())
+            self.totals.samples_inputs = True
+            self.totals.input_sample_alerts = self._inputs.alerts
+
         self._watch = None
         if cluster is not None:
             self._watch = ClusterWatch(plan, scaling, cluster, self._recorder, clock)
@@ -259,12 +268,16 @@ class ActivePlan:
     async def predict(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:
         """Answer items. See `RouterCore.predict`."""
         self.start()
+        if self._inputs is not None:
+            self._inputs.offer(items, self._clock())
         return await self._core.predict(items, timeout_s=timeout_s)
 
     def submit(self, items: Mapping[str, np.ndarray], timeout_s: float, on_answers: AnswersCallback) -> None:
         """Answer items through a callback. See `RouterCore.submit`."""
         if not self._tasks:
             self.start()
+        if self._inputs is not None:
+            self._inputs.offer(items, self._clock())
         self._core.submit(items, timeout_s, on_answers)
 
     def count_queries(self, team: str, queries: int, usd: float | None) -> None:
@@ -292,6 +305,8 @@ class ActivePlan:
             task.cancel()
         await self._core.close()
         self._recorder.close()
+        if self._inputs is not None:
+            self._inputs.close(self._clock())
         if self._drift is not None:
             self._drift.close()
         if self._watch is not None:
@@ -340,6 +355,8 @@ class ActivePlan:
             await asyncio.sleep(FLUSH_INTERVAL_S)
             self._repeat_audit_settings()
             self._recorder.flush()
+            if self._inputs is not None:
+                self._inputs.maintain(self._clock(), self.totals.service_audits.drift_since_s)
 
     def _repeat_audit_settings(self) -> None:
         settings = self.totals.running.audits.settings

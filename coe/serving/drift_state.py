@@ -19,12 +19,12 @@ from copy import deepcopy
 from pathlib import Path
 from typing import Any, Literal, Protocol, Self
 
-from pydantic import BaseModel, model_validator
+from pydantic import BaseModel, Field, model_validator
 
 from coe.errors import NewerVersion, check_version
 from coe.ledger.sums_file import replace_file
 from coe.report.sums.audits import AuditSums
-from coe.report.sums.drift import AuditWindow, DriftAlert
+from coe.report.sums.drift import AuditWindow, ClassMonitor, DriftAlert
 from coe.router.tightening import Debt, GateController
 from coe.serving.live_totals import LiveTotals
 from coe.types import FrozenModel, Plan
@@ -52,10 +52,13 @@ class DriftState(FrozenModel):
     window: AuditWindow
     alert: DriftAlert
     debt: Debt
+    classes: dict[int, ClassMonitor] = Field(default_factory=dict)
 
     @model_validator(mode="after")
     def _check_ranges(self) -> Self:
-        if not (self.window.is_valid and self.alert.is_valid and self.debt.answers >= 0 and self.debt.unit >= 1):
+        are_classes_valid = all(entry.window.is_valid and entry.alert.is_valid for entry in self.classes.values())
+        are_audits_valid = self.window.is_valid and self.alert.is_valid and are_classes_valid
+        if not (are_audits_valid and self.debt.answers >= 0 and self.debt.unit >= 1):
             raise ValueError("a value is out of range")
         return self
 
@@ -178,17 +181,21 @@ class DriftMemory:
     @property
     def _audits(self) -> AuditSums:
         """The audits of the whole service."""
-        shared = self._totals.shared
-        return self._totals.running.audits if shared is None else shared.totals.audits
+        return self._totals.service_audits
 
     def _snapshot(self) -> DriftState:
         debt = Debt() if self._controller is None else self._controller.debt
-        return deepcopy(DriftState(at_s=self._clock(), window=self._audits.window, alert=self._audits.alert, debt=debt))
+        audits = self._audits
+        state = DriftState(
+            at_s=self._clock(), window=audits.window, alert=audits.alert, debt=debt, classes=audits.classes
+        )
+        return deepcopy(state)
 
     def _restore(self, state: DriftState) -> None:
         self._restored_at_s = state.at_s
         self._audits.window = state.window
         self._audits.alert = state.alert
+        self._audits.classes = state.classes
         if self._totals.shared is not None:
             self._totals.shared.debt = state.debt
         if self._controller is not None:

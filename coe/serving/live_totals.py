@@ -15,7 +15,7 @@ from coe.report.live.types import Alert, LiveView
 from coe.report.live.view import audits_so_far, live_view
 from coe.report.pricing.bill import rent_usd
 from coe.report.summarise import report_so_far
-from coe.report.sums.audits import Audited
+from coe.report.sums.audits import Audited, AuditSums
 from coe.report.sums.running_totals import RunningTotals
 from coe.report.types import Report
 from coe.serving.http.metrics import exposition, fleet_exposition, ledger_exposition, ledger_notes, process_exposition
@@ -39,6 +39,9 @@ POOLED = (
     "window_start_s",
     "window_end_s",
     "window_observed",
+    "degraded",
+    "classes",
+    "unmonitored",
     "says",
 )
 """The figures of audits that a router has from all of them; its counts stay its own."""
@@ -85,11 +88,19 @@ class LiveTotals:
         self.startups = NodeStartups(plan, None)
         self.ceiling_alerts: Sequence[str] = ()
         """The alerts on models that need more replicas than their maximum."""
+        self.samples_inputs = False
+        """Whether the service keeps a sample of its inputs, on which the drift alert's advice depends."""
+        self.input_sample_alerts: Callable[[], Sequence[str]] = tuple
         self.drift_state_alerts: Callable[[], Sequence[str]] = tuple
         self.self_check_alerts: Callable[[], Sequence[Alert]] = tuple
         """Returns the alerts on replicas whose outputs differ from the certified ones."""
         self._others: dict[str, tuple[float, RouterState | None]] = {}
         """Router -> the time and state of its last reply."""
+
+    @property
+    def service_audits(self) -> AuditSums:
+        """The audits of all routers."""
+        return self.running.audits if self.shared is None else self.shared.totals.audits
 
     def record(self, record: Record) -> None:
         """Count a record."""
@@ -188,15 +199,17 @@ class LiveTotals:
             certificate=self._certificate,
             raised={member: error for state in states for member, error in state.raised.items()},
             pending=self.pending.waiting,
+            samples_inputs=self.samples_inputs,
         )
 
         overdue = self.pending.overdue.values()
+        on_storage = (*_notes(states), *self.drift_state_alerts(), *self.input_sample_alerts())
         alerts = [
             *self.self_check_alerts(),
             *(Alert(kind="pending_replicas", subject=entry.deployment, text=entry.alert) for entry in overdue),
             *(Alert(kind="ceiling", text=text) for text in self.ceiling_alerts),
             *view.alerts,
-            *(Alert(kind="ledger", text=note) for note in (*_notes(states), *self.drift_state_alerts())),
+            *(Alert(kind="ledger", text=note) for note in on_storage),
         ]
         view = view.model_copy(update={"routers_covered": len(states), "startups": self.startups.observed()})
         return view.with_alerts(alerts)

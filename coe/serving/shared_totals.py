@@ -16,6 +16,7 @@ from typing import NamedTuple
 from coe.report.sums.running_totals import RunningTotals, Sums
 from coe.router.tightening import Debt, DebtChange
 from coe.types.records import Audit, Auditing, NodeSpan, Record
+from coe.types.sums import AuditWeights
 from coe.utils.release import release_id
 
 KEPT = 300
@@ -30,6 +31,7 @@ class Update:
     sums: Sums
     audits: Counter[tuple[str, int]] = field(default_factory=Counter)
     """(outcome, the last tier's answer) -> audits."""
+    audit_weights: AuditWeights = field(default_factory=AuditWeights)
     debt_change: DebtChange = field(default_factory=DebtChange)
 
 
@@ -77,6 +79,7 @@ class SharedTotals:
             self.totals.add_rest_of(record)
         elif isinstance(record, Audit):
             self._next.audits[record.outcome, record.last] += 1
+            self._next.audit_weights.add(record)
         elif isinstance(record, Auditing):
             self.totals.audits.add(record)
 
@@ -124,6 +127,6 @@ class SharedTotals:
 
         period = update.sums
         regular = [answered - fallback for answered, fallback in zip(period.answered, period.fallback, strict=True)]
-        self.totals.audits.add_answers(sum(regular), sum(regular[:-1]))
-        self.totals.audits.add_outcomes(update.audits, now_s)
+        self.totals.audits.add_answers(sum(regular), sum(regular[:-1]), degraded=sum(period.fallback))
+        self.totals.audits.add_outcomes(update.audits, now_s, update.audit_weights)
         self.debt.apply(update.debt_change)

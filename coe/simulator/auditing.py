@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
-from coe.report.sums.audits import WITHHELD_OUTCOMES, AuditSums, audited
+from coe.report.sums.audits import FREE_OUTCOMES, AuditSums, audited
 from coe.router.audits import AuditSampler, alert_threshold, usd_per_audit
 from coe.types import Audits, Plan
 from coe.types.records import Audit, Auditing, BatchRun, Record
@@ -89,7 +89,7 @@ def simulated_audits(
     runs = [r for r in records if isinstance(r, BatchRun) and r.audit]
     own = [r for r in runs if (r.member, r.node_type) not in hosted]
     usd = sum(r.busy_s * r.share * price[r.node_type] for r in own) + sum(r.fee_usd for r in runs)
-    ended = [r.outcome for r in records if isinstance(r, Audit) and r.outcome not in WITHHELD_OUTCOMES]
+    ended = [r.outcome for r in records if isinstance(r, Audit) and r.outcome not in FREE_OUTCOMES]
     seen = audited(plan.cascade, records, usd)
     assert seen is not None
     return SimulatedAudits(

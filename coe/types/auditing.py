@@ -26,5 +26,9 @@ class Audits(FrozenModel):
     """Disagreement rate, over all queries, above which drift is reported. Defaults to the certified limit if the
     certificate bounds disagreement.
     """
+    class_alarm_above: dict[str, OpenFraction] | None = None
+    """For each class, the share of the last tier's answers with it that the cascade may miss before drift is reported.
+    The classes of `each_class` get one by default.
+    """
     tighten: bool = False
     """Keep disagreement below `alarm_above` by escalating the least confident early answers while necessary."""

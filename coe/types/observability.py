@@ -18,7 +18,7 @@ class LedgerLimits(ExtendedModel):
 
     model_config = ConfigDict(strict=True)
 
-    added: ClassVar[tuple[str, ...]] = ("sample", "parquet")
+    added: ClassVar[tuple[str, ...]] = ("sample", "parquet", "input_rows", "input_hours", "input_mib")
     kind: Literal["ledger_limits"] = "ledger_limits"
     version: Literal[1] = 1
     max_part_mib: PositiveCount = 256
@@ -39,6 +39,12 @@ class LedgerLimits(ExtendedModel):
     """Folder or bucket (`s3://`, `gs://`, `abfs://`) that receives the records as Parquet, and the aggregates, every
     five minutes. `coe report` reads all clusters' aggregates from it.
     """
+    input_rows: Annotated[int, Field(ge=0)] = 0
+    """Size of a random sample of live inputs to keep for `coe sample`, such as 10000. By default, no input is stored."""
+    input_hours: Positive = 24.0
+    """Age at which sampled inputs are deleted."""
+    input_mib: PositiveCount = 128
+    """Most memory and disk space for one router's sampled inputs. Large inputs make the sample smaller."""
 
     @property
     def one_in(self) -> int:

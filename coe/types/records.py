@@ -67,6 +67,7 @@ class Auditing(NamedTuple):
 
     strictness: the steps by which `tighten` had raised the gates, in ledgers up to release 0.5.0.
     withheld_percent: the percentage of early answers that `tighten` leaves to the last tier.
+    class_thresholds: the classes with a limit of their own, as a JSON list of index, name and alert threshold.
     """
 
     at_s: float
@@ -76,6 +77,7 @@ class Auditing(NamedTuple):
     alarm_above: float
     strictness: int = 0
     withheld_percent: int = 0
+    class_thresholds: str = ""
 
 
 class Audit(NamedTuple):
@@ -86,7 +88,10 @@ class Audit(NamedTuple):
     capacity to spare) · dropped (the router closed or changed its plan).
 
     Answers that `tighten` withheld are sampled too, at no cost. Their outcome is withheld_same, withheld_differs or
-    withheld_skipped.
+    withheld_skipped. So are the last tier's own answers with a limited class, whose outcome is escalated.
+
+    stands_for: the number of sampled answers that this one represents. It is 0 for a skipped audit that others make up
+    for, and above 1 for those others.
     """
 
     query_id: str
@@ -96,6 +101,7 @@ class Audit(NamedTuple):
     asked_s: float
     done_s: float
     outcome: str
+    stands_for: int = 1
 
 
 Record = NodeSpan | BatchRun | Answer | Auditing | Audit

@@ -10,7 +10,7 @@ from typing import TypeVar
 import numpy as np
 
 from coe.types.base import FloatArray
-from coe.types.records import Auditing, NodeSpan
+from coe.types.records import Audit, Auditing, NodeSpan
 
 HOUR_S = 3600.0
 ACCURACY = 0.01
@@ -73,6 +73,27 @@ class Work:
 
 
 @dataclass(slots=True)
+class AuditWeights:
+    """The weights of some audits (`Audit.stands_for`), as far as they differ from 1."""
+
+    extra: dict[str, dict[int, int]] = field(default_factory=dict)
+    """Outcome -> the last tier's answer -> the sum of the weights, minus the number of audits."""
+    largest: int = 1
+
+    def add(self, audit: Audit) -> None:
+        """Count an audit's weight."""
+        if audit.stands_for != 1:
+            add_counts(self.extra.setdefault(audit.outcome, {}), {int(audit.last): audit.stands_for - 1})
+            self.largest = max(self.largest, audit.stands_for)
+
+    def merge(self, other: AuditWeights) -> None:
+        """Add the weights of other audits."""
+        self.largest = max(self.largest, other.largest)
+        for outcome, extra in other.extra.items():
+            add_counts(self.extra.setdefault(outcome, {}), extra)
+
+
+@dataclass(slots=True)
 class HourSums:
     """The records of one hour (UTC), or of the part of it in which audits had the same terms."""
 
@@ -98,6 +119,7 @@ class HourSums:
     """Name of a token -> its queries."""
     work: dict[str, Work] = field(default_factory=dict)
     """Name of a token -> those of its queries whose cost was recorded. Empty up to release 0.6.0."""
+    audit_weights: AuditWeights = field(default_factory=AuditWeights)
 
     def cover(self, first_s: float, last_s: float) -> None:
         """Extend the time of its records."""
@@ -119,6 +141,7 @@ class HourSums:
         add_counts(self.latency, other.latency)
         add_counts(self.teams, other.teams)
         add_work(self.work, other.work)
+        self.audit_weights.merge(other.audit_weights)
         for outcome, counts in other.audits.items():
             add_counts(self.audits.setdefault(outcome, {}), counts)
 

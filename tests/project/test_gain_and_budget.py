@@ -149,13 +149,21 @@ def test_a_gain_that_costs_more_is_planned_and_its_audits_stay_silent(tmp_path):
 
     assert re.match(r"About \$[\d,.]+ a month more \(\d+%\) for accuracy: .* for large alone\.", text)
     assert "Certified: at least 2 points higher" in text
-    assert "only labels show the accuracy" in text
+    assert "Not monitored: accuracy" in text
     assert promises_met(opened)["at least 2.00 points above large"] is True
 
     audits = opened.audits().model_copy(update={"share": 0.5, "usd_per_hour": 10.0})
     figures = simulate(opened, audits).figures.audits
     assert figures.observed > 20
     assert figures.low < figures.alarm_above
+    assert figures.verdict == "open"
+
+
+@pytest.mark.slow
+def test_tighten_is_refused_with_a_gain(tmp_path):
+    opened = project(tmp_path, "accuracy: at least 2 points above large", "service: {audits: {tighten: true}}\n")
+    with pytest.raises(coe.InvalidInput, match="tighten: false"):
+        opened.check()
 
 
 @pytest.mark.slow

@@ -12,7 +12,9 @@ from coe.cascade.change_detection import ChangeDetector, audits_to_detect
 from coe.ledger.summing import Tally
 from coe.report.sums.audits import Audited, AuditSums, audited_by_hour
 from coe.report.sums.drift import DriftAlert
+from coe.types.cascades import GroupLosses
 from coe.types.records import Auditing
+from coe.types.sums import AuditWeights
 from tests import report_case
 
 CASCADE = report_case.plan().cascade
@@ -89,3 +91,42 @@ def test_forecast_of_the_delay_matches_a_simulation(disagreement: float) -> None
 
     assert audits_to_detect(disagreement, 0.02, benchmark.EARLY) == pytest.approx(np.mean(delays), rel=0.2)
     assert audits_to_detect(0.02, 0.02, benchmark.EARLY) == math.inf
+
+
+def test_audits_are_weighted_by_the_answers_that_they_stand_for() -> None:
+    """Nothing differs in the first half. In the second, a fifth differs, and only a tenth of the sample is audited."""
+    sums = AuditSums(CASCADE)
+    sums.add(SETTINGS._replace(alarm_above=0.5))
+    sums.add_answers(20_000, 20_000)
+    sums.add_outcomes({("same", 0): 1000}, 1.0)
+
+    weights = AuditWeights({"same": {0: 9 * 80}, "differs": {1: 9 * 20}, "busy": {-1: -900}}, largest=10)
+    sums.add_outcomes({("same", 0): 80, ("differs", 1): 20, ("busy", -1): 900}, 2.0, weights)
+
+    figures = sums.figures(0.0)
+    assert figures.rate == pytest.approx(0.1)
+    assert figures.low < 0.1 < figures.high < 0.2
+
+
+@pytest.mark.parametrize("outcome", ["failed", "busy"])
+def test_unaudited_answers_end_the_status_kept(outcome: str) -> None:
+    sums = AuditSums(CASCADE)
+    sums.add(SETTINGS)
+    sums.add_answers(20_000, 20_000)
+    sums.add_outcomes({("same", 0): 2000}, 1.0)
+    assert sums.figures(0.0).verdict == "kept"
+
+    sums.add_outcomes({(outcome, -1): 500}, 2.0)
+    assert sums.figures(0.0).verdict == "open"
+    assert sums.figures(0.0).high > 0.2
+
+
+@pytest.mark.parametrize(("group_rows", "verdict"), [(1, "drift"), (12, "open")])
+def test_one_differing_group_is_not_drift(group_rows: int, verdict: str) -> None:
+    certificate = CASCADE.certificate.model_copy(update={"groups": GroupLosses(max_rows=group_rows, counts=())})
+    sums = AuditSums(CASCADE.model_copy(update={"certificate": certificate}))
+    sums.add(SETTINGS._replace(share=1.0))
+    sums.add_answers(12, 12)
+    sums.add_outcomes({("differs", 1): 12}, 1.0)
+
+    assert sums.figures(0.0).verdict == verdict

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import chain
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from coe.cost.machines import is_part_of_here
 from coe.errors import PROJECT, Command, InvalidInput, Problem
 from coe.ledger import LedgerReader
-from coe.ledger.part import PLAN
 from coe.ledger.reading import readers_by_plan, refuse_if_unwritten, unwritten_notes
 from coe.project.classifiers.serve.deployed_project import DeployedProject
 from coe.project.classifiers.serve.local_plan import is_local
+from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.ledgers import fetch_from_store
-from coe.project.on_cluster import LEDGER, PAST, SERVED, collect
+from coe.project.on_cluster import LEDGER, SERVED, collect
 from coe.report import formatting
 from coe.report.findings.notes import cluster_notes
 from coe.report.money import dollars
@@ -273,18 +271,7 @@ def _plans_with_records(project: ClassifierProject) -> list[ServedPlan]:
 def _with_plans(project: ClassifierProject, ledgers: Sequence[LedgerReader]) -> list[ServedPlan]:
     served = []
     for ledger in ledgers:
-        plan_path = _find_plan_file(project, project.cache.path(LEDGER), ledger.plan_fingerprint)
+        plan_path = find_plan_file(project, project.cache.path(LEDGER), ledger.plan_fingerprint)
         if ledger.has_records:  # a plan that has just been deployed has none
             served.append(ServedPlan(files.read(plan_path, Plan), ledger))
     return served
-
-
-def _find_plan_file(project: ClassifierProject, ledger_folder: Path, fingerprint: str) -> Path:
-    """Find a plan among the project's past plans, or else beside its ledger."""
-    likely = [project.cache.path(f"{PAST}/{fingerprint}.yaml"), ledger_folder / (fingerprint + PLAN)]
-    for path in chain(likely, ledger_folder.rglob(fingerprint + PLAN)):
-        if path.exists():
-            return path
-
-    rule = f"has a ledger for plan {fingerprint[:12]}, but that plan is missing, so its cost cannot be computed"
-    raise InvalidInput(Problem(str(ledger_folder), rule, remedy="move that ledger elsewhere"))

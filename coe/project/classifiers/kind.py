@@ -219,7 +219,7 @@ class Classifiers(ProjectKind):
         project = self.project
         jobs = jobs_of(project)
         is_served = project.cache.path(SERVED).exists() or project.file.service.ledger.parquet is not None
-        if jobs and not (is_served or options.html or options.benched):
+        if jobs and not (is_served or options.html or options.benched or options.labels or options.lists_differing):
             return job_report(project, options.as_json)
 
         notes = [f"The jobs of `coe score` are not included: {Command('report', '--jobs')}"] if jobs else []
@@ -231,6 +231,13 @@ class Classifiers(ProjectKind):
 
         project.progress("reading the ledger", 0, 1)
         bill = report(self.results, benched=options.benched)
+        if options.lists_differing or options.labels is not None:
+            from coe.project.classifiers.live.labeled_report import differing_queries, with_labels
+
+            if options.labels is None:
+                return differing_queries(self.results, bill)
+            bill = with_labels(self.results, bill, options.labels)
+
         if options.html is not None:
             from coe.report.views.html import render_html
 

@@ -119,7 +119,9 @@ class Gateway(ProjectKind):
     def report(self, options: ReportOptions) -> Output:
         from coe.project.gateway.bills import in_words
 
-        refuse_options(bench=options.benched, all=options.all_plans)
+        refuse_options(
+            bench=options.benched, all=options.all_plans, labels=options.labels, differing=options.lists_differing
+        )
         bill = self.cost_report()
         if options.html is not None:
             from coe.gateway.routes.page import as_page

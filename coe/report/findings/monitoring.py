@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from coe.cost.model import SECONDS_PER_HOUR
+from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.headline import headline
 from coe.report.pricing.baseline import as_served, compare, planned_usd_per_hour
@@ -23,6 +24,22 @@ def not_monitored(plan: Plan) -> str:
 def needs_monitoring(plan: Plan) -> bool:
     """Return whether a plan's answers can differ from the reference model's."""
     return plan.cascade.members != (plan.workload.reference,)
+
+
+def recovery_steps(plan: Plan, *, samples_inputs: bool) -> str:
+    """Return the steps from a drift alert to a new certificate. Older rows would dilute the new ones in its test."""
+    is_label_free = plan.workload.is_label_free
+    certificate = plan.cascade.certificate
+    has_groups = certificate is not None and certificate.groups is not None
+
+    if has_groups or not samples_inputs:
+        rows = "recent rows" if is_label_free else "recent labeled rows"
+        return f"replace the data with {rows}, then run {Command('check')}, then {Command('up')}"
+    if is_label_free:
+        return f"{Command('sample', '--recertify')}, then {Command('up')}, then {Command('report')}"
+
+    recertify = Command("sample", "--recertify", "--labels", "labels.csv")
+    return f"{Command('sample')}, label its rows in labels.csv, then {recertify}, then {Command('up')}"
 
 
 def live_plan(plan: Plan) -> Plan:

@@ -9,7 +9,9 @@ from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.quality import Quality, claimed, observed_in_words
 from coe.report.money import SAME, Monthly, dollars
+from coe.report.sums.audits import Audited
 from coe.report.types import AccuracyLoss, Latency, PromiseResult, ServedQueries
+from coe.router.audits import audits_can_refute
 from coe.types import Plan, Workload
 from coe.types.workloads import Budget
 
@@ -41,13 +43,17 @@ def check_promises(
             kept=None if quality.on_balance is None else _IS_MET[quality.on_balance.verdict],
         )
 
-    if plan.cascade.certificate is not None:
-        yield PromiseResult(
+    certificate = plan.cascade.certificate
+    audits = quality.audits
+    if certificate is not None:
+        result = PromiseResult(
             name="differs" if workload.is_label_free else "certificate",
-            promised=claimed(plan.cascade.certificate),
+            promised=claimed(certificate),
             observed=unknown if quality.loss is None else observed_in_words(quality.loss),
             kept=None if quality.loss is None else quality.loss.verdict != "contradicted",
         )
+        is_audited = audits is not None and audits.observed and audits_can_refute(plan.cascade)
+        yield _from_audits(result, audits) if audits and is_audited and quality.loss is None else result
 
     is_decided = served.failed or (served.requests and not served.unaccounted)
     yield PromiseResult(
@@ -62,6 +68,21 @@ def check_promises(
         observed=f"{served.unaccounted:,} unaccounted",
         kept=served.unaccounted == 0,
     )
+
+
+def _from_audits(result: PromiseResult, audits: Audited) -> PromiseResult:
+    """Judge a limit on the disagreement by the recent audits."""
+    observed = f"{formatting.percent(audits.low, 2)} to {formatting.percent(audits.high, 2)} in recent audits"
+    for entry in audits.classes:
+        if entry.is_broken:
+            observed += f"; at least {formatting.percent(entry.low, 0)} of '{entry.name}' missed"
+
+    kept = None
+    if audits.is_broken:
+        kept = False
+    elif audits.verdict == "kept":
+        kept = True
+    return result.model_copy(update={"observed": observed, "kept": kept})
 
 
 def _budget_result(budget: Budget, month: Monthly, rate_per_s: float, planned_per_s: float) -> PromiseResult:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from coe.report import formatting
 from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
+from coe.report.findings.monitoring import recovery_steps
 from coe.report.live.types import Alert, AlertKind, LiveView, LiveWindow
 from coe.report.pricing.timeline import is_autoscaled
 from coe.report.sums.audits import Audited
@@ -21,20 +22,26 @@ TOLERATED_LOAD = 1.2
 
 
 def alerts(
-    running: RunningTotals, view: LiveView, raised: Mapping[str, str], pending: Mapping[str, int]
+    running: RunningTotals,
+    view: LiveView,
+    raised: Mapping[str, str],
+    pending: Mapping[str, int],
+    *,
+    samples_inputs: bool = False,
 ) -> Iterator[Alert]:
     """Yield the alerts, most serious first. See `live_view` for the arguments."""
+    steps = recovery_steps(running.plan, samples_inputs=samples_inputs)
     if view.audits is not None and view.audits.verdict == "drift":
         text = (
             f"Drift: {view.audits.says}{_since(view.audits.drift_since_s)}. Likely cause: the queries no longer match "
-            "the calibration data. Next: add new labeled rows to the data, then run coe check"
+            f"the calibration data. Next: {steps}"
         )
         yield Alert(kind="drift", text=text)
 
     hour = view.window("hour")
     minute = view.window("minute")
     if view.audits is not None and view.audits.strictness:
-        yield Alert(kind="tightened", text=_describe_tightening(view.audits, minute))
+        yield Alert(kind="tightened", text=f"{_describe_tightening(view.audits, minute)}Next, if this lasts: {steps}")
 
     for kind, problem in _query_problems(running, hour):
         yield Alert(kind=kind, text=f"{problem}. {_cause(running, hour, minute, raised, pending)}")
@@ -68,7 +75,7 @@ def _describe_tightening(audits: Audited, minute: LiveWindow) -> str:
         text += "It cannot take them all; the rest are answered early and marked as degraded. "
     if audits.failed:
         text += "Failed audits count as differing. "
-    return text + "Next: if this lasts, add recent rows to the data, then run coe check"
+    return text
 
 
 def _query_problems(running: RunningTotals, hour: LiveWindow) -> Iterator[tuple[AlertKind, str]]:

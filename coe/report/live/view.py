@@ -47,6 +47,7 @@ def live_view(
     audits: Audited | None = None,
     certificate: str = "",
     raised: Mapping[str, str] | None = None,
+    samples_inputs: bool = False,
     pending: Mapping[str, int] | None = None,
 ) -> LiveView:
     """Return the dashboard's figures.
@@ -59,6 +60,7 @@ def live_view(
         audits: The audits to show in place of those in `running`.
         certificate: The certificate's claim, in words.
         raised: The last exception of each model.
+        samples_inputs: Whether the service keeps a sample of its inputs.
         pending: The replicas that wait for a node, by deployment.
     """
     plan = running.plan
@@ -99,7 +101,7 @@ def live_view(
         timeline=build_timeline(plan, running.activity, is_live=True) if running.routers == 1 else None,
         course=_course(running, now_s),
     )
-    return view.with_alerts(alerts(running, view, raised or {}, pending or {}))
+    return view.with_alerts(alerts(running, view, raised or {}, pending or {}, samples_inputs=samples_inputs))
 
 
 def audits_so_far(running: RunningTotals) -> Audited | None:

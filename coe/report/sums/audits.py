@@ -1,22 +1,25 @@
 """The counts of audits, and the verdict on the accuracy guarantee.
 
 Counts cover the whole period. The rate, its bounds and the verdict describe the period's end; see
-`coe.report.sums.drift`. Fallback answers and failed queries are outside the certificate's claim, and are not counted.
+`coe.report.sums.drift`. The bounds cover every answer that a client received.
 """
 
 from __future__ import annotations
 
+import json
+import math
 from array import array
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from typing import Literal
 
 import numpy as np
 
 from coe.report import formatting
-from coe.report.sums.drift import AuditCounts, AuditWindow, DriftAlert
-from coe.router.audits import audits_can_refute, certified_rate
+from coe.report.sums.drift import AuditCounts, AuditWindow, ClassMonitor, DriftAlert
+from coe.router.audits import audit_dependence, audits_can_refute, certified_rate
 from coe.types import (
     MISSING_VOTE,
     Cascade,
@@ -29,13 +32,44 @@ from coe.types import (
     Positive,
 )
 from coe.types.records import Answer, Audit, Auditing, Record
-from coe.types.sums import HourSums, audit_terms
+from coe.types.sums import AuditWeights, HourSums, audit_terms
 
 Verdict = Literal["kept", "open", "drift"]
 
 WITHHELD_OUTCOMES = ("withheld_same", "withheld_differs", "withheld_skipped")
-TOLERATED_LOST_SHARE = 0.2
-"""The share of skipped and failed audits above which the bounds come with a warning."""
+FREE_OUTCOMES = (*WITHHELD_OUTCOMES, "escalated")
+"""The outcomes of sampled answers that came from the last tier, and therefore needed no call."""
+LOST_OUTCOMES = ("failed", "busy", "unpaid")
+"""The outcomes that may depend on the traffic. Audits that were dropped at a restart do not."""
+MENTIONED_SHARE = 0.001
+"""The share of lost audits or degraded answers from which the text explains their effect on the bounds."""
+MAX_CLASSES_NAMED = 3
+
+
+class ClassAudited(FrozenModel):
+    """The audits of a class with a limit of its own.
+
+    `low` and `high` bound the share that the cascade missed, of the recent queries that the last tier gives to it.
+    """
+
+    name: str
+    observed: Count
+    missed: Count
+    low: Fraction
+    high: Fraction
+    alarm_above: Fraction
+    drift_since_s: float | None
+    is_broken: bool
+    """The certificate limits that very share, and it is above the limit with confidence."""
+
+    @property
+    def says(self) -> str:
+        """The figures in words."""
+        return (
+            f"The cascade missed {formatting.percent(self.low)} to {formatting.percent(self.high)} of the last tier's "
+            f"'{self.name}' answers ({self.missed:,} of {self.observed:,} sampled); the alert threshold is "
+            f"{formatting.percent(self.alarm_above)}"
+        )
 
 
 class Audited(FrozenModel):
@@ -68,9 +102,9 @@ class Audited(FrozenModel):
     """The most that the certificate allows for the rate, or for a quantity that the rate bounds."""
     alarm_above: Fraction
     verdict: Verdict
-    """`drift` while the drift alert fires; otherwise `kept` if the window's upper bound is within the limit."""
+    """`drift` while a drift alert fires; otherwise `kept` if the upper bounds confirm every part of the guarantee."""
     is_broken: bool = False
-    """The certificate claims the rate itself, and it is above that with confidence."""
+    """The certificate limits the rate itself or that of a class, and a lower bound is above the limit."""
     drift_since_s: float | None
     """When the current drift alert fired."""
     by_class: tuple[tuple[int, Count, Count], ...] = ()
@@ -81,6 +115,11 @@ class Audited(FrozenModel):
     window_end_s: float | None = None
     window_observed: Count = 0
     """The completed audits in the window."""
+    degraded: Fraction = 0.0
+    """The share of the window's answers that were degraded. `high` counts them as differing."""
+    classes: tuple[ClassAudited, ...] = ()
+    unmonitored: tuple[str, ...] = ()
+    """The parts of the guarantee that audits cannot test."""
     says: str
 
 
@@ -91,6 +130,7 @@ class AuditSums:
         settings: The latest settings.
         window: The latest audits of the answers that clients received.
         alert: The drift alert, which also counts the answers that `tighten` withheld.
+        classes: The window and the alert of each limited class, by its index.
     """
 
     def __init__(self, cascade: Cascade) -> None:
@@ -106,11 +146,15 @@ class AuditSums:
         self._since_last_audit = AuditCounts(since_s, since_s)
         self.window = AuditWindow()
         self.alert = DriftAlert.with_head_start(delta)
+        self.classes: dict[int, ClassMonitor] = {}
+        self._awaiting_audit = 0  # Skipped audits that no completed one stands for yet.
 
     @property
     def drift_since_s(self) -> float | None:
-        """When the current drift alert fired, or None if there is none."""
-        return self.alert.since_s
+        """When the earliest of the current drift alerts fired, or None if there is none."""
+        limited = () if self.settings is None else _class_thresholds(self.settings.class_thresholds)
+        alerts = [self.alert, *(self.classes[index].alert for index, _, _ in limited if index in self.classes)]
+        return min((alert.since_s for alert in alerts if alert.since_s is not None), default=None)
 
     def add(self, record: Record) -> None:
         """Count a record; those that are neither answers nor audits change nothing."""
@@ -124,15 +168,22 @@ class AuditSums:
         elif isinstance(record, Answer):
             if record.status == "ok" and record.answer != MISSING_VOTE:
                 self.add_answers(1, record.tier < self._last)
+            elif record.answer != MISSING_VOTE:
+                self.add_answers(0, 0, degraded=1)
         elif isinstance(record, Audit) and record.asked_s >= self._since_s:  # else it is of an answer by earlier gates
-            self.add_outcomes({(record.outcome, record.last): 1}, record.done_s)
+            weights = AuditWeights()
+            weights.add(record)
+            self.add_outcomes({(record.outcome, record.last): 1}, record.done_s, weights)
 
-    def add_answers(self, answers: int, early: int) -> None:
-        """Count regular answers, of which `early` came from a tier before the last."""
+    def add_answers(self, answers: int, early: int, degraded: int = 0) -> None:
+        """Count regular answers, of which `early` came from a tier before the last, and degraded answers."""
         self._since_last_audit.answers += answers
         self._since_last_audit.early += early
+        self._since_last_audit.degraded += degraded
 
-    def add_outcomes(self, counts: Mapping[tuple[str, int], int], now_s: float) -> None:
+    def add_outcomes(
+        self, counts: Mapping[tuple[str, int], int], now_s: float, weights: AuditWeights | None = None
+    ) -> None:
         """Count several audits, which are given by their outcome and the last tier's answer."""
         if self.settings is None or not counts:
             return
@@ -140,28 +191,73 @@ class AuditSums:
         outcomes: Counter[str] = Counter()
         for (outcome, last), count in counts.items():
             outcomes[outcome] += count
-            if outcome not in WITHHELD_OUTCOMES:
+            if outcome not in FREE_OUTCOMES:
                 self._outcomes[outcome] += count
             if outcome in ("same", "differs"):
                 compared, same = self._by_class.get(last, (0, 0))
                 self._by_class[last] = compared + count, same + count * (outcome == "same")
 
-        self._update_window_and_alert(outcomes, now_s, self.settings)
+        weights = weights or AuditWeights()
+        served = self._close_period(outcomes, weights, now_s)
+        self._update_classes(counts, weights, served, self.settings)
+        self._update_window_and_alert(outcomes, served, self.settings)
 
-    def _update_window_and_alert(self, outcomes: Counter[str], now_s: float, settings: Auditing) -> None:
-        withheld = sum(outcomes[outcome] for outcome in WITHHELD_OUTCOMES)
+    def _close_period(self, outcomes: Counter[str], weights: AuditWeights, now_s: float) -> AuditCounts:
+        """Return the answers since the previous audits, with these audits."""
+        extra = Counter({outcome: sum(by_label.values()) for outcome, by_label in weights.extra.items()})
         served = self._since_last_audit
+        self._since_last_audit = AuditCounts(now_s, now_s)
+
         served.end_s = now_s
         served.observed = outcomes["same"] + outcomes["differs"]
         served.differing = outcomes["differs"]
-        served.lost = outcomes.total() - withheld - served.observed
+        served.extra_observed = extra["same"] + extra["differs"]
+        served.extra_differing = extra["differs"]
+        served.lost = sum(outcomes[outcome] + extra[outcome] for outcome in LOST_OUTCOMES)
+        served.max_weight = weights.largest if served.observed or served.lost else 1
         if self._cascade.shadow_of is not None:  # No answer is early, and each that would have been is audited.
             served.early = served.observed
-        self._since_last_audit = AuditCounts(now_s, now_s)
 
+        is_represented = served.observed or outcomes["failed"]
+        self._awaiting_audit = 0 if is_represented else self._awaiting_audit - extra["busy"] - extra["unpaid"]
+        return served
+
+    def _update_classes(
+        self, counts: Mapping[tuple[str, int], int], weights: AuditWeights, served: AuditCounts, settings: Auditing
+    ) -> None:
+        # The class of a lost audit or a degraded answer is unknown, so each class counts it.
+        lost = served.lost + math.ceil(settings.share * served.degraded)
+
+        for index, _, threshold in _class_thresholds(settings.class_thresholds):
+            observed = sum(counts.get((outcome, index), 0) for outcome in ("same", "differs", "escalated"))
+            if not observed and not lost:
+                continue
+
+            extra_same, extra_differing = (weights.extra.get(name, {}).get(index, 0) for name in ("same", "differs"))
+            of_class = AuditCounts(
+                served.start_s,
+                served.end_s,
+                observed=observed,
+                differing=counts.get(("differs", index), 0),
+                lost=lost,
+                extra_observed=extra_same + extra_differing,
+                extra_differing=extra_differing,
+                max_weight=served.max_weight,
+            )
+            self._class_monitor(index, settings).add(of_class, threshold, self._dependence(settings))
+
+    def _class_monitor(self, index: int, settings: Auditing) -> ClassMonitor:
+        if index not in self.classes:
+            self.classes[index] = ClassMonitor(AuditWindow(), DriftAlert.with_head_start(settings.delta))
+        return self.classes[index]
+
+    def _dependence(self, settings: Auditing) -> float:
+        return audit_dependence(self._cascade, settings.share)
+
+    def _update_window_and_alert(self, outcomes: Counter[str], served: AuditCounts, settings: Auditing) -> None:
         # The planned gates would also have given the withheld answers, of which the outcomes are a sample.
         planned = served
-        if withheld:
+        if withheld := sum(outcomes[outcome] for outcome in WITHHELD_OUTCOMES):
             planned = replace(
                 served,
                 early=served.early + round(withheld / settings.share),
@@ -169,11 +265,43 @@ class AuditSums:
                 differing=served.differing + outcomes["withheld_differs"],
             )
 
+        dependence = self._dependence(settings)
         previous_since_s = self.alert.since_s
-        self.alert.add(planned, settings.alarm_above, may_clear=not settings.withheld_percent)
-        self.window.add(served, settings.alarm_above)
+        self.alert.add(planned, settings.alarm_above, may_clear=not settings.withheld_percent, dependence=dependence)
+        self.window.add(served, settings.alarm_above, dependence)
         if self.alert.since_s != previous_since_s:
             self.window.mark_change()
+
+    def _class_figures(self, settings: Auditing) -> Iterator[ClassAudited]:
+        limits = _class_limits(self._cascade)
+        latest = self._since_last_audit
+        lost = self._awaiting_audit + math.ceil(settings.share * latest.degraded)
+
+        for index, name, threshold in _class_thresholds(settings.class_thresholds):
+            monitor = self._class_monitor(index, settings)
+            window = monitor.window.total(AuditCounts(latest.start_s, latest.end_s, lost=lost))
+            low, high = window.rate_bounds(settings.delta, self._dependence(settings))
+            yield ClassAudited(
+                name=name,
+                observed=window.observed,
+                missed=window.differing,
+                low=low,
+                high=high,
+                alarm_above=threshold,
+                drift_since_s=monitor.alert.since_s,
+                is_broken=audits_can_refute(self._cascade) and low > limits.get(name, 1.0),
+            )
+
+    def _confirms_guarantee(self, high: float, classes: Sequence[ClassAudited], settings: Auditing) -> bool:
+        """Return whether the upper bounds prove the whole certificate, or without one, the alert thresholds."""
+        if self._cascade.certificate is None:
+            return high <= settings.alarm_above and all(entry.high <= entry.alarm_above for entry in classes)
+
+        promised = certified_rate(self._cascade)
+        class_highs = {entry.name: entry.high for entry in classes} if audits_can_refute(self._cascade) else {}
+        limits = _class_limits(self._cascade)
+        are_classes_kept = all(class_highs.get(name, 1.0) <= limit for name, limit in limits.items())
+        return promised is not None and high <= promised and are_classes_kept
 
     def figures(self, usd: float, routers: int = 1) -> Audited | None:
         """Return the figures, or None if no audits are made.
@@ -193,14 +321,14 @@ class AuditSums:
 
         window = self.window.total(self._since_last_audit)
         window.early = min(window.early, window.answers)  # In shadow mode, an answer may precede its audit's window.
-        low, high = window.bounds(settings.delta)
+        window.lost += self._awaiting_audit
+        low, high = window.bounds(settings.delta, self._dependence(settings))
+        classes = tuple(self._class_figures(settings))
 
         promised = certified_rate(self._cascade)
         is_drifting = self.drift_since_s is not None
-        is_kept = high <= (settings.alarm_above if promised is None else promised)
-        is_above_promise = promised is not None and (
-            low > promised or (is_drifting and settings.alarm_above >= promised)
-        )
+        is_kept = self._confirms_guarantee(high, classes, settings)
+        is_refuted = audits_can_refute(self._cascade) and promised is not None and low > promised
 
         figures = Audited(
             share=settings.share,
@@ -219,17 +347,55 @@ class AuditSums:
             promised=promised,
             alarm_above=settings.alarm_above,
             verdict="drift" if is_drifting else "kept" if is_kept else "open",
-            is_broken=is_above_promise and audits_can_refute(self._cascade),
+            is_broken=is_refuted or any(entry.is_broken for entry in classes),
             drift_since_s=self.drift_since_s,
             strictness=settings.withheld_percent or settings.strictness,
             window_start_s=window.start_s,
             window_end_s=window.end_s,
             window_observed=window.observed,
             by_class=tuple((number, *counts) for number, counts in sorted(self._by_class.items())),
+            degraded=window.degraded_share,
+            classes=classes,
+            unmonitored=() if is_kept else unmonitored_parts(self._cascade, [entry.name for entry in classes]),
             says="",
         )
-        sentences = _sentences(figures, window, settings, is_rate_certified=audits_can_refute(self._cascade))
+        sentences = _sentences(
+            figures, window, settings, self._cascade, is_rate_drifting=self.alert.since_s is not None
+        )
         return figures.model_copy(update={"says": ". ".join(sentences)})
+
+
+@lru_cache(maxsize=8)
+def _class_thresholds(stored: str) -> tuple[tuple[int, str, float], ...]:
+    """Parse `Auditing.class_thresholds`."""
+    return tuple((index, name, threshold) for index, name, threshold in json.loads(stored or "[]"))
+
+
+def _class_limits(cascade: Cascade) -> dict[str, float]:
+    certificate = cascade.certificate
+    return {} if certificate is None else {limit.name: limit.epsilon for limit in certificate.classes}
+
+
+def unmonitored_parts(cascade: Cascade, audited_classes: Collection[str]) -> tuple[str, ...]:
+    """Return the parts of a cascade's guarantee that audits cannot test, in words."""
+    certificate = cascade.certificate
+    if certificate is None:
+        return ()
+
+    can_refute = audits_can_refute(cascade)
+    measure = f"agreement with {certificate.reference}" if certificate.claim == "disagreement" else "accuracy"
+    classes = [name for name in _class_limits(cascade) if not can_refute or name not in audited_classes]
+    return (*([] if can_refute else [measure]), *(f"the recall of '{name}'" for name in classes))
+
+
+def describe_unmonitored(parts: Sequence[str]) -> str:
+    """Return the sentence that names the unmonitored parts of a guarantee, without its period."""
+    named = ", ".join(parts[: 1 + MAX_CLASSES_NAMED])
+    if (more := len(parts) - 1 - MAX_CLASSES_NAMED) > 0:
+        named += f" and {more} more"
+
+    reason = ". Audits see only disagreement; accuracy needs labels (`coe report --labels`)" * ("accuracy" in parts)
+    return f"Not monitored: {named}{reason}"
 
 
 def audited(cascade: Cascade, records: Iterable[Record], usd: float) -> Audited | None:
@@ -247,9 +413,9 @@ def audited_by_hour(cascade: Cascade, hours: Iterable[HourSums], usd: float) -> 
     for _, settings, hour in sorted(audited_hours, key=lambda each: (each[0], each[2].start_s, each[2].last_s)):
         sums.add(settings)
         answers = sum(hour.faultless.values())
-        sums.add_answers(answers, answers - hour.faultless.get(last, 0))
+        sums.add_answers(answers, answers - hour.faultless.get(last, 0), sum(hour.answered.values()) - answers)
         outcomes = {(name, said): n for name, counts in hour.audits.items() for said, n in counts.items()}
-        sums.add_outcomes(outcomes, hour.last_s)
+        sums.add_outcomes(outcomes, hour.last_s, hour.audit_weights)
     return sums.figures(usd)
 
 
@@ -260,20 +426,31 @@ def _when(record: Auditing | Answer | Audit) -> tuple[float, int]:
     return record.done_s, 1 if isinstance(record, Answer) else 2
 
 
-def _sentences(audits: Audited, window: AuditCounts, settings: Auditing, *, is_rate_certified: bool) -> Iterator[str]:
-    if audits.verdict == "drift":
+def _sentences(
+    audits: Audited, window: AuditCounts, settings: Auditing, cascade: Cascade, *, is_rate_drifting: bool
+) -> Iterator[str]:
+    if is_rate_drifting:
         threshold = formatting.percent(audits.alarm_above, 2)
         yield f"The planned cascade's disagreement with the last tier rose above {threshold} of all queries"
 
-    yield _describe_window(audits, is_rate_certified=is_rate_certified)
+    yield _describe_window(audits, is_rate_certified=audits_can_refute(cascade))
 
-    sampled = window.observed + window.lost
-    if window.observed and window.lost > TOLERATED_LOST_SHARE * sampled:
-        share = formatting.percent(window.lost / sampled, 0)
-        yield f"Audits were skipped or failed for {share} of the sample, so busy periods may be underrepresented"
+    sampled = window.observed_weight + window.lost
+    if window.observed and window.lost > MENTIONED_SHARE * sampled:
+        share = formatting.percent(window.lost / sampled)
+        yield f"Audits were skipped or failed for {share} of the sample, which the upper bound counts as differing"
+    if audits.degraded > MENTIONED_SHARE:
+        share = formatting.percent(audits.degraded)
+        yield f"{share} of the answers were degraded, which the upper bound counts as differing"
 
-    if audits.is_broken and audits.promised is not None:
+    if audits_can_refute(cascade) and audits.promised is not None and audits.low > audits.promised:
         yield f"The certified limit of {formatting.percent(audits.promised, 2)} does not hold for these queries"
+
+    worst_first = sorted(audits.classes, key=lambda entry: (entry.drift_since_s is None, entry.alarm_above - entry.low))
+    yield from (entry.says for entry in worst_first[:MAX_CLASSES_NAMED])
+    if audits.unmonitored:
+        yield describe_unmonitored(audits.unmonitored)
+
     if settings.withheld_percent:
         yield f"`tighten` escalates {settings.withheld_percent}% of the early answers"
     elif settings.strictness:
@@ -304,65 +481,84 @@ def _describe_window(audits: Audited, *, is_rate_certified: bool) -> str:
 
 
 class AuditTimes:
-    """Times of answers by earlier tiers and by the last, and times and outcomes of audits: 8 and 17 bytes for each."""
+    """Stores the times of answers and the outcomes of audits compactly, to count them in time order."""
 
     def __init__(self, cascade: Cascade) -> None:
         self._cascade = cascade
         self._last = len(cascade.tiers) - 1
         self._settings: list[Auditing] = []
-        self._early_s, self._last_s = array("d"), array("d")
-        self._ended_s, self._asked_s, self._outcomes, self._said = array("d"), array("d"), array("b"), array("i")
-        self._names: list[str] = []
+
+        self._early_s = array("d")
+        self._last_s = array("d")
+        self._degraded_s = array("d")
+
+        self._asked_s = array("d")
+        self._ended_s = array("d")
+        self._outcomes = array("b")
+        self._last_labels = array("i")
+        self._weights = array("q")
+        self._outcome_names: list[str] = []
 
     def add(self, record: Answer | Auditing | Audit, *, is_recent: bool = True) -> None:
-        """Store a record. is_recent: False for a record from before the window; of these only settings count."""
+        """Store a record. Of those from before the report's window, which are not recent, only settings count."""
         if isinstance(record, Auditing):
             self._settings.append(record)
         elif isinstance(record, Answer):
-            if self._last and record.status == "ok" and record.answer != MISSING_VOTE:
-                (self._early_s if record.tier < self._last else self._last_s).append(record.done_s)
+            if self._last and record.answer != MISSING_VOTE:
+                regular_s = self._early_s if record.tier < self._last else self._last_s
+                (regular_s if record.status == "ok" else self._degraded_s).append(record.done_s)
         elif is_recent:
-            if record.outcome not in self._names:
-                self._names.append(record.outcome)
-            self._ended_s.append(record.done_s)
+            if record.outcome not in self._outcome_names:
+                self._outcome_names.append(record.outcome)
             self._asked_s.append(record.asked_s)
-            self._outcomes.append(self._names.index(record.outcome))
-            self._said.append(record.last)
+            self._ended_s.append(record.done_s)
+            self._outcomes.append(self._outcome_names.index(record.outcome))
+            self._last_labels.append(record.last)
+            self._weights.append(record.stands_for)
 
     def figures(self, usd: float) -> Audited | None:
-        """The figures; None where no audits are made. usd: cost of the audits."""
+        """Return the figures, or None if no audits are made. `usd` is their cost."""
         if not self._settings:
             return None
-        early_s, last_s = np.asarray(self._early_s), np.asarray(self._last_s)
-        early_s.sort()
-        last_s.sort()
-        sums, seen_early, seen = AuditSums(self._cascade), 0, 0
-        for event, early, last in self._events(early_s, last_s):
-            sums.add_answers(early + last - seen, early - seen_early)
-            sums.add(event)
-            seen_early, seen = early, early + last
-        sums.add_answers(len(early_s) + len(last_s) - seen, len(early_s) - seen_early)
+
+        answers_s = [np.asarray(times_s) for times_s in (self._early_s, self._last_s, self._degraded_s)]
+        for times_s in answers_s:
+            times_s.sort()
+
+        sums = AuditSums(self._cascade)
+        counted = [0, 0, 0]
+        for event, answers in self._events(answers_s):
+            early, last, degraded = (now - before for now, before in zip(answers, counted, strict=True))
+            sums.add_answers(early + last, early, degraded)
+            if event is not None:
+                sums.add(event)
+            counted = answers
         return sums.figures(usd)
 
-    def _events(self, early_s: FloatArray, last_s: FloatArray) -> Iterator[tuple[Auditing | Audit, int, int]]:
-        """Settings and audits in the order of time, with the number of early and of last answers before each.
+    def _events(self, answers_s: Sequence[FloatArray]) -> Iterator[tuple[Auditing | Audit | None, list[int]]]:
+        """Yield settings and audits in time order, and finally None, with the answers of each kind before them.
 
         Within an instant a router writes settings first, then answers, then audits.
         """
-        settings = sorted(self._settings, key=lambda s: s.at_s)
-        ended_s, asked_s, outcomes = (np.asarray(c) for c in (self._ended_s, self._asked_s, self._outcomes))
+        settings = sorted(self._settings, key=lambda setting: setting.at_s)
+        ended_s = np.asarray(self._ended_s)
         order = np.argsort(ended_s, kind="stable")
-        early, last = (np.searchsorted(times_s, ended_s[order], side="right") for times_s in (early_s, last_s))
-        for number, at in enumerate(order.tolist()):
-            done_s = float(ended_s[at])
-            while settings and settings[0].at_s <= done_s:
-                yield _settled(settings.pop(0), early_s, last_s)
-            audit = Audit("", 0, 0, self._said[at], float(asked_s[at]), done_s, self._names[outcomes[at]])
-            yield audit, int(early[number]), int(last[number])
+        before_audit = np.stack([np.searchsorted(times_s, ended_s[order], side="right") for times_s in answers_s], 1)
+
+        def before(setting: Auditing) -> list[int]:
+            return [int(np.searchsorted(times_s, setting.at_s)) for times_s in answers_s]
+
+        for number, row in enumerate(order.tolist()):
+            while settings and settings[0].at_s <= self._ended_s[row]:
+                setting = settings.pop(0)
+                yield setting, before(setting)
+            yield self._audit(row), before_audit[number].tolist()
+
         for setting in settings:
-            yield _settled(setting, early_s, last_s)
+            yield setting, before(setting)
+        yield None, [len(times_s) for times_s in answers_s]
 
-
-def _settled(settings: Auditing, early_s: FloatArray, last_s: FloatArray) -> tuple[Auditing, int, int]:
-    """Settings, and the number of answers before them."""
-    return settings, int(np.searchsorted(early_s, settings.at_s)), int(np.searchsorted(last_s, settings.at_s))
+    def _audit(self, row: int) -> Audit:
+        outcome = self._outcome_names[self._outcomes[row]]
+        times_s = (self._asked_s[row], self._ended_s[row])
+        return Audit("", 0, 0, self._last_labels[row], *times_s, outcome, self._weights[row])

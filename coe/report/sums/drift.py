@@ -4,6 +4,13 @@ Both concern the *disagreement*, the share of all queries on which the last tier
 
     share answered early  x  rate of differing answers among those
 
+An audit is weighted by the sampled answers that it stands for. Answers that no audit stands for count as differing in
+the upper bound, and as agreeing in the lower one. These are the degraded answers, and those whose audit was lost.
+
+The counts are divided by the largest weight. By concavity, the likelihood ratios then remain supermartingales, however
+the audit probability follows the traffic. They are also divided by the *dependence*, the number of audits that one
+group of queries contributes. By Hölder's inequality, that allows for any correlation within a group.
+
 The classes are plain data, so that a router can store them and pass them to its successor.
 """
 
@@ -13,7 +20,7 @@ import math
 from dataclasses import dataclass, field
 from typing import Self
 
-from coe.cascade.anytime import ANY, DISAGREEMENT_DELTA_SHARE, Bounds
+from coe.cascade.anytime import ANY, DISAGREEMENT_DELTA_SHARE, Bounds, lower_bound, upper_bound
 from coe.cascade.change_detection import AUDIT_DETECTOR
 from coe.types.billing import DAY_S
 
@@ -31,7 +38,7 @@ CLEARING_FRACTION = 0.5
 
 @dataclass
 class AuditCounts:
-    """The regular answers and the completed audits of a period."""
+    """The answers and the completed audits of a period. `answers` excludes the degraded ones."""
 
     start_s: float
     end_s: float
@@ -40,7 +47,12 @@ class AuditCounts:
     observed: int = 0
     differing: int = 0
     lost: int = 0
-    """Sampled answers whose audit was skipped or failed."""
+    """Sampled answers whose audit was skipped or failed, and that no other audit stands for."""
+    degraded: int = 0
+    extra_observed: int = 0
+    extra_differing: int = 0
+    """The skipped audits that the observed and the differing ones stand for."""
+    max_weight: int = 1
 
     def merge(self, later: AuditCounts) -> None:
         """Add the counts of the following period."""
@@ -50,6 +62,25 @@ class AuditCounts:
         self.observed += later.observed
         self.differing += later.differing
         self.lost += later.lost
+        self.degraded += later.degraded
+        self.extra_observed += later.extra_observed
+        self.extra_differing += later.extra_differing
+        self.max_weight = max(self.max_weight, later.max_weight)
+
+    @property
+    def observed_weight(self) -> int:
+        """The sampled answers that the completed audits stand for."""
+        return self.observed + self.extra_observed
+
+    @property
+    def differing_weight(self) -> int:
+        """The sampled answers that the differing audits stand for."""
+        return self.differing + self.extra_differing
+
+    @property
+    def degraded_share(self) -> float:
+        """The share of all answers that were degraded."""
+        return self.degraded / (self.answers + self.degraded) if self.degraded else 0.0
 
     @property
     def early_share(self) -> float | None:
@@ -61,13 +92,25 @@ class AuditCounts:
         """The observed disagreement."""
         if self.early_share is None or not self.observed:
             return None
-        return self.early_share * self.differing / self.observed
+        return self.early_share * self.differing_weight / self.observed_weight
 
-    def bounds(self, delta: float) -> tuple[float, float]:
+    def bounds(self, delta: float, dependence: float = 1.0) -> tuple[float, float]:
         """Return a lower and an upper bound on the period's mean disagreement, each with confidence 1 - delta."""
-        early = Bounds((1 - DISAGREEMENT_DELTA_SHARE) * delta, ANY).after(self.early, self.answers)
-        differing = Bounds(DISAGREEMENT_DELTA_SHARE * delta).after(self.differing, self.observed)
-        return early.low * differing.low, early.high * differing.high
+        early = Bounds((1 - DISAGREEMENT_DELTA_SHARE) * delta, ANY)
+        early = early.after(round(self.early / dependence), round(self.answers / dependence))
+        low, high = self.rate_bounds(DISAGREEMENT_DELTA_SHARE * delta, dependence)
+
+        regular_share = 1 - self.degraded_share
+        return regular_share * early.low * low, min(1.0, regular_share * early.high * high + self.degraded_share)
+
+    def rate_bounds(self, delta: float, dependence: float = 1.0) -> tuple[float, float]:
+        """Return the same bounds on the rate of differing answers among the sampled ones."""
+        scale = self.max_weight * dependence
+        draws = (self.observed_weight + self.lost) / scale
+        least_hits = math.floor(self.differing_weight / scale)
+        most_hits = min(math.ceil((self.differing_weight + self.lost) / scale), math.floor(draws))
+
+        return lower_bound(least_hits, math.ceil(draws), delta), upper_bound(most_hits, math.floor(draws), delta)
 
 
 @dataclass
@@ -82,12 +125,16 @@ class AuditWindow:
     def is_valid(self) -> bool:
         """Whether the counts are possible, which those from a damaged file may not be."""
         return all(
-            0 <= block.early <= block.answers and 0 <= block.differing <= block.observed for block in self.blocks
+            0 <= block.early <= block.answers
+            and 0 <= block.differing <= block.observed
+            and 0 <= block.extra_differing <= block.extra_observed
+            and min(block.lost, block.degraded, block.max_weight - 1) >= 0
+            for block in self.blocks
         )
 
-    def add(self, counts: AuditCounts, threshold: float) -> None:
+    def add(self, counts: AuditCounts, threshold: float, dependence: float = 1.0) -> None:
         """Add the latest counts, and drop the blocks that no longer describe the present."""
-        if len(self.blocks) > self.outdated_blocks and not self._is_block_full(counts.end_s, threshold):
+        if len(self.blocks) > self.outdated_blocks and not self._is_block_full(counts.end_s, threshold / dependence):
             self.blocks[-1].merge(counts)
         else:
             self.blocks.append(counts)
@@ -143,8 +190,8 @@ class DriftAlert:
         """Whether the evidence fits the detector, which that from a damaged file may not."""
         return len(self.evidence) == len(AUDIT_DETECTOR.multiples)
 
-    def add(self, counts: AuditCounts, threshold: float, *, may_clear: bool) -> None:
-        """Add the latest counts, and fire or clear the alert."""
+    def add(self, counts: AuditCounts, threshold: float, *, may_clear: bool, dependence: float = 1.0) -> None:
+        """Add the latest counts, and fire or clear the alert. It tests the current rate, so it needs no weights."""
         memory = EARLY_SHARE_MEMORY**counts.observed
         self.recent_answers = memory * self.recent_answers + counts.answers
         self.recent_early = memory * self.recent_early + counts.early
@@ -156,7 +203,8 @@ class DriftAlert:
         evidence = no_evidence  # Unless enough answers are early, the threshold cannot be exceeded.
         if early_share > threshold:
             limit = threshold / early_share
-            evidence = AUDIT_DETECTOR.evidence_after(self.evidence, counts.differing, counts.observed, limit)
+            hits = counts.differing / dependence
+            evidence = AUDIT_DETECTOR.evidence_after(self.evidence, hits, counts.observed / dependence, limit)
 
         # With this cap, the time until the alert clears does not depend on how long the drift lasted.
         decisive = AUDIT_DETECTOR.decisive_evidence
@@ -168,3 +216,25 @@ class DriftAlert:
         elif may_clear and max(evidence) < CLEARING_FRACTION * decisive:
             self.since_s = None
             self.evidence = no_evidence
+
+
+@dataclass
+class ClassMonitor:
+    """The window and the alert of one class. Its sample is of all queries that the last tier gives to that class."""
+
+    window: AuditWindow
+    alert: DriftAlert
+
+    def add(self, counts: AuditCounts, threshold: float, dependence: float) -> None:
+        """Add the latest counts, in which a differing audit is a query of the class that the cascade missed."""
+        self.window.add(counts, threshold, dependence)
+
+        # Escalated queries are never skipped, so the test needs the weights of the early ones.
+        sampled = counts.observed_weight
+        weighted = AuditCounts(counts.start_s, counts.end_s, sampled, sampled, sampled, counts.differing_weight)
+        max_weight = max(block.max_weight for block in self.window.blocks)
+
+        previous_since_s = self.alert.since_s
+        self.alert.add(weighted, threshold, may_clear=True, dependence=dependence * max_weight)
+        if self.alert.since_s != previous_since_s:
+            self.window.mark_change()

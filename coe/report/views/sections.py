@@ -70,6 +70,7 @@ def sections(report: Report) -> tuple[Section, ...]:
         _predicted(report),
         _accuracy(report),
         _audits(report),
+        Section("labels", "Late labels", sentences=() if report.live_accuracy is None else report.live_accuracy.says),
         _latency(report),
         _nodes(report),
         Section("notes", "Notes", sentences=report.notes),

@@ -14,7 +14,19 @@ from coe.report.views.sections import Section, Table, TableRow, cascade, section
 WIDTH = 80
 """Columns of a terminal."""
 GAP = 2
-ON_ONE_SCREEN = ("savings", "sources", "promises", "bill", "timeline", "cloud", "tiers", "classes", "audits", "notes")
+ON_ONE_SCREEN = (
+    "savings",
+    "sources",
+    "promises",
+    "bill",
+    "timeline",
+    "cloud",
+    "tiers",
+    "classes",
+    "audits",
+    "labels",
+    "notes",
+)
 """Keys of the sections that a terminal gets."""
 
 

@@ -70,6 +70,7 @@ class Check:
         daily_cycle: The plan with the month that it would have if its constant load were the peak of a daily cycle.
         audits: The cost and detection delay of the audits; None without audits, and in shadow mode.
         monitoring: How live accuracy is monitored, in words.
+        refutation: The audits in the project's ledger that refute the certificate, in words; empty if none do.
     """
 
     name: str
@@ -91,6 +92,7 @@ class Check:
     daily_cycle: Plan | None = None
     audits: AuditForecast | None = None
     monitoring: str = ""
+    refutation: str = ""
 
     def __str__(self) -> str:
         cost = monthly(self.plan)
@@ -165,6 +167,7 @@ class Check:
             "comparisons": list(self.comparisons),
             "certified": not self.refusal,
             "refusal": self.refusal,
+            "refutation": self.refutation,
             "single_model_certified": None if single.single is None else not single.is_single_uncertified,
             "cheapest_placement_usd_per_month": None if self.cheapest is None else monthly(self.cheapest).usd,
             "warnings": list(self.warnings),
@@ -364,6 +367,9 @@ class Check:
 
     def _guarantee_text(self, certificate: Certificate, bound: str) -> str:
         """State a certificate's bound, such as ``at most 1 point lower``, with its confidence level and evidence."""
+        if self.refutation:
+            return self.refutation
+
         confidence = 100 * (1 - certificate.delta)
         evidence = certificate.evidence(self.found.group if self.found else "")
 

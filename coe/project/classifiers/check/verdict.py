@@ -26,6 +26,7 @@ from coe.project.classifiers.check.simpler_option import find_simpler_option
 from coe.project.classifiers.check.size_notes import size_notes
 from coe.project.classifiers.check.timing_notes import timing_notes
 from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
+from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.project.classifiers.stages import hub_models
 from coe.project.classifiers.stages.not_certified import NotCertified
@@ -70,6 +71,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
 
     audits = audits_of(file, plan, table)
     forecast = audit_forecast(plan, audits, table)
+    live = live_evidence(project, plan)
 
     return Check(
         project.name,
@@ -81,6 +83,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
         notes=(
+            *filter(None, [live.warning]),
             *_notes(project, stages, plan, request, has_audits=forecast is not None),
             *bottleneck_notes(plan, request),
             *image_notes(stages.plans, plan, request),
@@ -94,6 +97,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits),
         audits=forecast,
         monitoring=monitoring_line(file, plan, forecast),
+        refutation=live.refutation,
         daily_cycle=None if refusal or plan.after_shadow else stages.plans.daily_cycle_plan(plan, request),
     )
 

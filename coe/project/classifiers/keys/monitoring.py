@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from coe.project.file import AuditSettings, ProjectFile
+from coe.errors import InvalidInput, Problem
+from coe.project.file import FILE, AuditSettings, ProjectFile
 from coe.report.findings.monitoring import live_plan, needs_monitoring, not_monitored
 from coe.report.formatting import duration
 from coe.report.money import dollars, monthly
-from coe.router.audit_sizing import AuditForecast, forecast_audits, sized_share, sized_usd_per_hour
+from coe.report.sums.audits import describe_unmonitored, unmonitored_parts
+from coe.router.audit_sizing import AuditForecast, forecast_audits, sized_share, sized_usd_per_hour, spare_share
 from coe.router.audits import audits_can_refute, default_audits, measured_threshold, with_alert_threshold
 from coe.types import BEST, Audits, Plan
 from coe.types.base import significant
@@ -14,7 +16,17 @@ from coe.types.tables import PredictionTable
 
 
 def audits_of(file: ProjectFile, plan: Plan, predictions: PredictionTable) -> Audits | None:
-    """Return the audits of a plan, or None if they are off or the plan has only one tier."""
+    """Return the audits of a plan, or None if they are off or the plan has only one tier.
+
+    Raises:
+        InvalidInput: `tighten` is on, although the plan is meant to differ from the reference model.
+    """
+    if plan.workload.seeks_accuracy and file.service.audits is not None and file.service.audits.tighten:
+        rule = (
+            "cannot be combined with a gain or a budget: it replaces the answers that the certified accuracy rests on"
+        )
+        raise InvalidInput(Problem(f"{FILE}: service.audits.tighten", rule, "true", "write `tighten: false`"))
+
     is_shadow = plan.cascade.shadow_of is not None
     if len(plan.cascade.tiers) == 1 and not is_shadow:
         return None
@@ -68,7 +80,8 @@ def monitoring_line(file: ProjectFile, plan: Plan, forecast: AuditForecast | Non
         )
 
     if forecast is not None:
-        return _audits_line(plan, forecast)
+        sentences = (_audits_line(plan, forecast), _coverage_line(plan), _tighten_line(file, plan, forecast))
+        return " ".join(filter(None, sentences))
     if not needs_monitoring(plan):
         # With `best`, a cheap model may have become the reference without the user's knowledge.
         is_unexpected = file.asks_for_audits and file.reference == BEST and not file.cascade
@@ -96,13 +109,45 @@ def _audits_line(plan: Plan, forecast: AuditForecast) -> str:
 
     doubled = _percent(min(1.0, 2 * forecast.threshold))
     delay = "would go unnoticed" if forecast.delay_s is None else f"alerts in about {duration(forecast.delay_s)}"
-    limit = ""
-    if plan.workload.seeks_accuracy:
-        limit = " Some disagreement is intended, so audits show a change in traffic, but only labels show the accuracy."
+    limit = " Some disagreement is intended, so audits show a change in traffic." * plan.workload.seeks_accuracy
     return (
         f"Audits: {auditor} rechecks {_percent(forecast.share)} of early answers, for {cost}. "
         f"Disagreement of {doubled}, twice the threshold, {delay}.{limit}"
     )
+
+
+def _coverage_line(plan: Plan) -> str:
+    """Say which parts of the guarantee the audits test."""
+    certificate = plan.cascade.certificate
+    classes = [] if certificate is None else [limit.name for limit in certificate.classes]
+
+    sentences = ["Each limited class has its own alert."] if classes else []
+    if parts := unmonitored_parts(plan.cascade, classes):
+        sentences.append(f"{describe_unmonitored(parts)}.")
+    return " ".join(sentences)
+
+
+def _tighten_line(file: ProjectFile, plan: Plan, forecast: AuditForecast) -> str:
+    """Say how much drift the planned fleet can absorb. Empty without `tighten`."""
+    if file.service.audits is None or not file.service.audits.tighten:
+        return ""
+
+    last_tier = " + ".join(plan.cascade.tiers[-1].members)
+    spare = spare_share(plan, forecast.share)
+    if spare >= 1 - plan.stats.reach[-1]:
+        return f"`tighten` can leave every query to {last_tier}."
+
+    # Escalating a share s of the early answers at random lowers the disagreement by that share.
+    absorbed = forecast.threshold / (1 - spare / (1 - plan.stats.reach[-1]))
+    room = (
+        f"At the peak, `tighten` can leave another {_percent(spare)} of the queries to {last_tier}. That absorbs a "
+        f"disagreement of {_percent(min(1.0, absorbed))}, or more if the least confident answers differ most."
+    )
+    if file.service.scaling is not None:
+        return f"{room} Beyond that, autoscaling adds replicas up to its limits."
+
+    outcome = "rejected" if plan.workload.rejects_degraded else "degraded"
+    return f"{room} Beyond that, answers are {outcome}; `service.scaling: true` would add replicas."
 
 
 def _percent(share: float) -> str:

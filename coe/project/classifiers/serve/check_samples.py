@@ -23,12 +23,14 @@ from coe.members.checks.synthetic_rows import synthetic_rows
 from coe.project.classifiers.serve.sample_origin import choose_origin
 from coe.project.folder import Notify
 from coe.storage import files
-from coe.types import Member, Plan
+from coe.types import IntArray, Member, Plan
+from coe.types.tables import PredictionTable
 
 if TYPE_CHECKING:
     from coe.project.classifiers.project import ClassifierProject
 
 MAX_ROWS = 32
+UNCERTAIN_ROWS = 4
 MAX_BYTES = 2 * 2**20
 """The size of a sample's inputs. It has at least one row, however large."""
 
@@ -76,6 +78,7 @@ def _cached_sample(project: ClassifierProject, member: Member, origin: Origin) -
         "data": project.stages.students.data_fingerprint,
         "outputs": project.predictions().fingerprint([member.name]),
         "origin": origin,
+        "rows": "by class",
     }
     return project.cache.get(
         sample_file(member.name),
@@ -145,7 +148,7 @@ def _run_twice(project: ClassifierProject, member: Member, rows: Batch) -> Check
 def _certified_sample(project: ClassifierProject, member: Member) -> CheckSample | None:
     """Return the sample with the stored predictions, and with only the columns that the model reads."""
     table = project.predictions()
-    chosen = dict(_choose_rows(project))
+    chosen = dict(_choose_rows(project, member))
     if not chosen:
         return None
 
@@ -163,11 +166,8 @@ def _certified_sample(project: ClassifierProject, member: Member) -> CheckSample
     return CheckSample(member.sha256, rows, probs, answers)
 
 
-def _choose_rows(project: ClassifierProject) -> Iterator[tuple[int, Batch]]:
-    """Yield the rows with the smallest content hashes: their index in the predictions, and their input.
-
-    This is a random sample that does not depend on the rows' order or labels. Image files lose their metadata.
-    """
+def _choose_rows(project: ClassifierProject, member: Member) -> Iterator[tuple[int, Batch]]:
+    """Yield a model's rows: their index in the predictions, and their input. Image files lose their metadata."""
     table = project.predictions()
     data = project.data
     row_of = {item: row for row, item in enumerate(data.items.tolist())}
@@ -175,7 +175,7 @@ def _choose_rows(project: ClassifierProject) -> Iterator[tuple[int, Batch]]:
     hashes = content_hashes(data.x[data_rows]) if table.content is None else table.content
 
     total_bytes = 0
-    for index in np.unique(hashes, return_index=True)[1][:MAX_ROWS].tolist():
+    for index in _covering_rows(table, member.name, np.unique(hashes, return_index=True)[1]):
         row = data.x[data_rows[index]]
         if data.is_picture:
             try:
@@ -188,3 +188,25 @@ def _choose_rows(project: ClassifierProject) -> Iterator[tuple[int, Batch]]:
         if total_bytes > MAX_BYTES and not is_first:
             return
         yield index, row
+
+
+def _covering_rows(table: PredictionTable, model: str, shuffled: IntArray) -> list[int]:
+    """Choose rows that cover the model's answers, rare ones first, and a few on which it is least confident.
+
+    `shuffled` has the distinct rows by content hash, so the choice does not depend on the data's order or labels.
+    """
+    column = table.members.index(model)
+    answers = table.answers[shuffled, column]
+
+    # Take the first row of each class, then the second, and so on.
+    _, class_of, class_sizes = np.unique(answers, return_inverse=True, return_counts=True)
+    by_class = np.argsort(class_of, kind="stable")
+    turn = np.empty(len(shuffled), dtype=np.int64)
+    turn[by_class] = np.arange(len(shuffled)) - np.repeat(np.cumsum(class_sizes) - class_sizes, class_sizes)
+    in_turns = shuffled[np.lexsort((class_sizes[class_of], turn))][:MAX_ROWS].tolist()
+
+    uncertain = []
+    if table.probs is not None:
+        confidence = table.probs[shuffled, column].max(axis=1)
+        uncertain = shuffled[np.argsort(confidence, kind="stable")[:UNCERTAIN_ROWS]].tolist()
+    return list(dict.fromkeys([*in_turns[: MAX_ROWS - UNCERTAIN_ROWS], *uncertain, *in_turns]))[:MAX_ROWS]

@@ -1,0 +1,48 @@
+"""`coe sample`, which exports a service's sample of live inputs, or recertifies on it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from coe.cli.commands import _opened, _print
+from coe.cli.consent import ask_first
+from coe.cli.console import HERE, Folder, Yes, place
+from coe.errors import InvalidInput, Problem
+from coe.project.classifiers.kind import Classifiers
+
+
+def sample(
+    folder: Folder = HERE,
+    recertify: Annotated[
+        bool, typer.Option("--recertify", help="Make the sample the `data` of coe.yaml, and certify on it.")
+    ] = False,
+    labels: Annotated[
+        Path | None,
+        typer.Option("--labels", help="The exported sample's labels, in the columns id and label.", callback=place),
+    ] = None,
+    yes: Yes = False,
+) -> None:
+    """Export the service's random sample of live inputs as a data file, or recertify on it.
+
+    The service keeps the sample if `service.ledger.input_rows` is set.
+
+    \b
+    Example:
+      coe sample
+      coe sample --recertify && coe up
+    """  # noqa: D301  (Click reads the escape, and keeps the example's lines)
+    from coe.project.classifiers.live import recertify as steps
+
+    if labels is not None and not recertify:
+        raise InvalidInput(Problem("--labels", "applies only with --recertify", str(labels), "add --recertify"))
+    if recertify:
+        ask_first(folder, yes=yes)
+
+    with _opened(folder, yes=yes) as kind:
+        if not isinstance(kind, Classifiers):
+            raise InvalidInput(Problem("coe sample", "applies to classifiers, not to an LLM gateway"))
+        output = steps.recertify(kind.project, labels) if recertify else steps.export_sample(kind.project)
+    _print(output)

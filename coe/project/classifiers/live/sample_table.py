@@ -1,0 +1,98 @@
+"""Writes a sample of live inputs as a file that the key `data` reads."""
+
+from __future__ import annotations
+
+import io
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import orjson
+
+from coe.data import images
+from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, as_array
+from coe.ledger.sums_file import replace_file
+from coe.storage.permissions import private_folder
+
+
+def write_sample(folder: Path, sample: Reservoir, labels: Sequence[str] | None) -> tuple[Path, dict[str, str]]:
+    """Write a sample to a new private folder.
+
+    Args:
+        folder: The folder.
+        sample: The inputs.
+        labels: The class of each input, if known.
+
+    Returns:
+        The data file, and the keys of `data` that name its columns.
+    """
+    private_folder(folder)
+    input_format = sample.input_format
+    ids = _unique_ids(sample.rows)
+
+    if input_format.dtype == "float32" and not input_format.is_pixels:
+        arrays: dict[str, Any] = {"x": as_array(sample.rows, input_format.shape), "items": np.array(ids)}
+        if labels is not None:
+            arrays["y"] = np.array(labels)
+
+        content = io.BytesIO()
+        np.savez_compressed(content, **arrays)
+        replace_file(folder / "rows.npz", content.getvalue())
+        return folder / "rows.npz", {}
+
+    records = list(_records(folder, sample.rows, input_format))
+    id_column = _unused_name(("item", "item_id"), records[0])
+    label_column = _unused_name(("label", "true_label"), records[0])
+
+    lines = []
+    for number, record in enumerate(records):
+        label = {} if labels is None else {label_column: labels[number]}
+        lines.append(orjson.dumps({id_column: ids[number], **record, **label}, option=orjson.OPT_APPEND_NEWLINE))
+    replace_file(folder / "rows.jsonl", b"".join(lines))
+
+    keys = {} if labels is None else {"label": label_column}
+    if input_format.dtype != "record":
+        (column,) = records[0]
+        keys[column] = column  # The keys `text` and `image` name columns of the same name.
+    return folder / "rows.jsonl", keys
+
+
+def _unique_ids(rows: Sequence[SampledInput]) -> list[str]:
+    """Return the queries' IDs. Clients may reuse one, so repetitions get a number."""
+    seen: Counter[str] = Counter()
+    ids = []
+    for row in rows:
+        seen[row.query_id] += 1
+        ids.append(row.query_id if seen[row.query_id] == 1 else f"{row.query_id}#{seen[row.query_id]}")
+    return ids
+
+
+def _unused_name(names: Sequence[str], record: dict[str, Any]) -> str:
+    return next((name for name in names if name not in record), f"{names[-1]}_")
+
+
+def _records(folder: Path, rows: Sequence[SampledInput], input_format: InputFormat) -> Iterator[dict[str, Any]]:
+    """Yield the columns of each input. Images are written to files, which the table names."""
+    for number, row in enumerate(rows):
+        if input_format.dtype == "record":
+            yield orjson.loads(row.content)
+        elif input_format.dtype == "text":
+            yield {"text": row.content.decode()}
+        else:
+            content = _as_png(row, input_format.shape) if input_format.is_pixels else row.content
+            name = f"{number:06d}{_image_ending(content)}"
+            replace_file(folder / name, content)
+            yield {"image": name}
+
+
+def _as_png(row: SampledInput, shape: tuple[int, ...]) -> bytes:
+    pixels = as_array([row], shape)[0].transpose(1, 2, 0)
+    return images.as_png(images.from_array(np.rint(255 * pixels.clip(0, 1)).astype(np.uint8)))
+
+
+def _image_ending(content: bytes) -> str:
+    if content.startswith(b"\x89PNG"):
+        return ".png"
+    return ".webp" if content.startswith(b"RIFF") else ".jpg"

@@ -1,0 +1,224 @@
+"""The guarantee in production: audits under overload, limited classes, late labels, and recovery from drift."""
+
+from __future__ import annotations
+
+import csv
+import io
+import shlex
+from pathlib import Path
+
+import numpy as np
+import orjson
+import pytest
+
+import coe
+from benchmarks.classifiers.virtual_service import VirtualService, write_project
+from coe.data import images
+from coe.data.dataset import read_data
+from coe.data.item_column import ModelInputs
+from coe.errors import InvalidInput
+from coe.ledger import LedgerReader
+from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
+from coe.project.classifiers.live.label_file import read_labels
+from coe.project.classifiers.live.recertify import _with_data
+from coe.project.classifiers.live.sample_table import write_sample
+from coe.project.classifiers.serve.check_samples import _covering_rows
+from coe.report.sums.audits import audited_by_hour
+from coe.router.demand import DemandMeter
+from coe.types import Scaling
+from tests.journeys.commands import attempt, run
+
+pytestmark = pytest.mark.slow
+
+DIFFERS = "differs: at most 2% from large"
+ACCURACY = "accuracy: within 2% of large"
+AUDITS = "audits: {share: 0.2, usd_per_hour: 10}"
+SAMPLED = f"service: {{{AUDITS}, ledger: {{input_rows: 1500}}}}\n"
+
+
+def scores(count: int, noise: float = 0.2, spread: float = 1.4, seed: int = 0) -> np.ndarray:
+    """Return both models' scores. More noise makes them differ, and a lower spread escalates more queries."""
+    rng = np.random.default_rng([seed, count])
+    small = spread * rng.normal(size=count)
+    return np.stack([small, small + noise * rng.normal(size=count)], axis=1)
+
+
+def share_differing(served: list) -> float:
+    return float(np.mean([entry.differs for entry in served]))
+
+
+def test_saturated_reference_does_not_hide_drift(tmp_path: Path) -> None:
+    project = write_project(tmp_path, scores(4000), DIFFERS, f"service: {{{AUDITS}}}\n")
+    service = VirtualService(project)
+    service.send(scores(3000))
+    hard = service.send(scores(9000, noise=0.5, spread=0.3))
+    audits = service.router.totals.view().audits
+    service.stop()
+
+    in_window = [entry for entry in service.served if entry.answer.done_s >= audits.window_start_s]
+    assert len(hard) < 8000, "the reference is saturated"
+    assert audits.skipped > 0
+    assert audits.verdict == "drift"
+    assert audits.low < share_differing(in_window) < audits.high
+
+    hours = LedgerReader(tmp_path / ".coe/ledger").sums().hours
+    from_sums = audited_by_hour(project.plan().cascade, hours, 0.0)
+    assert from_sums.rate == pytest.approx(share_differing(service.served), rel=0.3)
+
+
+def test_tighten_counts_degraded_answers_in_the_bound_and_as_demand(tmp_path: Path) -> None:
+    settings = "service: {audits: {share: 0.1, usd_per_hour: 1, tighten: true}}\n"
+    project = write_project(tmp_path, scores(4000), DIFFERS, settings)
+    assert "Beyond that, answers are degraded" in project.check().monitoring
+
+    demand = DemandMeter(project.plan(), Scaling())
+    service = VirtualService(project, demand=demand)
+    service.send(scores(4000, noise=1.5))
+    demand.take_work(service.now_s())
+    served = service.send(scores(2000, noise=1.5))
+    audits = service.router.totals.view().audits
+    work_s = demand.take_work(service.now_s())
+    service.stop()
+
+    wanted_large = sum(entry.answer.tier == 1 or entry.answer.degraded for entry in served)
+    assert audits.degraded > 0.1
+    assert audits.high > share_differing(served) > 0.02
+    assert max(work_s.values()) == pytest.approx(0.1 * wanted_large, rel=0.1)
+
+
+@pytest.mark.parametrize("is_novel", [False, True])
+def test_limited_class_has_its_own_alert(tmp_path: Path, is_novel: bool) -> None:
+    def payments(count: int, *, is_novel: bool) -> np.ndarray:
+        rows = scores(count, spread=0.3) - 2
+        rows[::80] += [0, 5] if is_novel else [5, 5]
+        return rows
+
+    guarantee = f"{DIFFERS}, each_class: {{fraud: within 10 points}}"
+    project = write_project(tmp_path, payments(12_000, is_novel=False), guarantee, f"service: {{{AUDITS}}}\n")
+    service = VirtualService(project)
+    service.send(payments(4000, is_novel=is_novel))
+    view = service.router.totals.view()
+    service.stop()
+
+    assert view.audits.verdict == ("drift" if is_novel else "open")
+    assert ("'fraud'" in str(view.alarms)) is is_novel
+    assert coe.open(tmp_path).report().audits.classes[0].is_broken is is_novel
+
+
+def test_self_check_covers_a_rare_answer(tmp_path: Path) -> None:
+    rows = scores(2000, spread=0.3) - 3
+    rows[:3] += 6
+    table = write_project(tmp_path, rows, DIFFERS, "").predictions()
+
+    chosen = _covering_rows(table, "small", np.arange(len(table))[::-1])
+    assert len(set(chosen)) == 32
+    assert (table.answers[chosen, 0] == 0).sum() == 3
+
+
+def test_commands_of_the_alert_lead_to_a_certificate_that_holds(tmp_path: Path) -> None:
+    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED))
+    service.send(scores(5000, noise=0.6))
+    (alert,) = [alert for alert in service.router.totals.view().alerts if alert.kind == "drift"]
+    service.stop()
+
+    check = run(tmp_path, "check").text
+    assert "Live audits refute the certificate" in check
+    assert "Certified" not in check
+    assert {p["name"]: p["kept"] for p in run(tmp_path, "report", "--json").json()["promises"]}["differs"] is False
+
+    command = shlex.split(alert.text.partition("Next: ")[2].partition(", then")[0])
+    recertified = run(tmp_path, *command[1:]).text
+    assert "Certified" in recertified
+    assert "drift alert" not in recertified
+    assert (tmp_path / ".coeignore").read_text() == "/rows.csv\n"
+
+    service = VirtualService(coe.open(tmp_path), age_s=600.0)
+    served = service.send(scores(4000, noise=0.6, seed=1))
+    assert not [alert for alert in service.router.totals.view().alerts if alert.kind == "drift"]
+    service.stop()
+    assert share_differing(served) < 0.02
+
+
+def test_check_warns_if_new_rows_are_only_added(tmp_path: Path) -> None:
+    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED))
+    service.send(scores(2000, noise=0.8))
+    service.stop()
+
+    project = write_project(tmp_path, np.concatenate([scores(4000), scores(500, noise=0.8)]), DIFFERS, SAMPLED)
+    assert "rows from before the service's drift alert" in " ".join(project.check().warnings)
+
+
+def test_late_labels_bound_the_accuracy_and_recertify(tmp_path: Path) -> None:
+    project = write_project(tmp_path, scores(4000), ACCURACY, SAMPLED)
+    assert "Not monitored: accuracy" in project.check().monitoring
+
+    traffic = scores(5000, noise=0.8)
+    truth = {f"q{number}": "fraud" if large > 0 else "none" for number, large in enumerate(traffic[:, 1])}
+    service = VirtualService(project)
+    loss = share_differing(service.send(traffic))
+    service.stop()
+
+    def report_with(ids: list[str]) -> dict:
+        (tmp_path / "labels.csv").write_text("id,label\n" + "".join(f"{name},{truth[name]}\n" for name in ids))
+        return run(tmp_path, "report", "--labels", "labels.csv", "--json").json()
+
+    # Selective labels: only correct answers have one.
+    report = report_with([entry.answer.query_id for entry in service.served if not entry.differs])
+    assert report["live_accuracy"]["low"] < 1 - loss < report["live_accuracy"]["high"]
+    assert report["promises"][1]["kept"] is None
+
+    report = report_with(
+        [row["id"] for row in csv.DictReader(io.StringIO(run(tmp_path, "report", "--differing").stdout))]
+    )
+    low, high = report["live_accuracy"]["loss"]
+    assert 0.02 < low < loss < high
+    assert (report["promises"][1]["name"], report["promises"][1]["kept"]) == ("accuracy", False)
+
+    sampled = np.load(tmp_path / run(tmp_path, "sample").stdout.strip())["items"].tolist()
+    assert "no random sample" in attempt(tmp_path, "sample", "--recertify", "--labels", "labels.csv").error
+
+    accuracy = report_with(sampled)["live_accuracy"]
+    assert 1 - loss - 0.04 < accuracy["low"] < accuracy["high"] < 1 - loss + 0.04
+    assert "Certified" in run(tmp_path, "sample", "--recertify", "--labels", "labels.csv").text
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("id,truth\nq1,fraud\n", "needs a column 'label'"),
+        ("id,label\nq1,frad\n", "did you mean 'fraud'"),
+        ("id,label\nq1,fraud\nq1,None\n", "a second label"),
+    ],
+)
+def test_ambiguous_labels_are_rejected(tmp_path: Path, text: str, cause: str) -> None:
+    (tmp_path / "labels.csv").write_text(text)
+    with pytest.raises(InvalidInput, match=cause):
+        read_labels(tmp_path / "labels.csv", ("fraud", "None"))
+
+
+def test_labels_keep_their_ids_as_text(tmp_path: Path) -> None:
+    (tmp_path / "labels.csv").write_text("ID;Label\n007;Fraud\n7;None\n8;\n", encoding="utf-16")
+    assert read_labels(tmp_path / "labels.csv", ("fraud", "None")) == {"007": 0, "7": 1}
+
+
+@pytest.mark.parametrize("dtype", ["text", "record", "picture"])
+def test_exported_sample_is_read_as_the_same_inputs(tmp_path: Path, dtype: str) -> None:
+    content_of = {
+        "text": lambda n: f'=ticket "{n}",\nplease help'.encode(),
+        "record": lambda n: orjson.dumps({"amount": n + 0.5, "country": "DE"}),
+        "picture": images.made_up,
+    }[dtype]
+    rows = [SampledInput(-0.5, 0.0, f"q{n % 19}", content_of(n)) for n in range(20)]
+    sample = Reservoir(InputFormat(dtype, (1,), False), 20, 0.0, 1.0, 0.0, rows)
+
+    path, keys = write_sample(tmp_path / "export", sample, ["a", "b"] * 10)
+    inputs = ModelInputs(text=(keys["text"],) if "text" in keys else (), image=keys.get("image", ""))
+    data = read_data(path, label=keys["label"], sample="traffic", inputs=inputs, as_files=dtype == "picture")
+
+    assert [cell.encode() if dtype == "text" else cell for cell in data.x[:, 0]] == [row.content for row in rows]
+    assert data.items[[0, 19]].tolist() == ["q0", "q0#2"]
+
+
+def test_replacing_the_data_keeps_the_other_lines() -> None:
+    text = "# shop\ndata:\n  file: rows.csv\n  classes: [a, b]\n\n# nodes\nmachines: [here]\n"
+    assert _with_data(text, {"file": "new.npz"}) == "# shop\ndata: {file: new.npz}\n\n# nodes\nmachines: [here]\n"
