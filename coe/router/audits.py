@@ -276,14 +276,18 @@ def with_alert_threshold(audits: Audits, plan: Plan, predictions: PredictionTabl
     return audits.model_copy(update={"alarm_above": threshold})
 
 
+def audited_class_limits(plan: Plan) -> dict[str, float]:
+    """Return the limits of `each_class` that audits can test. They compare whole answers, not the labels in a set."""
+    certificate = plan.cascade.certificate
+    limits = () if certificate is None else certificate.classes
+    return {limit.name: limit.epsilon for limit in limits if limit.name in plan.pool.classes}
+
+
 def _class_thresholds(plan: Plan, predictions: PredictionTable, delta: float) -> dict[str, float]:
     """Return each limited class's limit, or more if the cascade missed more of it when its recall was certified."""
     certificate = plan.cascade.certificate
-    if certificate is None or not certificate.classes:
-        return {}
-
-    limits = {limit.name: limit.epsilon for limit in certificate.classes}
-    if audits_can_refute(plan.cascade):
+    limits = audited_class_limits(plan)
+    if certificate is None or not limits or audits_can_refute(plan.cascade):
         return limits
 
     measured = missed_shares(plan.cascade, predictions.split(certificate.split), limits, delta)

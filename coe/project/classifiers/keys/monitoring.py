@@ -9,7 +9,13 @@ from coe.report.formatting import duration
 from coe.report.money import dollars, monthly
 from coe.report.sums.audits import describe_unmonitored, unmonitored_parts
 from coe.router.audit_sizing import AuditForecast, forecast_audits, sized_share, sized_usd_per_hour, spare_share
-from coe.router.audits import audits_can_refute, default_audits, measured_threshold, with_alert_threshold
+from coe.router.audits import (
+    audited_class_limits,
+    audits_can_refute,
+    default_audits,
+    measured_threshold,
+    with_alert_threshold,
+)
 from coe.types import BEST, Audits, Plan
 from coe.types.base import significant
 from coe.types.tables import PredictionTable
@@ -118,9 +124,7 @@ def _audits_line(plan: Plan, forecast: AuditForecast) -> str:
 
 def _coverage_line(plan: Plan) -> str:
     """Say which parts of the guarantee the audits test."""
-    certificate = plan.cascade.certificate
-    classes = [] if certificate is None else [limit.name for limit in certificate.classes]
-
+    classes = audited_class_limits(plan)
     sentences = ["Each limited class has its own alert."] if classes else []
     if parts := unmonitored_parts(plan.cascade, classes):
         sentences.append(f"{describe_unmonitored(parts)}.")
