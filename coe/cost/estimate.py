@@ -275,9 +275,8 @@ def _device_times_s(times: CoreTimes, gpu: accelerators.Accelerator) -> dict[int
     item_s = {size: batch_s(size) / size for size in (GPU_BATCH_SIZES[-1], *fitting)}
     largest = min(size for size in item_s if item_s[size] <= MIN_BATCH_GAIN * min(item_s.values()))
 
-    # Every size adds to the planner's work.
-    seconds = {size: batch_s(size) for size in (*GPU_BATCH_SIZES, largest)}
-    for size in (*_FINER_BATCH_SIZES, *(size for size in fitting if size < largest)):
+    seconds = {size: batch_s(size) for size in (*GPU_BATCH_SIZES, *fitting) if size <= largest}
+    for size in _FINER_BATCH_SIZES:
         known = sorted(seconds)
         if np.interp(size, known, [seconds[n] for n in known]) > _INTERPOLATION_ERROR * batch_s(size):
             seconds[size] = batch_s(size)
@@ -307,25 +306,28 @@ def with_activations(profile: Profile, times: CoreTimes) -> Profile:
 
 
 def extended_to(profile: Profile, batch_size: int) -> Profile:
-    """Return a profile with an estimate for a larger batch, at the time per item of its largest timing.
+    """Return a profile with estimates for the large sizes up to `batch_size`, at its last time per item.
 
     The models of a tier get the same batches, so one that gains nothing from a large batch must still accept it.
     Profiles that were stated or measured on a node, or that end early because batches were too slow, stay as they are.
     """
     last = profile.timings[-1]
     is_extensible = profile.origin == "estimated" or profile.is_timed_locally
-    if not is_extensible or not GPU_BATCH_SIZES[-1] <= last.batch_size < batch_size:
+    if not is_extensible or last.batch_size < GPU_BATCH_SIZES[-1]:
         return profile
 
-    factor = batch_size / last.batch_size
-    timing = BatchTiming(
-        batch_size=batch_size,
-        latency_p50_s=factor * last.latency_p50_s,
-        latency_p99_s=factor * last.latency_p99_s,
-        host_s=factor * last.host_s,
-        origin="estimated",
-    )
-    return profile.model_copy(update={"timings": (*profile.timings, timing)})
+    def scaled(size: int) -> BatchTiming:
+        factor = size / last.batch_size
+        return BatchTiming(
+            batch_size=size,
+            latency_p50_s=factor * last.latency_p50_s,
+            latency_p99_s=factor * last.latency_p99_s,
+            host_s=factor * last.host_s,
+            origin="estimated",
+        )
+
+    larger = [scaled(size) for size in LARGE_BATCH_SIZES if last.batch_size < size <= batch_size]
+    return profile.model_copy(update={"timings": (*profile.timings, *larger)})
 
 
 def with_steps(profile: Profile, times: CoreTimes, *, is_gpu: bool) -> Profile:

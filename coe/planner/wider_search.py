@@ -4,6 +4,9 @@ A column for every batch size would make the program a hundred times as large. I
 interval of sizes that ends with its own, with the throughput of the largest size and the latency of the smallest. That
 is a relaxation. If its solution also meets the SLO with the true latencies, it is optimal over all batch sizes.
 Otherwise the intervals that it uses are split, and the problem is solved again.
+
+Large batches are not refined beyond a doubling. Their throughput hardly changes within one, and finding the exact size
+that the SLO allows would take the solver many times as long.
 """
 
 from __future__ import annotations
@@ -15,10 +18,13 @@ from coe.errors import Unavailable
 from coe.planner.batch_sizes import column_at, column_series, with_batch_sizes
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, solve
 from coe.planner.check import latency_faults, price
+from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem, Solution
 
 _PARTS = 4
 """The number of parts into which an interval is split."""
+LARGE_BATCH_SIZE = 64
+"""The size from which an interval that at most doubles it offers only its ends."""
 
 Solved = tuple[PlacementProblem, Solution]
 """A solution, with the problem that its column numbers refer to."""
@@ -55,7 +61,8 @@ def interval_relaxation(problem: PlacementProblem) -> PlacementProblem:
     latency_s = {}
     for series in column_series(problem.columns).values():
         for smaller, column in pairwise(series):
-            latency_s[id(column)] = column_at((smaller, column), smaller.batch_size + 1).latency_s
+            if _has_inner_sizes(smaller, column):
+                latency_s[id(column)] = column_at((smaller, column), smaller.batch_size + 1).latency_s
 
     columns = (replace(c, latency_s=latency_s[id(c)]) if id(c) in latency_s else c for c in problem.columns)
     return replace(problem, columns=tuple(columns))
@@ -64,7 +71,14 @@ def interval_relaxation(problem: PlacementProblem) -> PlacementProblem:
 def _has_faster_sizes(problem: PlacementProblem) -> bool:
     """Return whether any column has a smaller batch size in its interval, with a lower latency."""
     intervals = (pair for series in column_series(problem.columns).values() for pair in pairwise(series))
-    return any(low.batch_size + 1 < high.batch_size and low.latency_s < high.latency_s for low, high in intervals)
+    return any(_has_inner_sizes(low, high) and low.latency_s < high.latency_s for low, high in intervals)
+
+
+def _has_inner_sizes(low: Column, high: Column) -> bool:
+    """Return whether any batch size between two neighboring columns is a candidate."""
+    if low.batch_size >= LARGE_BATCH_SIZE:
+        return high.batch_size > 2 * low.batch_size
+    return high.batch_size > low.batch_size + 1
 
 
 def _solve_any_batch_size(
@@ -84,8 +98,8 @@ def _split_points(problem: PlacementProblem, solution: Solution) -> dict[int, se
     points: dict[int, set[int]] = {}
     for c in solution.replicas:
         column = problem.columns[c]
-        high = column.batch_size
-        smaller = [other.batch_size for other in series.get(column.series, ()) if other.batch_size < high]
-        low = max(smaller, default=high)
-        points.setdefault(column.tier, set()).update(low + (high - low) * part // _PARTS for part in range(_PARTS))
+        smaller = [other for other in series.get(column.series, ()) if other.batch_size < column.batch_size]
+        if smaller and _has_inner_sizes(smaller[-1], column):
+            low, high = smaller[-1].batch_size, column.batch_size
+            points.setdefault(column.tier, set()).update(low + (high - low) * part // _PARTS for part in range(_PARTS))
     return points
