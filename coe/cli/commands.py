@@ -227,7 +227,7 @@ def report(
     jobs: Annotated[bool, typer.Option("--jobs", help="Report the jobs of `coe score`.")] = False,
     labels: Annotated[
         Path | None,
-        typer.Option("--labels", help="Report the live accuracy from a table with id and label.", callback=place),
+        typer.Option("--labels", help="Report the live accuracy from a table with id and label."),
     ] = None,
     differing: Annotated[
         bool, typer.Option("--differing", help="Print the audited queries that differ as CSV, to label them.")

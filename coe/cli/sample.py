@@ -9,7 +9,7 @@ import typer
 
 from coe.cli.commands import _opened, _print
 from coe.cli.consent import ask_first
-from coe.cli.console import HERE, Folder, Yes, place
+from coe.cli.console import HERE, Folder, Yes
 from coe.errors import InvalidInput, Problem
 from coe.project.classifiers.kind import Classifiers
 
@@ -21,7 +21,7 @@ def sample(
     ] = False,
     labels: Annotated[
         Path | None,
-        typer.Option("--labels", help="The exported sample's labels, in the columns id and label.", callback=place),
+        typer.Option("--labels", help="The exported sample's labels, in the columns id and label."),
     ] = None,
     yes: Yes = False,
 ) -> None:
