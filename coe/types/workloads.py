@@ -90,15 +90,12 @@ class Payload(FrozenModel):
 
 
 class Budget(FrozenModel):
-    """A limit on the planned rent and fees.
-
-    Attributes:
-        usd: The amount.
-        per: What it pays for.
-    """
+    """A limit on the planned rent and fees."""
 
     usd: Positive
+    """The amount."""
     per: Literal["month", "1,000 queries"] = "month"
+    """What the amount pays for."""
 
     def monthly_usd(self, queries_per_month: float) -> float:
         """Return the limit for a month with this many queries."""
