@@ -26,7 +26,6 @@ T = TypeVar("T")
 
 LOAD_PER_S = 100
 REQUEST_SIZE = 10
-ITEM_S = {"small": 0.00001, "large": 0.1}
 MODELS = """\
 import numpy as np
 
@@ -145,7 +144,7 @@ class VirtualService:
                 self.served.append(Served(answer, answer.answer != reference))
 
     async def _call(self, placement: Placement, batch: np.ndarray) -> MemberReply:
-        busy_s = len(batch) * ITEM_S[placement.member]
+        busy_s = placement.full_s * len(batch) / placement.batch_size
         async with self._replicas[placement.deployment]:
             await asyncio.sleep(busy_s)
         return MemberReply(self._models[placement.member](batch), busy_s, node="node")

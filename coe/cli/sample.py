@@ -38,8 +38,7 @@ def sample(
 
     if labels is not None and not recertify:
         raise InvalidInput(Problem("--labels", "applies only with --recertify", str(labels), "add --recertify"))
-    if recertify:
-        ask_first(folder, yes=yes)
+    ask_first(folder, yes=yes)
 
     with _opened(folder, yes=yes) as kind:
         if not isinstance(kind, Classifiers):

@@ -51,7 +51,7 @@ def test_saturated_reference_does_not_hide_drift(tmp_path: Path) -> None:
     project = write_project(tmp_path, scores(4000), DIFFERS, f"service: {{{AUDITS}}}\n")
     service = VirtualService(project)
     service.send(scores(3000))
-    hard = service.send(scores(9000, noise=0.5, spread=0.3))
+    hard = service.send(scores(9000, noise=0.5, spread=0.2))
     audits = service.router.totals.view().audits
     service.stop()
 
@@ -80,10 +80,11 @@ def test_tighten_counts_degraded_answers_in_the_bound_and_as_demand(tmp_path: Pa
     work_s = demand.take_work(service.now_s())
     service.stop()
 
+    large = next(placement for placement in project.plan().placements if placement.member == "large")
     wanted_large = sum(entry.answer.tier == 1 or entry.answer.degraded for entry in served)
     assert audits.degraded > 0.1
     assert audits.high > share_differing(served) > 0.02
-    assert max(work_s.values()) == pytest.approx(0.1 * wanted_large, rel=0.1)
+    assert max(work_s.values()) == pytest.approx(large.full_s / large.batch_size * wanted_large, rel=0.1)
 
 
 @pytest.mark.parametrize("is_novel", [False, True])
@@ -102,7 +103,7 @@ def test_limited_class_has_its_own_alert(tmp_path: Path, is_novel: bool) -> None
 
     assert view.audits.verdict == ("drift" if is_novel else "open")
     assert ("'fraud'" in str(view.alarms)) is is_novel
-    assert coe.open(tmp_path).report().audits.classes[0].is_broken is is_novel
+    assert (coe.open(tmp_path).report().audits.classes[0].drift_since_s is not None) is is_novel
 
 
 def test_self_check_covers_a_rare_answer(tmp_path: Path) -> None:
@@ -174,7 +175,8 @@ def test_late_labels_bound_the_accuracy_and_recertify(tmp_path: Path) -> None:
     assert 0.02 < low < loss < high
     assert (report["promises"][1]["name"], report["promises"][1]["kept"]) == ("accuracy", False)
 
-    sampled = np.load(tmp_path / run(tmp_path, "sample").stdout.strip())["items"].tolist()
+    exported = tmp_path / run(tmp_path, "sample").stdout.strip()
+    sampled = [orjson.loads(line)["item"] for line in exported.read_text().splitlines()]
     assert "no random sample" in attempt(tmp_path, "sample", "--recertify", "--labels", "labels.csv").error
 
     accuracy = report_with(sampled)["live_accuracy"]
@@ -206,7 +208,7 @@ def test_exported_sample_is_read_as_the_same_inputs(tmp_path: Path, dtype: str) 
     content_of = {
         "text": lambda n: f'=ticket "{n}",\nplease help'.encode(),
         "record": lambda n: orjson.dumps({"amount": n + 0.5, "country": "DE"}),
-        "picture": images.made_up,
+        "picture": lambda n: images.made_up(n % 8),
     }[dtype]
     rows = [SampledInput(-0.5, 0.0, f"q{n % 19}", content_of(n)) for n in range(20)]
     sample = Reservoir(InputFormat(dtype, (1,), False), 20, 0.0, 1.0, 0.0, rows)

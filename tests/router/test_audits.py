@@ -154,7 +154,7 @@ def counted(records: list[Record], cascade: Cascade = CASCADE) -> Audited:
 
 def test_no_audit_figures_without_a_settings_record() -> None:
     assert audited(CASCADE, stream(np.random.default_rng(0), 10, 0.5, 0.5), 0.0) is None
-    assert counted([SETTINGS]).says == "No early answers have been audited yet"
+    assert counted([SETTINGS]).says.startswith("No early answers have been audited yet. Not monitored: accuracy")
 
 
 def test_audit_counts_match_the_records() -> None:

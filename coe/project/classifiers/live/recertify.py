@@ -175,7 +175,9 @@ def _write_export(project: ProjectFolder, sample: Reservoir, labels: list[str] |
     name = time.strftime("%Y%m%dT%H%M%S", time.gmtime())
     while (exports / name).exists():
         name += "+"
-    return write_sample(exports / name, sample, labels)
+
+    features = Classifiers(project).results.stages.inputs.rows.features
+    return write_sample(exports / name, sample, labels, features)
 
 
 def _describe(sample: Reservoir) -> str:

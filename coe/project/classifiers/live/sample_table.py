@@ -17,13 +17,17 @@ from coe.ledger.sums_file import replace_file
 from coe.storage.permissions import private_folder
 
 
-def write_sample(folder: Path, sample: Reservoir, labels: Sequence[str] | None) -> tuple[Path, dict[str, str]]:
+def write_sample(
+    folder: Path, sample: Reservoir, labels: Sequence[str] | None, features: Sequence[str] = ()
+) -> tuple[Path, dict[str, str]]:
     """Write a sample to a new private folder.
 
     Args:
         folder: The folder.
         sample: The inputs.
         labels: The class of each input, if known.
+        features: The columns of the project's data. With other names, the error budget could not tell that the rows
+            are new.
 
     Returns:
         The data file, and the keys of `data` that name its columns.
@@ -32,7 +36,8 @@ def write_sample(folder: Path, sample: Reservoir, labels: Sequence[str] | None) 
     input_format = sample.input_format
     ids = _unique_ids(sample.rows)
 
-    if input_format.dtype == "float32" and not input_format.is_pixels:
+    is_numeric = input_format.dtype == "float32" and not input_format.is_pixels
+    if is_numeric and input_format.shape != (len(features),):
         arrays: dict[str, Any] = {"x": as_array(sample.rows, input_format.shape), "items": np.array(ids)}
         if labels is not None:
             arrays["y"] = np.array(labels)
@@ -42,7 +47,7 @@ def write_sample(folder: Path, sample: Reservoir, labels: Sequence[str] | None) 
         replace_file(folder / "rows.npz", content.getvalue())
         return folder / "rows.npz", {}
 
-    records = list(_records(folder, sample.rows, input_format))
+    records = list(_records(folder, sample.rows, input_format, features))
     id_column = _unused_name(("item", "item_id"), records[0])
     label_column = _unused_name(("label", "true_label"), records[0])
 
@@ -53,9 +58,8 @@ def write_sample(folder: Path, sample: Reservoir, labels: Sequence[str] | None) 
     replace_file(folder / "rows.jsonl", b"".join(lines))
 
     keys = {} if labels is None else {"label": label_column}
-    if input_format.dtype != "record":
-        (column,) = records[0]
-        keys[column] = column  # The keys `text` and `image` name columns of the same name.
+    if not is_numeric and input_format.dtype != "record":
+        (keys["text" if input_format.dtype == "text" else "image"],) = records[0]
     return folder / "rows.jsonl", keys
 
 
@@ -73,18 +77,23 @@ def _unused_name(names: Sequence[str], record: dict[str, Any]) -> str:
     return next((name for name in names if name not in record), f"{names[-1]}_")
 
 
-def _records(folder: Path, rows: Sequence[SampledInput], input_format: InputFormat) -> Iterator[dict[str, Any]]:
+def _records(
+    folder: Path, rows: Sequence[SampledInput], input_format: InputFormat, features: Sequence[str]
+) -> Iterator[dict[str, Any]]:
     """Yield the columns of each input. Images are written to files, which the table names."""
+    column = features[0] if len(features) == 1 else None
     for number, row in enumerate(rows):
         if input_format.dtype == "record":
             yield orjson.loads(row.content)
         elif input_format.dtype == "text":
-            yield {"text": row.content.decode()}
+            yield {column or "text": row.content.decode()}
+        elif input_format.dtype == "float32" and not input_format.is_pixels:
+            yield dict(zip(features, as_array([row], input_format.shape)[0].tolist(), strict=True))
         else:
             content = _as_png(row, input_format.shape) if input_format.is_pixels else row.content
             name = f"{number:06d}{_image_ending(content)}"
             replace_file(folder / name, content)
-            yield {"image": name}
+            yield {column or "image": name}
 
 
 def _as_png(row: SampledInput, shape: tuple[int, ...]) -> bytes:
