@@ -74,13 +74,20 @@ class VirtualService:
         age_s: How long ago the virtual clock starts.
         seed: The seed of the audits.
         demand: Measures the work for autoscaling.
+        speedup: How many times faster than planned the models are.
     """
 
     def __init__(
-        self, project: coe.Project, age_s: float = 3600.0, seed: int = 0, demand: DemandMeter | None = None
+        self,
+        project: coe.Project,
+        age_s: float = 3600.0,
+        seed: int = 0,
+        demand: DemandMeter | None = None,
+        speedup: float = 1.0,
     ) -> None:
         plan = project.plan()
         self.served: list[Served] = []
+        self._speedup = speedup
         self._sent = 0
         self._loop = VirtualLoop()
         self._start_s = time.time() - age_s
@@ -144,7 +151,7 @@ class VirtualService:
                 self.served.append(Served(answer, answer.answer != reference))
 
     async def _call(self, placement: Placement, batch: np.ndarray) -> MemberReply:
-        busy_s = placement.full_s * len(batch) / placement.batch_size
+        busy_s = placement.full_s * len(batch) / placement.batch_size / self._speedup
         async with self._replicas[placement.deployment]:
             await asyncio.sleep(busy_s)
         return MemberReply(self._models[placement.member](batch), busy_s, node="node")

@@ -32,6 +32,8 @@ pytestmark = pytest.mark.slow
 
 DIFFERS = "differs: at most 2% from large"
 ACCURACY = "accuracy: within 2% of large"
+ROOMY = 20
+"""A speedup at which capacity plays no part."""
 AUDITS = "audits: {share: 0.2, usd_per_hour: 10}"
 SAMPLED = f"service: {{{AUDITS}, ledger: {{input_rows: 1500}}}}\n"
 
@@ -49,9 +51,9 @@ def share_differing(served: list) -> float:
 
 def test_saturated_reference_does_not_hide_drift(tmp_path: Path) -> None:
     project = write_project(tmp_path, scores(4000), DIFFERS, f"service: {{{AUDITS}}}\n")
-    service = VirtualService(project)
+    service = VirtualService(project, speedup=3)
     service.send(scores(3000))
-    hard = service.send(scores(9000, noise=0.5, spread=0.2))
+    hard = service.send(scores(9000, noise=0.5, spread=0.12))
     audits = service.router.totals.view().audits
     service.stop()
 
@@ -72,8 +74,8 @@ def test_tighten_counts_degraded_answers_in_the_bound_and_as_demand(tmp_path: Pa
     assert "Beyond that, answers are degraded" in project.check().monitoring
 
     demand = DemandMeter(project.plan(), Scaling())
-    service = VirtualService(project, demand=demand)
-    service.send(scores(4000, noise=1.5))
+    service = VirtualService(project, demand=demand, speedup=2)
+    service.send(scores(6000, noise=1.5))
     demand.take_work(service.now_s())
     served = service.send(scores(2000, noise=1.5))
     audits = service.router.totals.view().audits
@@ -84,7 +86,7 @@ def test_tighten_counts_degraded_answers_in_the_bound_and_as_demand(tmp_path: Pa
     wanted_large = sum(entry.answer.tier == 1 or entry.answer.degraded for entry in served)
     assert audits.degraded > 0.1
     assert audits.high > share_differing(served) > 0.02
-    assert max(work_s.values()) == pytest.approx(large.full_s / large.batch_size * wanted_large, rel=0.1)
+    assert max(work_s.values()) == pytest.approx(large.full_s / large.batch_size / 2 * wanted_large, rel=0.1)
 
 
 @pytest.mark.parametrize("is_novel", [False, True])
@@ -96,7 +98,7 @@ def test_limited_class_has_its_own_alert(tmp_path: Path, is_novel: bool) -> None
 
     guarantee = f"{DIFFERS}, each_class: {{fraud: within 10 points}}"
     project = write_project(tmp_path, payments(12_000, is_novel=False), guarantee, f"service: {{{AUDITS}}}\n")
-    service = VirtualService(project)
+    service = VirtualService(project, speedup=ROOMY)
     service.send(payments(4000, is_novel=is_novel))
     view = service.router.totals.view()
     service.stop()
@@ -117,7 +119,7 @@ def test_self_check_covers_a_rare_answer(tmp_path: Path) -> None:
 
 
 def test_commands_of_the_alert_lead_to_a_certificate_that_holds(tmp_path: Path) -> None:
-    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED))
+    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED), speedup=ROOMY)
     service.send(scores(5000, noise=0.6))
     (alert,) = [alert for alert in service.router.totals.view().alerts if alert.kind == "drift"]
     service.stop()
@@ -133,7 +135,7 @@ def test_commands_of_the_alert_lead_to_a_certificate_that_holds(tmp_path: Path) 
     assert "drift alert" not in recertified
     assert (tmp_path / ".coeignore").read_text() == "/rows.csv\n"
 
-    service = VirtualService(coe.open(tmp_path), age_s=600.0)
+    service = VirtualService(coe.open(tmp_path), age_s=600.0, speedup=ROOMY)
     served = service.send(scores(4000, noise=0.6, seed=1))
     assert not [alert for alert in service.router.totals.view().alerts if alert.kind == "drift"]
     service.stop()
@@ -141,7 +143,7 @@ def test_commands_of_the_alert_lead_to_a_certificate_that_holds(tmp_path: Path) 
 
 
 def test_check_warns_if_new_rows_are_only_added(tmp_path: Path) -> None:
-    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED))
+    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED), speedup=ROOMY)
     service.send(scores(2000, noise=0.8))
     service.stop()
 
@@ -155,7 +157,7 @@ def test_late_labels_bound_the_accuracy_and_recertify(tmp_path: Path) -> None:
 
     traffic = scores(5000, noise=0.8)
     truth = {f"q{number}": "fraud" if large > 0 else "none" for number, large in enumerate(traffic[:, 1])}
-    service = VirtualService(project)
+    service = VirtualService(project, speedup=ROOMY)
     loss = share_differing(service.send(traffic))
     service.stop()
 
