@@ -9,7 +9,8 @@ from dataclasses import replace
 import numpy as np
 
 from coe.cascade.evaluate import route
-from coe.cost.estimate import CoreTimes, gpu_of
+from coe.cost.capacity import REPLICA_CALL_S
+from coe.cost.estimate import CoreTimes, extended_to, gpu_of
 from coe.cost.gpu_rates import RATES
 from coe.errors import Command, Infeasible, InvalidInput
 from coe.members.base import BatchReply
@@ -100,7 +101,12 @@ def float16_saving(
 
     def usd_per_month(request: PlanRequest, precision: str) -> float:
         candidate_times = [times[name].model_copy(update={"precision": precision}) for name in candidates]
-        profiles = Profiles(profiles=(*other_profiles, *profiles_on(candidate_times, request.prices).profiles))
+        estimates = profiles_on(candidate_times, request.prices).profiles
+
+        # As in the project's own profiles, all models accept the largest batch that one of them gains from.
+        mixed = (*other_profiles, *(profile.model_copy(update={"call_s": REPLICA_CALL_S}) for profile in estimates))
+        largest = max(profile.timings[-1].batch_size for profile in mixed)
+        profiles = Profiles(profiles=tuple(extended_to(profile, largest) for profile in mixed))
         return monthly(schedule(replace(request.for_price_only(), profiles=profiles))).usd
 
     # Estimate both precisions in the same way. Their ratio then applies to the plan, whose timings may be measured.
