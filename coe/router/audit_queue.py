@@ -122,11 +122,14 @@ class AuditQueue:
 
     def _thin_out(self, audit: Query) -> str | None:
         """Draw again to fit the backlog and an overdraft. Set the audit's weight, or return why it is skipped."""
+        if self.controller is None and not self._backlog:
+            return None
+
         by_budget = 1.0 if self.controller is None else self.sampler.affordable_fraction(audit.arrival_s)
         by_backlog = math.exp2(-self._backlog / HALVING_AUDITS)
         weight = round(1 / max(min(by_budget, by_backlog), 1 / MAX_WEIGHT))
 
-        if weight > 1 and self.sampler.rng.random() >= 1 / weight:
+        if self.sampler.rng.random() >= 1 / weight:
             return "unpaid" if by_budget < by_backlog else "busy"
 
         self._set_weight(audit, weight)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from coe.errors import InvalidInput, Problem
 from coe.ledger import LedgerReader
 from coe.project.classifiers.live.label_file import read_labels
-from coe.project.classifiers.live.recertify import last_export
+from coe.project.classifiers.live.sample_table import last_export
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.kind import Output
 from coe.project.on_cluster import LEDGER, collect

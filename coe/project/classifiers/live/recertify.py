@@ -21,7 +21,7 @@ from coe.ledger.input_sample import Reservoir, merge_reservoirs, read_sample_fil
 from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.label_file import read_labels
-from coe.project.classifiers.live.sample_table import write_sample
+from coe.project.classifiers.live.sample_table import EXPORTS, LAST_EXPORT, last_export, write_sample
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
@@ -31,11 +31,6 @@ from coe.project.running import running
 from coe.report import formatting
 from coe.storage import files
 from coe.storage.permissions import private_folder
-
-EXPORTS = "recent"
-"""The folder in `.coe` with the exported samples."""
-LAST_EXPORT = f"{EXPORTS}/last.inputs"
-"""The queries of the last export, to which labels may refer after the service's sample has moved on."""
 
 
 def export_sample(project: ProjectFolder) -> Output:
@@ -85,12 +80,6 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
     state = running(project)
     deploy = Command("up", "--local") if state is not None and state.where != "cluster" else Command("up")
     return replace(output, notes=[*notes, f"next: {deploy}"])
-
-
-def last_export(project: ProjectFolder) -> Reservoir | None:
-    """Return the sample that `coe sample` wrote last, if any."""
-    path = project.cache.path(LAST_EXPORT)
-    return Reservoir.from_bytes(path.read_bytes(), str(path)) if path.exists() else None
 
 
 # --- The sample ---

@@ -14,7 +14,19 @@ import orjson
 from coe.data import images
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, as_array
 from coe.ledger.sums_file import replace_file
+from coe.project.folder import ProjectFolder
 from coe.storage.permissions import private_folder
+
+EXPORTS = "recent"
+"""The folder in `.coe` with the exported samples."""
+LAST_EXPORT = f"{EXPORTS}/last.inputs"
+"""The queries of the last export, to which labels may refer after the service's sample has moved on."""
+
+
+def last_export(project: ProjectFolder) -> Reservoir | None:
+    """Return the sample that `coe sample` wrote last, if any."""
+    path = project.cache.path(LAST_EXPORT)
+    return Reservoir.from_bytes(path.read_bytes(), str(path)) if path.exists() else None
 
 
 def write_sample(
