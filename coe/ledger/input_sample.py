@@ -187,6 +187,7 @@ class InputSampler:
         self._saved_s = now_s
         self._restarted_s = 0.0
         self._previous_path: Path | None = None
+        self._queries_to_skip = 0
         self._start_period(now_s)
 
     def offer(self, items: Mapping[str, np.ndarray], now_s: float) -> None:

@@ -62,7 +62,7 @@ def _find_column(path: Path, table: Table, names: Sequence[str]) -> str:
 
 def _spellings(classes: Sequence[str]) -> dict[str, int]:
     """Return the index of each class name, and of its other spellings that fit no second class."""
-    index_of = {}
+    index_of: dict[str, int] = {}
     if len(set(map(folded, classes))) == len(classes):
         index_of |= {folded(name): index for index, name in enumerate(classes)}
 

@@ -201,7 +201,8 @@ def _with_data(text: str, data: Mapping[str, Any]) -> str:
     line = yaml.safe_dump(dict(data), default_flow_style=True, sort_keys=False, width=2**20, allow_unicode=True).strip()
 
     edited = text
-    for key, value in yaml.compose(text).value:
+    root = yaml.compose(text)
+    for key, value in [] if root is None else root.value:
         if key.value == "data":
             edited = f"{text[: key.end_mark.index]}: {line}{text[_end_of(value) :]}"
 
