@@ -39,6 +39,7 @@ log = logging.getLogger("coe.router")
 FILE_PATTERN = ".inputs-*"
 """The files' names end with the time at which they expire."""
 MIN_SAVE_INTERVAL_S = 5.0
+SAVED_ROWS_PER_S = 200
 SAVED_BYTES_PER_S = 2**19
 """Larger samples are saved less often, so that they write at most this much on average."""
 CLOSE_TIMEOUT_S = 2.0
@@ -209,7 +210,8 @@ class InputSampler:
             self._previous_path = self._path
             self._start_period(now_s)
 
-        interval_s = max(MIN_SAVE_INTERVAL_S, self._bytes / SAVED_BYTES_PER_S)
+        rows = len(self._reservoir.rows)
+        interval_s = max(MIN_SAVE_INTERVAL_S, rows / SAVED_ROWS_PER_S, self._bytes / SAVED_BYTES_PER_S)
         if now_s - self._saved_s >= interval_s and (self._write is None or self._write.done()):
             self._save(now_s)
 

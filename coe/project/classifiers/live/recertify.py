@@ -99,7 +99,7 @@ def _current_sample(project: ProjectFolder) -> Reservoir:
         remedy = f"set it to 10000, run `{Command('up')}`, and wait for queries"
         raise InvalidInput(Problem(f"{FILE}: service.ledger.input_rows", "must be set to sample inputs", "0", remedy))
 
-    remedy = "wait for queries: the sample is saved every few seconds, and restarts when a drift alert fires"
+    remedy = "wait for queries: the sample is saved periodically, and restarts when a drift alert fires"
     raise InvalidInput(Problem(str(project.folder), "has no recent sample of inputs", remedy=remedy))
 
 
