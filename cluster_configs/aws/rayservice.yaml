@@ -432,7 +432,7 @@ spec:
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:072dfd75e46a
+            image: coe-digits:c83a521da34b
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -524,7 +524,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:072dfd75e46a
+            image: coe-digits:c83a521da34b
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
