@@ -69,8 +69,8 @@ def test_a_project_reads_its_predictions_once(tmp_path: Path, monkeypatch: pytes
     write_quick_starter(tmp_path)
     told: list[str] = []
     project = coe.Project(tmp_path, lambda step, _done, _total: told.append(step))
-    read = []
-    monkeypatch.setattr(files, "read_predictions", read.append)
+    read, read_predictions = [], files.read_predictions
+    monkeypatch.setattr(files, "read_predictions", lambda path: read.append(path) or read_predictions(path))
     assert project.predictions() is project.predictions()
     assert not read
     assert told[0] == "reading points.csv", "a large file takes a while"
