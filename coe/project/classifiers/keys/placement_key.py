@@ -59,7 +59,7 @@ def _validate_sharing(pins: Pins, profiles: Profiles, location: str) -> None:
     for member in members:
         if not any(can_share(member, other, profiles, pins) for other in members if other != member):
             rule = "needs another model with the same entry and a preprocessing step in common"
-            remedy = "remove `shared`, or give the same entry to the other image models of its tier"
+            remedy = "remove `shared`, or give the same entry to the other image or text models of its tier"
             raise InvalidInput(Problem(f"{location}.{member}.shared", rule, "true", remedy))
 
 
