@@ -6,6 +6,8 @@ repeats the test on these counts, and recounts them if the predictions are avail
 
 from __future__ import annotations
 
+import math
+
 from coe.cascade.counts import PairedCounts, class_counts
 from coe.cascade.evaluate import route
 from coe.cascade.guarantee import Guarantee, Outcome
@@ -94,7 +96,7 @@ def issue_error_certificate(
     return Certificate(
         claim="error",
         reference=reference,
-        epsilon=bound,
+        epsilon=min(bound, math.nextafter(1.0, 0.0)),  # A limit is below 1, even if every answer was wrong.
         delta=delta,
         level=level,
         items=counts.items,

@@ -14,7 +14,7 @@ from coe.report.money import Monthly
 from coe.report.savings import SavingBreakdown
 from coe.report.sums.audits import Audited
 from coe.types import Claim, CostLine, Count, Day, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive
-from coe.types.base import ExtendedModel
+from coe.types.base import ExtendedModel, LossLimit
 from coe.types.billing import Overhead
 from coe.types.plan_parts import alone_in_words
 
@@ -96,7 +96,7 @@ class AccuracyLoss(FrozenModel):
     """
 
     reference: Name
-    epsilon: Annotated[float, Field(gt=-1, le=1)]
+    epsilon: LossLimit
     delta: OpenFraction
     items: Count
     claim: Claim = "loss"

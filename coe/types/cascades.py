@@ -14,6 +14,7 @@ from coe.types.base import (
     ExtendedModel,
     Fraction,
     FrozenModel,
+    LossLimit,
     Name,
     NotNegative,
     OpenFraction,
@@ -191,7 +192,7 @@ class Certificate(ExtendedModel):
     added: ClassVar[tuple[str, ...]] = ("classes", "strata", "groups")
     claim: Claim = "loss"
     reference: Name
-    epsilon: Annotated[float, Field(gt=-1, le=1)]
+    epsilon: LossLimit
     """The limit of the claim. With `excess`, a negative one certifies a gain in accuracy."""
     delta: OpenFraction
     """Chance that any of the tests so far certified something false."""
