@@ -156,8 +156,8 @@ def read_sample_files(folder: Path, now_s: float) -> dict[str, bytes]:
 
 
 def delete_expired(folder: Path, now_s: float) -> None:
-    """Delete the expired reservoirs in a folder, including those of routers that have stopped."""
-    for path in folder.glob(FILE_PATTERN):
+    """Delete the expired reservoirs in a folder, including those of stopped routers and the drafts of killed ones."""
+    for path in folder.glob(f"*{FILE_PATTERN}"):
         expires_s = path.name.rpartition("-")[2]
         if expires_s.isdecimal() and int(expires_s) <= now_s:
             path.unlink(missing_ok=True)
@@ -278,7 +278,7 @@ class InputSampler:
             delete_expired(self._folder, now_s)
             if snapshot is not None:
                 private_folder(self._folder)
-                replace_file(path, snapshot.to_bytes())
+                replace_file(path, snapshot.to_bytes(), draft_suffix=path.name)
                 self._error = ""
         except (OSError, orjson.JSONEncodeError) as error:
             if not self._error:

@@ -137,9 +137,12 @@ class SumsWriter:
             self._tally, self.lost = self.following(), LostRecords()
 
 
-def replace_file(path: Path, content: bytes) -> None:
-    """Give a private file new content in one step, without waiting for the disk."""
-    draft = path.with_name(f".{uuid.uuid4().hex}.tmp")
+def replace_file(path: Path, content: bytes, draft_suffix: str = ".tmp") -> None:
+    """Give a private file new content in one step, without waiting for the disk.
+
+    A process that is killed meanwhile leaves a hidden draft, whose name ends with `draft_suffix`.
+    """
+    draft = path.with_name(f".{uuid.uuid4().hex}{draft_suffix}")
     try:
         with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, private_mode(path.parent)), "wb") as file:
             file.write(content)

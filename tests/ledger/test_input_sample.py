@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import errno
 import random
+import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import numpy as np
@@ -91,7 +94,7 @@ def test_drift_alert_discards_the_earlier_queries_of_all_routers(tmp_path: Path)
 
 
 def test_full_disk_raises_an_alert_and_keeps_the_last_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(*_arguments: object) -> None:
+    def fail(*_arguments: object, **_options: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     sampler = new_sampler(tmp_path)
@@ -108,6 +111,33 @@ def test_full_disk_raises_an_alert_and_keeps_the_last_sample(tmp_path: Path, mon
     sampler.close(5.0)
     assert not sampler.alerts()
     assert len(numbers_in(tmp_path, 5.0)) == 200
+
+
+KILLED_WHILE_SAVING = """
+import os, signal, sys
+from pathlib import Path
+from tests.ledger.test_input_sample import new_sampler, offer
+
+sampler = new_sampler(Path(sys.argv[1]))
+offer(sampler, range(100), 1.0)
+sampler.close(2.0)
+
+Path.replace = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+offer(sampler, range(100, 200), 3.0)
+sampler.close(4.0)
+"""
+
+
+@pytest.mark.slow
+def test_router_killed_while_saving_leaves_the_last_sample_and_no_inputs_beyond_their_age(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", KILLED_WHILE_SAVING, str(tmp_path)]
+    assert subprocess.run(command, cwd=Path(__file__).parents[2], check=False).returncode == -signal.SIGKILL
+
+    assert sorted(numbers_in(tmp_path, 5.0)) == list(range(100))
+    assert len(list(tmp_path.iterdir())) == 2, "the sample and the draft"
+
+    assert merged(tmp_path, LIMITS.input_hours * 3600) is None
+    assert not list(tmp_path.iterdir())
 
 
 def test_truncated_file_is_rejected(tmp_path: Path) -> None:
