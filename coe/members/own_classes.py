@@ -32,6 +32,8 @@ def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tup
         if source.options.head:
             head = Member(name=member.name, runner="sklearn", weights=source.options.head)
             return own_classes(head, pool, base_dir, items)
+        if source.options.hypothesis:  # Its labels, such as entailment, are not topics.
+            return ()
         source.check_pinned()
         if source.has_one_output:
             raise source.missing_threshold()

@@ -17,7 +17,7 @@ import numpy as np
 
 from coe.data.labels import in_yaml, listed, spelled
 from coe.errors import InvalidInput, Problem, model_location
-from coe.types import IntArray, Member, Pool, Probabilities
+from coe.types import BoolArray, IntArray, Member, Pool, Probabilities
 
 POSITIVE = {("0", "1"): "1", ("-1", "1"): "1", ("false", "true"): "true", ("no", "yes"): "yes"}
 """Two classes -> the one that a threshold without a class is for. Of others, such as fraud and ok, nobody can tell."""
@@ -52,6 +52,21 @@ def read_threshold(where: str, given: object) -> float | dict[str, float] | None
         rule = "must be a probability or a score, for one class"
         raise InvalidInput(Problem(where, rule, str(given)[:80], "write threshold: 0.15, or threshold: {fraud: 0.15}"))
     return float(least) if name is None else {spelled(name): float(least)}
+
+
+def with_own_sigmoid(sigmoids: Probabilities, is_positive: BoolArray) -> Probabilities:
+    """Convert independent sigmoids to a distribution in which the class of a threshold keeps its own score.
+
+    Args:
+        sigmoids: The scores, of shape (items, outputs).
+        is_positive: Which outputs belong to that class. If there are several, the class has their highest score.
+    """
+    probs = np.maximum(sigmoids.astype(np.float64), np.finfo(np.float32).tiny)
+    own = probs[:, is_positive].max(axis=1, keepdims=True, initial=0.0)
+
+    for outputs, total in ((is_positive, own), (~is_positive, 1 - own)):
+        probs[:, outputs] = total * probs[:, outputs] / probs[:, outputs].sum(axis=1, keepdims=True)
+    return probs.astype(np.float32)
 
 
 def threshold_of(member: Member, pool: Pool) -> Threshold | None:

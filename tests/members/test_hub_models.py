@@ -22,8 +22,10 @@ from coe.errors import InvalidInput
 from coe.members.code import fingerprint
 from coe.members.hub import engines
 from coe.members.hub.lengths import groups
+from coe.members.own_classes import own_classes
 from coe.members.shorthand import member_from
 from coe.students.logistic import logistic_regression
+from coe.types import Pool
 from tests.members.hub_case import (
     close,
     own_cache,  # noqa: F401
@@ -73,6 +75,26 @@ def test_scores_that_are_no_choice_of_one_class_need_consent(tmp_path: Path, pro
     with pytest.raises(InvalidInput, match=f"must predict one class.*{problem}.*`top_label: true`"):
         answers(tmp_path, "m")
     assert answers(tmp_path, {"transformers": "m", "top_label": True}) == close(alone(*model))
+
+
+def test_threshold_on_a_multi_label_head_applies_to_the_sigmoid_of_its_label(tmp_path: Path) -> None:
+    saved(tmp_path / "m", problem_type="multi_label_classification")
+    results = transformers.pipeline("text-classification", str(tmp_path / "m"))(list(TEXTS), top_k=None)
+    expected = [next(one["score"] for one in row if one["label"] == NAMES[1]) for row in results]
+
+    probs = answers(tmp_path, {"transformers": "m", "top_label": True, "threshold": {NAMES[1]: 0.5}})
+
+    assert probs[:, 1] == pytest.approx(expected, abs=1e-5)
+    assert probs.sum(axis=1) == pytest.approx(1.0, abs=1e-5)
+
+
+def test_entailment_is_not_taken_for_a_class_of_a_zero_shot_model(tmp_path: Path) -> None:
+    saved(tmp_path / "m")
+    pool = Pool(name="p", classes=NAMES, input_shape=(1,), members=(member_from("m", "m", tmp_path),))
+    batch = np.array(TEXTS, dtype=object)[:, np.newaxis]
+
+    assert own_classes(member_from("m", "m", tmp_path), pool, tmp_path, batch) == tuple(NAMES)
+    assert own_classes(member_from("m", {"zero-shot": "m"}, tmp_path), pool, tmp_path, batch) == ()
 
 
 def test_the_folder_of_a_training_is_refused_with_its_best_checkpoint(tmp_path: Path) -> None:

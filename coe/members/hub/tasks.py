@@ -15,6 +15,7 @@ import numpy as np
 import torch
 import transformers
 from numpy.typing import NDArray
+from scipy.special import expit
 
 from coe.cost.gpu_time import Work
 from coe.data import images
@@ -29,7 +30,8 @@ from coe.members.hub.source import Source
 from coe.members.images.steps import ImagePipeline
 from coe.members.preprocessing import Step
 from coe.members.scores import score_cut
-from coe.types import Pool, Probabilities
+from coe.members.threshold import threshold_of, with_own_sigmoid
+from coe.types import BoolArray, Pool, Probabilities
 
 MAX_PICTURES = {"cpu": 1, "cuda": 64}
 """Pictures of one call; a CPU gains little by more."""
@@ -67,7 +69,20 @@ class Task(ABC):
             self.classes = ClassMap(np.arange(2), self.pool.classes, is_confirmed=True)
 
     def _from_logits(self, logits: NDArray[np.float32]) -> Probabilities:
-        return softmax(logits) if self.cut is None else self.cut.probabilities(logits)
+        if self.cut is not None:
+            return self.cut.probabilities(logits)
+        if self._thresholded_sigmoids is not None:
+            return with_own_sigmoid(expit(logits), self._thresholded_sigmoids)
+        return softmax(logits)
+
+    @cached_property
+    def _thresholded_sigmoids(self) -> BoolArray | None:
+        """Which outputs of a multi-label head belong to the class of its threshold. None for other models."""
+        if self.config.problem_type != "multi_label_classification":
+            return None
+
+        threshold = threshold_of(self.source.member, self.pool)
+        return None if threshold is None else np.equal(self.classes.columns, threshold.positive)
 
     @property
     def _labels(self) -> list[str]:
@@ -140,10 +155,11 @@ class Task(ABC):
 
     def _in_columns(self, pipeline: Any, items: Any, **asked: Any) -> Probabilities:
         """(items, outputs): a pipeline's scores, for one item at a time."""
-        function = "softmax" if self.cut is None else "none"
+        needs_logits = self.cut is not None or self._thresholded_sigmoids is not None
+        function = "none" if needs_logits else "softmax"
         said = (pipeline([item], top_k=self.config.num_labels, function_to_apply=function, **asked) for item in items)
         rows = np.array([[one["score"] for one in sorted(row, key=lambda one: int(one["label"]))] for (row,) in said])
-        return rows if self.cut is None else self.cut.probabilities(rows)
+        return self._from_logits(rows) if needs_logits else rows
 
     def _run(self, inputs: Inputs) -> NDArray[np.float32]:
         started = time.process_time()

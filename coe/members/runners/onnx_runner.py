@@ -57,6 +57,7 @@ from coe.members.runners.onnx_activation import Activation, final_activation, re
 from coe.members.runners.onnx_inputs import GraphInputs
 from coe.members.runners.onnx_layout import agrees, declared_image_size
 from coe.members.scores import not_a_score, placeholder_pool, score_cut
+from coe.members.threshold import threshold_of, with_own_sigmoid
 from coe.types import IntArray, Member, Pool, Probabilities
 from coe.types.variants import Variant
 
@@ -304,6 +305,12 @@ class OnnxRunner(Runner):
         )
 
     def _probabilities(self, values: NDArray[np.float32]) -> Probabilities:
+        is_multi_label = self._activation in ("sigmoid", "log sigmoid") and values.ndim == 2 and values.shape[1] > 1
+        if is_multi_label and (threshold := threshold_of(self._member, self._pool)):
+            sigmoids = values if self._activation == "sigmoid" else np.exp(values)
+            classes = np.arange(values.shape[1]) if self._columns is None else self._columns
+            return with_own_sigmoid(sigmoids, classes == threshold.positive)
+
         if self._activation is not None:
             values = to_probabilities(values, self._activation)
         are_probabilities = self._activation is not None or self._output == "probabilities"

@@ -56,6 +56,17 @@ def test_one_output_is_the_second_class_whatever_its_activation(tmp_path, ending
     assert probabilities[:, 1] == pytest.approx(SIGMOIDS[:2, 1], abs=1e-6)
 
 
+@pytest.mark.parametrize("ending", [["Sigmoid"], ["Sigmoid", "Log"]], ids=["sigmoid", "log sigmoid"])
+@pytest.mark.parametrize(("order", "output"), [(["a", "b", "c"], 2), (["c", "a", "b"], 0)])
+def test_a_threshold_applies_to_the_sigmoid_of_its_label(tmp_path, ending, order, output):
+    write_graph(tmp_path / "m.onnx", ending)
+    member = pool({"classes": order}).members[0].model_copy(update={"threshold": {"c": 0.5}})
+
+    probabilities = answers(pool(members=(member,)), tmp_path, X)
+
+    assert probabilities[:, 2] == pytest.approx(SIGMOIDS[:, output], abs=1e-6)
+
+
 def test_an_activation_inside_the_graph_is_not_final(tmp_path):
     write_graph(tmp_path / "m.onnx", ["Softmax", "Neg"])
 
