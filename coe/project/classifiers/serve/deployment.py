@@ -65,7 +65,7 @@ def up(
 
     Args:
         project: The project to serve.
-        local: Run every model on this machine.
+        local: Run every model on this machine. Without an address, a service that already runs this way stays here.
         address: The Ray cluster's address. Defaults to `RAY_ADDRESS`.
         replace: Stop other applications that have this one's name or route prefix.
         notify: Receives progress messages.
@@ -77,8 +77,11 @@ def up(
     if local or is_simulated or machines.is_here(project.file.machines):
         return _deploy_here(project, "simulated" if is_simulated else "local", replace=replace, notify=notify)
 
-    plan = project.plan()
     address = address or os.environ.get("RAY_ADDRESS")
+    if address is None and (state := running(project)) is not None and state.where == "local":
+        return _deploy_here(project, "local", replace=replace, notify=notify)
+
+    plan = project.plan()
     if address is None:
         raise Unavailable(no_cluster({node.node_type: node.count for node in plan.nodes}))
     return _deploy(project, plan, address, "cluster", owns_cluster=False, replace=replace, notify=notify)
