@@ -25,6 +25,9 @@ def declared_bytes(offer: Offer, *, is_head: bool = False) -> int:
 
 def requested_bytes(placement: Placement, nodes: Matching, scaling: Scaling | None) -> int:
     """Return the memory that each replica requests; 0 if it is unknown, or the nodes may declare too little."""
+    if placement.api is not None:
+        return 0
+
     plan = nodes.plan
     needed = MIB * int(1024 * (placement.memory_gib or 0.0))
 
