@@ -72,7 +72,7 @@ class SizeCurve(FrozenModel):
 
 
 class WorkBySize(FrozenModel):
-    """How the two parts of a model's time depend on an item's size. A part without a curve does not.
+    """The two parts of a model's time as functions of an item's size. A part without a curve is constant.
 
     Attributes:
         network: The time of the model itself.

@@ -137,7 +137,7 @@ def with_last_placement(**fields):
 
 CHANGES = {
     "date of the prices": (changed(PLAN, offers=tuple(changed(o, date="2031-01-01") for o in PLAN.offers)), NOTHING),
-    "explanations": (changed(PLAN, rejected=("a dearer type",), inputs={"prices": "0"}), NOTHING),
+    "explanations": (changed(PLAN, rejected=("a larger type",), inputs={"prices": "0"}), NOTHING),
     "noise in a timing": (with_last_placement(expected_busy_s=0.0021), NOTHING),
     "a wrong timing": (with_last_placement(expected_busy_s=0.003), NEW_CLUSTER),
     "batch size": (with_last_placement(batch_size=9), NEW_CLUSTER),

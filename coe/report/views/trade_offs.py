@@ -31,7 +31,7 @@ class TradeOff:
 
     @property
     def role(self) -> str:
-        """What the cascade is to the user; empty for one that is only an alternative."""
+        """The label of the cascade in the table; empty for one that is only an alternative."""
         return ", ".join(
             name for name, is_so in (("this plan", self.is_plan), ("reference", self.is_reference)) if is_so
         )
