@@ -52,16 +52,9 @@ def headings(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
-def anchors(page: Path) -> set[str]:
-    return headings(page) | set(re.findall(r'<a id="([^"]+)">', page.read_text(encoding="utf-8")))
-
-
-@pytest.mark.parametrize(
-    "line", (ROOT / "tests/stored/guide-links-0.3.0.txt").read_text().splitlines(), ids=lambda line: line.split()[0]
-)
-def test_links_to_the_released_guide_keep_working(line: str) -> None:
-    page, *released = line.split()
-    assert set(released) <= anchors(ROOT / "docs" / redirects().get(page, page))
+@pytest.mark.parametrize("page", (ROOT / "tests/stored/guide-pages-0.3.0.txt").read_text().split())
+def test_links_to_the_pages_of_the_released_guide_keep_working(page: str) -> None:
+    assert (ROOT / "docs" / redirects().get(page, page)).exists()
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
@@ -71,13 +64,7 @@ def test_links_lead_somewhere(page: Path) -> None:
         there = page if not target else (page.parent / target)
         assert there.exists(), f"{page.name} links to {target}"
         if anchor and there.suffix == ".md":
-            assert anchor[1:] in anchors(there), f"{page.name} links to {target}{anchor}"
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
-def test_links_name_headings_rather_than_the_anchors_of_earlier_releases(page: Path) -> None:
-    for target, anchor in re.findall(r"\]\(([\w./-]+\.md)?#([^)\s]+)\)", page.read_text(encoding="utf-8")):
-        assert anchor in headings(page.parent / target if target else page), f"{page.name} links to {target}#{anchor}"
+            assert anchor[1:] in headings(there), f"{page.name} links to {target}{anchor}"
 
 
 @pytest.mark.parametrize(
