@@ -83,6 +83,7 @@ nav:
           - formats.md
           - images.md
           - hugging-face.md
+          - multi-label.md
           - student-recipes.md
           - projects.md
           - scoring-jobs.md

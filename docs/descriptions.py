@@ -44,6 +44,7 @@ MODEL_KEYS = {
     "member": "The model to replay from the recorded predictions; defaults to this model's name.",
     "revision": "The full hash of the model's commit on the Hugging Face Hub.",
     "max_length": "Tokens after which a text is truncated; defaults to the model's limit.",
+    "long_texts": "`truncate`, `reject` or `windows`; defaults to the key of the same name in `coe.yaml`.",
     "top_label": "Answer with the highest score of a multi-label model.",
     "half": "The same as `precision: float16`.",
     "base": "An adapter's base model, instead of the one that it names.",

@@ -16,6 +16,7 @@ from scipy.special import ndtr, ndtri
 from coe.cascade.counts import PairedCounts, class_counts, class_passes, reference_answers
 from coe.cascade.sweep import RecallTargets
 from coe.types import Cascade, Claim, FrontPoint
+from coe.types.label_sets import classes_by_label
 from coe.types.tables import PredictionTable
 
 _MAX_CANDIDATES = 12
@@ -67,9 +68,9 @@ def recall_targets(
     certificate's test would on this sample, the next half as many, and the strictest none.
 
     Returns:
-        None if there are no limits.
+        None if there are no limits, or if they are for labels, whose rows overlap. Those only order the candidates.
     """
-    if not class_limits:
+    if not class_limits or classes_by_label(sample.classes):
         return None
 
     classes = len(sample.classes)

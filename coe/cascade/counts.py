@@ -33,6 +33,7 @@ from coe.cascade.paired import excess_p_value, excess_upper_bound
 from coe.errors import InvalidInput, Problem
 from coe.types import MISSING_VOTE, BoolArray, Claim, FloatArray, FrontPoint, IntArray
 from coe.types.cascades import ClassLoss, GroupLosses, StratumLoss
+from coe.types.label_sets import classes_by_label, classes_with
 from coe.types.tables import PredictionTable
 from coe.utils.bisection import bisect
 
@@ -413,6 +414,9 @@ def class_losses(
         return ()
 
     reference_answer = reference_answers(table, reference)
+    if classes_by_label(table.classes):
+        return tuple(_label_loss(answer, reference_answer, table, *limit) for limit in class_limits.items())
+
     is_loss = loss_mask(answer, reference_answer, table.labels)
     is_gain = loss_mask(reference_answer, answer, table.labels)
     net_loss = is_loss.astype(np.int64) - is_gain
@@ -431,6 +435,31 @@ def class_losses(
             )
         )
     return tuple(results)
+
+
+def _label_loss(
+    answer: IntArray, reference_answer: IntArray, table: PredictionTable, label: str, epsilon: float
+) -> ClassLoss:
+    """Count the losses and gains on the rows that have a label. An answer is right if its set contains that label."""
+    contains = classes_with(table.classes, label)
+    has_label = contains[table.labels]
+
+    def presence(answers: IntArray) -> IntArray:
+        return np.where(answers >= 0, contains[np.maximum(answers, 0)], answers)
+
+    truth = has_label.astype(np.int64)
+    is_loss = has_label & loss_mask(presence(answer), presence(reference_answer), truth)
+    is_gain = has_label & loss_mask(presence(reference_answer), presence(answer), truth)
+
+    sets = [table.classes[number] for number in np.flatnonzero(contains)]
+    return ClassLoss(
+        name=label,
+        epsilon=epsilon,
+        items=int(has_label.sum()),
+        losses=int(is_loss.sum()),
+        gains=int(is_gain.sum()),
+        groups=group_losses(is_loss.astype(np.int64) - is_gain, table, sets),
+    )
 
 
 def class_counts(loss: ClassLoss) -> PairedCounts:

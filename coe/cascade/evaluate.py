@@ -20,6 +20,7 @@ from coe.cascade.probabilities import preprocess_outputs
 from coe.errors import InvalidInput, Problem
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, CascadeStats, FloatArray, IntArray, Tier
 from coe.types.cascades import ClassFound
+from coe.types.label_sets import classes_by_label
 from coe.types.tables import Outputs, PredictionTable
 
 CONFIDENCE = 0.95
@@ -304,6 +305,7 @@ def _weighted_accuracy_interval(is_correct: BoolArray, sample: PredictionTable) 
 class _RecallCounts(NamedTuple):
     """For each class: its rows, and how many of them a cascade and the reference model answer correctly."""
 
+    names: tuple[str, ...]
     rows: IntArray
     correct: IntArray
     reference_correct: IntArray
@@ -323,7 +325,7 @@ def recall_by_class(answer: IntArray, table: PredictionTable, reference: str) ->
     standardized_change = (counts.correct - counts.reference_correct) / np.sqrt(np.maximum(counts.rows, 1))
     labels = np.argsort(standardized_change, kind="stable").tolist()
 
-    return tuple(_class_recall(table, label, counts) for label in labels if counts.rows[label])
+    return tuple(_class_recall(label, counts) for label in labels if counts.rows[label])
 
 
 def collapsed_class(answer: IntArray, table: PredictionTable, reference: str) -> ClassFound | None:
@@ -348,7 +350,7 @@ def collapsed_class(answer: IntArray, table: PredictionTable, reference: str) ->
         return None
 
     lost_rows = (counts.reference_correct - counts.correct)[collapsed_labels]
-    return _class_recall(table, int(collapsed_labels[lost_rows.argmax()]), counts)
+    return _class_recall(int(collapsed_labels[lost_rows.argmax()]), counts)
 
 
 def _recall_counts(answer: IntArray, table: PredictionTable, reference: str) -> _RecallCounts:
@@ -356,16 +358,27 @@ def _recall_counts(answer: IntArray, table: PredictionTable, reference: str) -> 
     labels = table.labels
     classes = len(table.classes)
 
+    if by_label := classes_by_label(table.classes):
+        contains = np.column_stack(list(by_label.values()))
+        has_label = contains[labels]
+
+        def recalled(answers: IntArray) -> IntArray:
+            counts: IntArray = (has_label & contains[np.maximum(answers, 0)]).sum(axis=0)  # class 0 is the empty set
+            return counts
+
+        return _RecallCounts(tuple(by_label), recalled(labels), recalled(answer), recalled(table.answers[:, column]))
+
     return _RecallCounts(
+        names=table.classes,
         rows=np.bincount(labels, minlength=classes),
         correct=np.bincount(labels[answer == labels], minlength=classes),
         reference_correct=np.bincount(labels[table.answers[:, column] == labels], minlength=classes),
     )
 
 
-def _class_recall(table: PredictionTable, label: int, counts: _RecallCounts) -> ClassFound:
+def _class_recall(label: int, counts: _RecallCounts) -> ClassFound:
     return ClassFound(
-        name=table.classes[label],
+        name=counts.names[label],
         rows=int(counts.rows[label]),
         found=int(counts.correct[label]),
         by_reference=int(counts.reference_correct[label]),

@@ -13,6 +13,7 @@ from coe.cascade.counts import PairedCounts, class_counts, required_labels, rows
 from coe.cascade.guarantee import Guarantee, Outcome
 from coe.types import Front, Looks
 from coe.types.cascades import FewGroups, ScarceClass
+from coe.types.label_sets import classes_with
 from coe.types.seen import part_of_delta
 from coe.types.tables import PredictionTable
 
@@ -83,14 +84,14 @@ def scarce_classes(
     """
     scarce = []
     for name, epsilon in guarantee.class_limits.items():
-        label = predictions.classes.index(name)
+        counts_toward = classes_with(predictions.classes, name)
         required_rows = rows_enough(epsilon, level)
-        sample_rows = int((sample.labels == label).sum())
+        sample_rows = int(counts_toward[sample.labels].sum())
         if sample_rows >= required_rows:
             continue
 
         # Only a share of the rows that the user adds will end up in the certification split.
-        total_rows = int((predictions.labels == label).sum())
+        total_rows = int(counts_toward[predictions.labels].sum())
         held_out_share = sample_rows / total_rows if sample_rows else len(sample) / len(predictions)
         required_total = max(math.ceil(required_rows / held_out_share), required_rows)
         scarce.append(

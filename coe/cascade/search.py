@@ -36,6 +36,7 @@ from coe.cascade.verdict import oracle_cost, verdict_in_words
 from coe.cost.calls import CallCosts, call_costs, constant
 from coe.errors import InvalidInput, Problem
 from coe.types import BEST, Cascade, Claim, Costs, Front, FrontPoint
+from coe.types.label_sets import are_sets, names_with_rows
 from coe.types.tables import PredictionTable
 
 SPLIT = "calibration"
@@ -138,7 +139,8 @@ def search(
         )
 
     # The pooled path approaches the reference model, so it has no gain to offer.
-    path = pooled_path(loss_sample, prepared.cost, reference, max_loss) if max_loss > 0 else ()
+    may_pool = max_loss > 0 and not are_sets(predictions.classes)  # the outputs for sets are no distribution
+    path = pooled_path(loss_sample, prepared.cost, reference, max_loss) if may_pool else ()
     return _build_front(prepared, result, path, max_loss, delta, claim, split, allow_expensive=allow_expensive)
 
 
@@ -159,7 +161,7 @@ def class_limits(
     if max_class_loss is None:
         return {}
 
-    classes = [predictions.classes[label] for label in np.unique(predictions.labels).tolist()]
+    classes = names_with_rows(predictions.classes, predictions.labels)
     limits = dict(max_class_loss) if isinstance(max_class_loss, Mapping) else dict.fromkeys(classes, max_class_loss)
 
     for name, limit in limits.items():

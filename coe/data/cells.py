@@ -35,6 +35,8 @@ _WITH_EXPONENT = re.compile(r"-?\d\.\d+e[-+]\d\d")
 """A number as `numpy.savetxt` writes it."""
 DECIMAL_COMMA = re.compile(r"[-+]?\d+(,\d+)?([eE][-+]?\d+)?")
 
+SEVERAL_LABELS = "remove the row; or, for multi-label models, add `multi_label: true` to coe.yaml"
+
 
 def classes_of(cells: Cells, cell: Place) -> tuple[IntArray, tuple[str, ...]]:
     """Class indices and names: whole numbers in numerical order, other names in alphabetical order, like scikit-learn."""
@@ -42,7 +44,7 @@ def classes_of(cells: Cells, cell: Place) -> tuple[IntArray, tuple[str, ...]]:
     for row, value in enumerate(values):
         if isinstance(value, list) and len(value) != 1:
             raise InvalidInput(
-                Problem(cell(row), "every row needs exactly one label", f"{len(value)} labels", "remove the row")
+                Problem(cell(row), "every row needs exactly one label", f"{len(value)} labels", SEVERAL_LABELS)
             )
     values = [value[0] if isinstance(value, list) else value for value in values]  # as tools for labelling save them
     if nested := [row for row, value in enumerate(values) if isinstance(value, list | dict)]:

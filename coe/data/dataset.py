@@ -95,12 +95,16 @@ class DataSummary:
     """The image files that a table names."""
     notes: tuple[str, ...] = ()
     """Warnings about files that were left out, and about features that are suddenly empty."""
+    labels: tuple[str, ...] = ()
+    """All labels, if rows have any number of them. The classes are then their sets."""
 
     @property
     def headline(self) -> str:
         """The file with its rows, items and labels, in one line."""
         column = f" in column '{self.label}'" if self.label else ""
         labels = f"{self.classes} classes{column}" if self.classes else "without labels"
+        if self.labels:
+            labels = f"{len(self.labels)} labels in {self.classes:,} distinct sets"
         return f"{self.name}: {self.rows:,} rows of {self.item}, {labels}"
 
     def warnings(self) -> list[str]:
@@ -364,7 +368,7 @@ def read_data(
         trained_on=int(known.sum()),
         alike=alike(rows.classes or ()),
         unread=rows.unread,
-        single=tuple(name for name, count in by_class.items() if count == 1),
+        single=tuple(name for name, count in by_class.items() if count == 1 and not rows.labels),
         set_aside=tuple(f"{name or '(no name)'} ({role})" for name, role in rows.set_aside.items()),
         group=rows.group,
         groups=0 if data.groups is None else len(np.unique(data.groups)),
@@ -376,6 +380,7 @@ def read_data(
         path=path,
         image_paths=rows.image_paths,
         notes=rows.notes,
+        labels=rows.labels,
     )
     return replace(data, found=found)
 

@@ -25,6 +25,7 @@ from coe.data.image_folders import format_warnings
 from coe.data.image_rows import column_images, column_paths, folder_rows
 from coe.data.item_column import ModelInputs, item_column
 from coe.data.label_column import CERTAIN, few, label_column, likeliest, no_such_column
+from coe.data.label_lists import with_label_sets
 from coe.data.labels import spelled
 from coe.data.one_hot import with_one_label
 from coe.data.records import column_name, records
@@ -117,7 +118,7 @@ def proposed_label(path: Path) -> str:
 
 def _with_class_names(path: Path, table: Table, rows: Rows, needs_labels: bool) -> Rows:
     """The rows with what a `ClassLabel` says about their labels; see `coe.data.class_label`."""
-    if not rows.classes or not (names := table.class_names.get(rows.label)):
+    if rows.labels or not rows.classes or not (names := table.class_names.get(rows.label)):
         return rows
     y, classes = with_unlabelled(
         rows.y, rows.classes, names, partial(cell_place, table.place, rows.label), needs_labels
@@ -168,8 +169,13 @@ def rows_from_columns(
     columns, place = table.columns, table.place
     for name in [name for name in (*inputs.text, inputs.image) if name and name not in columns]:
         raise InvalidInput(no_such_column(path, columns, name, "images" if name == inputs.image else "texts"))
-    columns = with_one_label(columns, label, partial(cell_place, place)) if needs_labels or label else columns
     wanted = {name for names in read_by for name in names}
+    labels: tuple[str, ...] = ()
+    if inputs.labels is not None:
+        ignored = {*ITEM_IDS, "split", *(name.lower() for name in (*wanted, group or "") if name not in inputs.text)}
+        columns, label, labels = with_label_sets(columns, label, inputs.labels, ignored, partial(cell_place, place))
+    elif needs_labels or label:
+        columns = with_one_label(columns, label, partial(cell_place, place))
     alike = {column_name(name) for name in wanted - columns.keys()}
     read = [name for name in columns if (name in wanted or column_name(name) in alike) and name != label]
     named = {name.strip().lower(): name for name in columns if name not in read and name != group}
@@ -189,6 +195,8 @@ def rows_from_columns(
         raise InvalidInput(no_such_column(path, columns, label))
     table.check_columns([label] if needs_labels else [])
     cells = [None] * len(next(iter(columns.values()))) if label is None else columns[label]
+    if inputs.labels is not None and label is not None and not labels:  # no row has a label
+        cells = [None] * len(cells)
     y, classes = (classes_of if needs_labels else some_classes_of)(cells, partial(cell_place, place, label or ""))
     ids = next((named[name] for name in ITEM_IDS if name in named and named[name] != label), None)
     split = named.get("split")
@@ -246,6 +254,7 @@ def rows_from_columns(
         group=group or "",
         other_columns=tuple(name for name in table.columns if name not in features),
         has_images=has_images,
+        labels=labels,
         possible_ids={
             name: columns[name]
             for name in (*own, *([ids] if ids and ids.lower() not in ("index", *PANDAS_INDEX) else []))

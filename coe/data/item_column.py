@@ -40,6 +40,8 @@ class ModelInputs:
     """True where a model has the key `columns`, so that rows keep their names even if they are all numbers."""
     folder: Path | None = None
     """The project's folder, at which paths of images may start."""
+    labels: tuple[str, ...] | None = None
+    """If rows have any number of labels, those that the project names; None if each row has one."""
 
 
 def item_column(path: Path, columns: Mapping[str, Cells], inputs: ModelInputs) -> tuple[str | None, bool]:

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.data.cells import SEVERAL_LABELS
 from coe.errors import InvalidInput, Problem
 
 STEMS = ("label", "labels", "target")
@@ -54,7 +55,7 @@ def _check_single(found: Sequence[str], column: str, row: int, cell: Callable[[s
     """Raise `InvalidInput` for a row with no label, or several."""
     if len(found) != 1:
         there = ", ".join(found) or "none"
-        raise InvalidInput(Problem(cell(column, row), "every row needs exactly one label", there, "remove the row"))
+        raise InvalidInput(Problem(cell(column, row), "every row needs exactly one label", there, SEVERAL_LABELS))
 
 
 def _are_indicators(cells: Cells) -> bool:

@@ -33,7 +33,7 @@ class Rows:
     possible_ids: the cells of columns that may hold groups that nobody has named.
     other_columns: all columns that are no features.    has_images: x holds images, as files or as pixels.
     notes: warnings about files that were left out, and about features that are suddenly empty.
-    image_paths: the image files that a table names.
+    image_paths: the image files that a table names.    labels: all labels, if the classes are sets of them.
     """
 
     x: NDArray[Any]
@@ -53,6 +53,7 @@ class Rows:
     has_images: bool = False
     notes: tuple[str, ...] = ()
     image_paths: tuple[Path, ...] = ()
+    labels: tuple[str, ...] = ()
 
 
 def groups_of(

@@ -15,6 +15,7 @@ from coe.members.checked import Checked
 from coe.members.code import check_unchanged, make_importable
 from coe.members.inputs import READ_RECORDS, as_inputs, blank_batch, own_columns, row_numbers, seen_by, text_column_key
 from coe.members.interface import ANY_TEXT, Batch, BatchReply, Runner
+from coe.members.label_scores import SetCodec
 from coe.members.shorthand import REFUSED, refusal
 from coe.members.threshold import threshold_of
 from coe.types import Member, Pool
@@ -82,4 +83,7 @@ def make_runner(member: Member, pool: Pool, base_dir: Path, *, requests: int | N
     factory: Factory = import_path(named, "runner") if isinstance(named, str) else named
     own = own_columns(member, pool)
     pool = seen_by(member, pool)
+    if member.label_outputs is not None:
+        own_pool = pool.model_copy(update={"classes": member.label_outputs.names})
+        return Checked(factory(member, own_pool, base_dir), member.name, own_pool, None, own, SetCodec(member, pool))
     return Checked(factory(member, pool, base_dir), member.name, pool, threshold_of(member, pool), own)

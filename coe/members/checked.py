@@ -14,6 +14,7 @@ from coe.data.records import only_columns, texts_of
 from coe.errors import InvalidInput, Problem, model_location
 from coe.members.inputs import as_inputs
 from coe.members.interface import Batch, BatchReply, Runner
+from coe.members.label_scores import SetCodec
 from coe.members.preprocessing import Step, apply_steps, with_path_keys
 from coe.members.threshold import Threshold
 from coe.types import IntArray, Pool, Probabilities
@@ -52,12 +53,19 @@ class Checked:
     """
 
     def __init__(
-        self, runner: object, member: str, pool: Pool, threshold: Threshold | None = None, columns: tuple[str, ...] = ()
+        self,
+        runner: object,
+        member: str,
+        pool: Pool,
+        threshold: Threshold | None = None,
+        columns: tuple[str, ...] = (),
+        sets: SetCodec | None = None,
     ) -> None:
         self.columns = columns
         """The columns of records that the runner gets; empty for all."""
         self._takes_one_text = pool.is_text and len(columns) == 1
         self._threshold = threshold
+        self._sets = sets
         self._member = member
         self._pool = pool
         self.inner = runner if isinstance(runner, Runner) else _Plugin(runner)
@@ -123,6 +131,13 @@ class Checked:
     def _checked(self, reply: BatchReply, items: int) -> BatchReply:
         """Validate a reply, and apply the member's threshold."""
         outputs = np.asarray(reply.probs)
+        if self._sets is not None:
+            if len(outputs) != items:
+                raise InvalidInput(
+                    Problem(model_location(self._member), f"must return {items} rows", str(len(outputs)))
+                )
+            return BatchReply(self._sets.encode(outputs), truncated=reply.truncated)
+
         problem = _output_problem(outputs, (items, len(self._pool.classes)), self.inner.only_answers)
         if problem is not None:
             rule, found, remedy = problem
@@ -131,7 +146,7 @@ class Checked:
         answers = reply.answers if self._threshold is None else self._threshold.answers(probs)
         if answers is not None:
             answers = self._own_answers(np.asarray(answers), probs)
-        return BatchReply(probs, reply.tokens, reply.unpriced, answers)
+        return BatchReply(probs, reply.tokens, reply.unpriced, answers, reply.truncated)
 
     def _own_answers(self, answers: NDArray[Any], probs: Probabilities) -> IntArray | None:
         """Validate the answers. Return None if all are the most probable classes, which need not be sent."""

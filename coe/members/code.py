@@ -130,6 +130,8 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     variant = [{key: value} for key in ("precision", "engine", "score", "image") if (value := getattr(member, key))]
     if member.preprocessing != "standard":
         variant.append({"preprocessing": member.preprocessing})
+    if member.label_outputs is not None:
+        variant.append({"labels": [member.label_outputs.model_dump(), *member.label_outputs.thresholds]})
     columns = [member.columns] if member.columns else []
     facts = json.dumps(
         [member.runner, member.model, member.options, *threshold, *columns, *variant], sort_keys=True, default=str

@@ -33,12 +33,14 @@ class BatchReply:
         unpriced: The number of requests per item that may have been billed without a token count, of shape (n,). None
             if there are none.
         answers: The model's own class index for each answered row, of shape (n,). None means the most probable class.
+        truncated: The rows whose text exceeded the model's token limit.
     """
 
     probs: Probabilities
     tokens: Tokens | None = None
     unpriced: IntArray | None = None
     answers: IntArray | None = None
+    truncated: Sequence[int] = ()
 
 
 class Runner(ABC):
@@ -240,6 +242,18 @@ class Runner(ABC):
         """
         del batch
         return None
+
+    def count_long_texts(self, batch: Batch) -> tuple[int, int]:
+        """Count the items that exceed the model's token limit. This must work before `load`.
+
+        Args:
+            batch: The inputs to count.
+
+        Returns:
+            Their number and the limit, or zeros if the model has no known limit.
+        """
+        del batch
+        return 0, 0
 
     def left_on_cpu(self, batch: Batch) -> str:
         """Find a tensor that would stay on the CPU if the network were moved to a GPU.

@@ -58,6 +58,6 @@ def _sides_of_threshold(member: Member) -> tuple[str, str]:
     """Return the classes for scores below the threshold and for the others."""
     if not isinstance(member.threshold, dict):
         return "0", "1"
-    (name,) = member.threshold
+    name = next(iter(member.threshold))
     opposites = {positive: pair[0] for pair, positive in reversed(POSITIVE.items())}
     return opposites.get(name, f"not {name}"), name

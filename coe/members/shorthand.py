@@ -142,7 +142,10 @@ def member_from(name: str, form: str | Mapping[str, Any], folder: Path) -> Membe
         form = {_kind_of_text(where, form, folder): form}
     if not isinstance(form, Mapping) or not all(isinstance(key, str) for key in form):
         raise _invalid(where, "is not a valid model entry", repr(form), FORMS)
-    given = {key: value for key, value in form.items() if not key.startswith("usd_")}
+    given = {key: value for key, value in form.items() if not key.startswith("usd_") and key != "multi_label"}
+    if not isinstance(form.get("multi_label", True), bool):
+        remedy = "name the labels and thresholds at the top level of coe.yaml: `multi_label: {toxic: 0.5}`"
+        raise _invalid(f"{where}.multi_label", "must be true or false", repr(form["multi_label"]), remedy)
     if "runner" in given:
         fields = given
     else:

@@ -17,6 +17,7 @@ import numpy as np
 
 from coe.data.labels import in_yaml, listed, spelled
 from coe.errors import InvalidInput, Problem, model_location
+from coe.members.label_scores import ADD_MULTI_LABEL
 from coe.types import BoolArray, IntArray, Member, Pool, Probabilities
 
 POSITIVE = {("0", "1"): "1", ("-1", "1"): "1", ("false", "true"): "true", ("no", "yes"): "yes"}
@@ -44,14 +45,20 @@ def read_threshold(where: str, given: object) -> float | dict[str, float] | None
     """The value of the key as `Member.threshold`; `InvalidInput` for anything but a number, with one class or without."""
     if given is None:
         return None
+    if isinstance(given, Mapping) and len(given) > 1:  # one for each label of a multi-label model
+        return {spelled(label): _number(where, value, given) for label, value in given.items()}
     name, least = next(iter(given.items())) if isinstance(given, Mapping) and len(given) == 1 else (None, given)
+    return _number(where, least, given) if name is None else {spelled(name): _number(where, least, given)}
+
+
+def _number(where: str, least: object, given: object) -> float:
     if isinstance(least, str):  # 15%, or 1e-3, which is a text to YAML
         with suppress(ValueError):
             least = float(least.removesuffix("%")) / (100 if least.endswith("%") else 1)
     if isinstance(least, bool) or not isinstance(least, int | float) or not math.isfinite(least):
         rule = "must be a probability or a score, for one class"
         raise InvalidInput(Problem(where, rule, str(given)[:80], "write threshold: 0.15, or threshold: {fraud: 0.15}"))
-    return float(least) if name is None else {spelled(name): float(least)}
+    return float(least)
 
 
 def with_own_sigmoid(sigmoids: Probabilities, is_positive: BoolArray) -> Probabilities:
@@ -91,6 +98,9 @@ def class_and_threshold(member: Member, pool: Pool) -> tuple[int, float]:
         )
     lower = [name.casefold() for name in pool.classes]
     if isinstance(given, dict):
+        if len(given) > 1:
+            rule = "its threshold must be for one class, unless the model is multi-label"
+            raise InvalidInput(Problem(where, rule, str(given), ADD_MULTI_LABEL))
         ((name, least),) = given.items()
         if name in pool.classes:
             return pool.classes.index(name), least

@@ -32,6 +32,7 @@ from pydantic import (
     model_validator,
 )
 
+from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.project.by_class import ClassLimits, MistakePrices, Prevalence
 from coe.project.entries import Places, TierEntry, as_tuple
@@ -290,7 +291,7 @@ class Data(ExtendedModel):
     certificate holds for new groups. By default, rows are assumed independent.
     """
     classes: Annotated[tuple[str, ...], BeforeValidator(_classes)] = ()
-    """With `differs`: class names in the reference model's order, if its file has none."""
+    """With `differs` or `multi_label`: class names in the reference model's order, if its file has none."""
 
 
 def _code(place: str) -> str:
@@ -414,6 +415,32 @@ def _timings(value: object) -> str | Timings:
         raise ValueError(f"{rule}; check {wrong}" if wrong else rule) from None
 
 
+MultiLabel = bool | float | tuple[str, ...] | dict[str, float]
+
+
+def _multi_label(value: object) -> MultiLabel:
+    """Validate the key `multi_label`: a switch, one threshold, labels, or labels with their thresholds."""
+    if isinstance(value, bool):
+        return value
+    if not isinstance(value, list | tuple | dict):
+        return _label_threshold(value)
+
+    labels = tuple(map(spelled, value))
+    if not labels or len(set(labels)) < len(labels) or any(isinstance(name, bool | list | dict) for name in value):
+        raise ValueError('must name each label once, with words such as yes and no in quotes: [toxic, "no"]')
+    return dict(zip(labels, map(_label_threshold, value.values()), strict=True)) if isinstance(value, dict) else labels
+
+
+def _label_threshold(value: object) -> float:
+    try:
+        threshold = share(value)
+    except ValueError:
+        threshold = 0.0
+    if not 0 < threshold < 1:
+        raise ValueError("must be true, a threshold between 0 and 1, [toxic, threat] or {toxic: 0.5, threat: 0.2}")
+    return threshold
+
+
 class ProjectFile(FrozenModel):
     """The contents of a `coe.yaml`. Other modules parse the short forms of models and routes."""
 
@@ -427,6 +454,14 @@ class ProjectFile(FrozenModel):
     """Models by name."""
     data: Annotated[Data, BeforeValidator(_file_name)] | None = None
     """Held-out data; not needed for a gateway or `coe score --differs`."""
+    multi_label: Annotated[MultiLabel, PlainValidator(_multi_label, json_schema_input_type=MultiLabel)] = False
+    """Answer with sets of labels: `true` for all labels at a threshold of 0.5, another threshold, or the labels that
+    matter, such as `[toxic, threat]` or `{toxic: 0.5, threat: 0.2}`.
+    """
+    long_texts: Literal["truncate", "reject", "windows"] = "truncate"
+    """What a transformer does with a text beyond its token limit. `windows` scores overlapping parts, and takes each
+    label's highest score.
+    """
     preprocessing: Preprocessing = "standard"
     """`fast` speeds up the decoding and resizing of image files for all models. A few answers may change."""
     tokenization: Tokenization = "inline"
@@ -505,6 +540,17 @@ class ProjectFile(FrozenModel):
         return self.promise is not None and self.promise.differs is not None
 
     @property
+    def is_multi_label(self) -> bool:
+        """Whether answers are sets of labels. A model's entry may say so too, as in the zero-shot pipeline."""
+        entries = (entry for entry in self.models.values() if isinstance(entry, dict))
+        return bool(self.multi_label) or any(entry.get("multi_label") for entry in entries)
+
+    @property
+    def named_labels(self) -> tuple[str, ...]:
+        """The labels that `multi_label` names; empty for all."""
+        return tuple(self.multi_label) if isinstance(self.multi_label, tuple | dict) else ()
+
+    @property
     def asks_for_audits(self) -> bool:
         """Whether audits are turned on explicitly, so that they may add to the cost."""
         if "audits" in self.service.model_fields_set:
@@ -544,7 +590,15 @@ class ProjectFile(FrozenModel):
             raise ValueError("prevalence and mistakes apply to classifiers, not to an LLM gateway")
         if self.routes and (
             keys := sorted(
-                {"cascade", "escalate_on", "monitoring", "placement", "preprocessing", "students", "tokenization"}
+                {
+                    "cascade",
+                    "escalate_on",
+                    "monitoring",
+                    "placement",
+                    "preprocessing",
+                    "students",
+                    "tokenization",
+                }.union({"long_texts", "multi_label"})
                 & self.model_fields_set
             )
         ):
@@ -557,7 +611,7 @@ class ProjectFile(FrozenModel):
             )
         if self.escalate_on == "learned" and self.promise is not None and not self.is_label_free:
             raise ValueError("escalate_on: learned applies only with promise.differs; remove it")
-        if self.data is not None and self.data.classes and not self.is_label_free:
+        if self.data is not None and self.data.classes and not (self.is_label_free or self.is_multi_label):
             raise ValueError(
                 "data.classes: applies only with promise.differs; remove it, because the labels define the classes"
             )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -110,6 +111,8 @@ class MemberReply(NamedTuple):
     """Each model's share of `busy_s`, if the replica runs the preprocessing separately. That took the rest."""
     model_errors: Mapping[str, str] | None = None
     """The error of each model of a shared replica that failed."""
+    truncated: Sequence[int] = ()
+    """The rows of the batch whose text exceeded the token limit of one of the replica's models."""
 
 
 Call = Callable[[Placement, Batch], Awaitable[MemberReply]]
@@ -184,6 +187,8 @@ class QueryCost:
     """Calls to hosted models whose tokens are unknown: they are in flight, failed, or did not report any."""
     unpriced: int = 0
     """Requests to hosted models that may have been billed at an unknown price. They are not in `usd`."""
+    is_truncated: bool = False
+    """Whether the text exceeded the token limit of a model that has replied."""
 
     def copy(self) -> QueryCost:
         """Return a snapshot that later calls do not change."""
@@ -195,6 +200,7 @@ class QueryCost:
             self.calls_with_tokens,
             self.calls_without_tokens,
             self.unpriced,
+            self.is_truncated,
         )
 
 
@@ -292,9 +298,11 @@ class CostTracker:
 
     Args:
         usd_per_busy_s: The price of one replica, by deployment.
+        truncated: Receives the number of texts that exceeded a token limit, by model.
     """
 
-    def __init__(self, usd_per_busy_s: Mapping[str, float]) -> None:
+    def __init__(self, usd_per_busy_s: Mapping[str, float], truncated: Counter[str] | None = None) -> None:
+        self._truncated = Counter() if truncated is None else truncated
         self._usd_per_busy_s = usd_per_busy_s
 
     def on_call_start(self, placement: Placement, queries: Sequence[Query]) -> None:
@@ -329,6 +337,10 @@ class CostTracker:
         equal_fee_usd = fee_usd / len(queries)
         item_fees_usd = None if reply is None else reply.item_fees_usd
         tokens = None if reply is None else reply.tokens
+
+        for row in () if reply is None else reply.truncated:
+            queries[row].spent.is_truncated = True
+            self._truncated[placement.member] += 1
 
         for row, query in enumerate(queries):
             spent = query.spent

@@ -8,6 +8,7 @@ import numpy as np
 import pyarrow as arrow
 
 from coe.members.scores import deciding_scores, has_scores
+from coe.scoring.label_columns import with_label_columns
 from coe.scoring.results import BlockResults
 from coe.scoring.store import OutputView
 from coe.types import Cascade, Pool
@@ -25,6 +26,8 @@ def with_score_columns(table: Any, cascade: Cascade, outputs: OutputView, result
         results: Its answers and tiers.
         pool: The models.
     """
+    if pool.labels:
+        return with_label_columns(table, cascade, outputs, results, pool)
     if not has_scores(pool):
         return table
 

@@ -36,6 +36,7 @@ from coe.router.scaling import deployed_placements
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
 from coe.serving.drift_state import DriftMemory, DriftStore, FolderStore
+from coe.serving.http.metrics import TRUNCATED_TEXTS
 from coe.serving.ledgers import open_ledger
 from coe.serving.live_totals import AskRouter, LiveTotals
 from coe.serving.readiness import Readiness
@@ -219,7 +220,7 @@ class ActivePlan:
             on_call_success=self.readiness.answered,
             on_reply_from_node=self._recorder.note_node,
             listener=tracing,
-            costs=CostTracker(prices),
+            costs=CostTracker(prices, TRUNCATED_TEXTS),
             free_deployments=free_deployments,
             demand=self.demand,
             cold_tiers=self._cold_tiers,

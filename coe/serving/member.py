@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import accumulate
 from pathlib import Path
 
 import numpy as np
@@ -118,7 +119,7 @@ def answering(
     def answer(batch: np.ndarray) -> MemberReply:
         with clock:
             reply = _answered(ask, batch)
-        return MemberReply(reply.probs, clock.busy_s, node, answers=reply.answers)
+        return MemberReply(reply.probs, clock.busy_s, node, answers=reply.answers, truncated=reply.truncated)
 
     return answer
 
@@ -221,7 +222,10 @@ def _answered(ask: Ask, batch: np.ndarray) -> BatchReply:
 
 def _joined(replies: Sequence[BatchReply]) -> BatchReply:
     answers = [reply.probs.argmax(axis=1) if reply.answers is None else reply.answers for reply in replies]
-    return BatchReply(np.concatenate([reply.probs for reply in replies]), answers=np.concatenate(answers))
+    starts = accumulate((len(reply.probs) for reply in replies), initial=0)
+    truncated = [start + row for reply, start in zip(replies, starts, strict=False) for row in reply.truncated]
+    probs = np.concatenate([reply.probs for reply in replies])
+    return BatchReply(probs, answers=np.concatenate(answers), truncated=truncated)
 
 
 def _one_by_one(ask: Ask, batch: np.ndarray) -> BatchReply:

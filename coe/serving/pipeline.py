@@ -98,11 +98,12 @@ class Pipeline:
         answers = np.zeros(probs.shape[:2], dtype=np.int64)
         model_s = []
         errors: dict[str, str] = {}
+        truncated: set[int] = set()
 
         for number, worker in enumerate(self._workers):
             model_start_s = time.perf_counter()
             try:
-                _write_votes(worker, batch, inputs_by_model[number], probs[number], answers[number])
+                truncated |= _write_votes(worker, batch, inputs_by_model[number], probs[number], answers[number])
             except BaseException as error:  # including a call of sys.exit()
                 errors[worker.name] = f"{type(error).__name__}: {error}"[:_MAX_ERROR_CHARS]
                 if isinstance(error, DeviceLost) or len(errors) == len(self._workers):
@@ -117,6 +118,7 @@ class Pipeline:
             answers=answers.ravel(),
             model_shares=[seconds / total_s for seconds in model_s],
             model_errors=errors,
+            truncated=sorted(truncated),
         )
 
 
@@ -136,19 +138,26 @@ def _preprocessor(chains: Sequence[Sequence[Step]], threads: int) -> Callable[[B
 
 def _write_votes(
     worker: ModelWorker, batch: Batch, inputs: Sequence[Any], probs: np.ndarray, answers: np.ndarray
-) -> None:
-    """Run one model on the items whose preprocessing succeeded, and write its outputs to `probs` and `answers`."""
+) -> set[int]:
+    """Run one model on the items whose preprocessing succeeded, and write its outputs to `probs` and `answers`.
+
+    Returns:
+        The rows that exceeded its token limit.
+    """
     usable = [row for row, item in enumerate(inputs) if not isinstance(item, Exception)]
     damaged = [row for row, item in enumerate(inputs) if isinstance(item, BadPicture)]
     if not usable and not damaged:
         raise inputs[0]
 
+    truncated = set()
     if usable:
         if worker.model.steps:
             batch = np.fromiter((inputs[row] for row in usable), dtype=object)
         reply = worker.predict(batch)
         probs[usable] = reply.probs
         answers[usable] = reply.probs.argmax(axis=1) if reply.answers is None else reply.answers
+        truncated = {usable[row] for row in reply.truncated}
 
     # The model abstains, because a client's file must not count as its failure.
     probs[damaged] = 0.0
+    return truncated

@@ -453,6 +453,8 @@ class RouterSocket:
             head = {"busy_s": outcome.busy_s, "node": outcome.node, "ahead": queue_length}
             if outcome.answers is not None:
                 head["answers"] = list(map(int, outcome.answers))
+            if outcome.truncated:
+                head["truncated"] = outcome.truncated
             if outcome.model_shares is not None:
                 head |= {"model_shares": outcome.model_shares, "model_errors": outcome.model_errors}
             self.send_message(head, outcome.probs)

@@ -442,6 +442,7 @@ class ReplicaConnection:
                 answers=head.get("answers"),
                 model_shares=head.get("model_shares"),
                 model_errors=head.get("model_errors"),
+                truncated=head.get("truncated", ()),
             )
             reply.set_result(member_reply)
 

@@ -21,21 +21,23 @@ CHARACTER_FEATURES = 2**13
 FILE = "model.skops"
 
 
+def ngram_steps() -> list[Any]:
+    """Return the unfitted steps from texts to their features."""
+    from sklearn.feature_extraction.text import HashingVectorizer, TfidfTransformer
+    from sklearn.pipeline import make_union
+
+    counts = {"alternate_sign": False, "norm": None}
+    words = HashingVectorizer(ngram_range=(1, 2), n_features=WORD_FEATURES, **counts)
+    characters = HashingVectorizer(analyzer="char_wb", ngram_range=(2, 5), n_features=CHARACTER_FEATURES, **counts)
+    return [make_union(words, characters), TfidfTransformer(sublinear_tf=True)]
+
+
 def fit_ngrams(texts: Sequence[str], targets: Targets, classes: NDArray[Any]) -> Any:
     """Fit a pipeline from texts to the reference's probabilities if it has any, or else to its answers."""
     from sklearn.exceptions import ConvergenceWarning
-    from sklearn.feature_extraction.text import HashingVectorizer, TfidfTransformer
-    from sklearn.pipeline import make_pipeline, make_union
+    from sklearn.pipeline import make_pipeline
 
-    counts = {"alternate_sign": False, "norm": None}
-    pipeline = make_pipeline(
-        make_union(
-            HashingVectorizer(ngram_range=(1, 2), n_features=WORD_FEATURES, **counts),
-            HashingVectorizer(analyzer="char_wb", ngram_range=(2, 5), n_features=CHARACTER_FEATURES, **counts),
-        ),
-        TfidfTransformer(sublinear_tf=True),
-        logistic_regression(inverse_penalty(len(np.unique(targets.answers)))),
-    )
+    pipeline = make_pipeline(*ngram_steps(), logistic_regression(inverse_penalty(len(np.unique(targets.answers)))))
     features = pipeline[:-1].fit_transform(texts)
 
     labels = targets.answers

@@ -55,7 +55,8 @@ class TrainingSet:
         label_rows: Callable[[NDArray[Any]], Targets] | None,
     ) -> TrainingSet:
         """Create a training set, dropping probabilities that are all one-hot or that contradict the answers."""
-        return cls(reference, pool, folder, x, answers, soft_targets(answers, probs), label_rows)
+        targets = probs if pool.labels else soft_targets(answers, probs)
+        return cls(reference, pool, folder, x, answers, targets, label_rows)
 
     def sample(self, count: int) -> TrainingSet:
         """Return a random sample of at most `count` rows."""

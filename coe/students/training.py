@@ -15,6 +15,7 @@ from coe.storage import files
 from coe.students.first_trees import FirstTrees
 from coe.students.int8_images import Int8Images
 from coe.students.int8_pairs import Int8Pairs
+from coe.students.label_logits import LabelMlp, LabelNgrams
 from coe.students.mlp import Mlp
 from coe.students.new_trees import NewTrees
 from coe.students.ngrams import Ngrams
@@ -42,6 +43,7 @@ RECIPES = (
     WordOverlap(),
     Int8Pairs(),
 )
+MULTI_LABEL_RECIPES = (LabelNgrams(), LabelMlp())
 RECORD = "student.json"
 GENERATION = max(recipe.generation for recipe in RECIPES)
 
@@ -69,7 +71,13 @@ def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> l
     Raises:
         InvalidInput: A name is not that of a recipe that applies.
     """
-    applicable = [recipe for recipe in RECIPES if recipe.applies(reference, pool)]
+    recipes: Collection[Recipe] = RECIPES
+    if pool.labels:
+        recipes = MULTI_LABEL_RECIPES
+    elif reference.options.get("long_texts", "truncate") != "truncate":
+        recipes = (Ngrams(),)  # the others truncate
+
+    applicable = [recipe for recipe in recipes if recipe.applies(reference, pool)]
     choices = [recipe.name for recipe in applicable]
     for name in names:
         if name not in choices:

@@ -7,7 +7,7 @@ from typing import Annotated, Any, ClassVar, Literal, Self, get_args
 from pydantic import Field, field_validator, model_validator
 
 from coe.errors import InvalidInput, Problem
-from coe.types.base import ExtendedModel, Name, PositiveCount, refuse_repeats
+from coe.types.base import ExtendedModel, FrozenModel, Name, PositiveCount, refuse_repeats
 from coe.types.secrets import secret_in
 from coe.types.variants import Engine, Precision
 
@@ -61,6 +61,22 @@ def _is_outside_unit_interval(threshold: object) -> bool:
     return any(isinstance(value, int | float) and not 0 < value < 1 for value in values)
 
 
+class LabelOutputs(FrozenModel):
+    """The outputs of a multi-label model, and how they become a set of labels.
+
+    Attributes:
+        names: The label of each output, in the model's order.
+        thresholds: For each label of the pool, the score from which it is part of the answer.
+        answers_any_set: Whether the model also answers with large sets, on which the other models abstain.
+        is_regressor: Whether it is a scikit-learn regressor of logits, as students are.
+    """
+
+    names: tuple[str, ...]
+    thresholds: dict[str, Annotated[float, Field(gt=0, lt=1)]]
+    answers_any_set: bool = False
+    is_regressor: bool = False
+
+
 class Member(ExtendedModel):
     """A model in a pool: its runner, code and weights.
 
@@ -88,6 +104,7 @@ class Member(ExtendedModel):
         preprocessing: `fast` decodes large images at a reduced scale, and resizes them with faster kernels.
         tokenization: `pipelined` lets a transformer's texts be tokenized while its GPU runs the previous batch, and once
             for the models of a tier that have equal tokenizers. It changes no answer.
+        label_outputs: The labels and thresholds of a multi-label model. A project derives them from `multi_label`.
 
     >>> coe.Member(name="trees", runner="onnx", weights="trees.onnx").weights
     'trees.onnx'
@@ -100,7 +117,7 @@ class Member(ExtendedModel):
     options: dict[str, Any] = Field(default_factory=dict)
     description: str = ""
     sha256: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")] | None = None
-    threshold: float | Annotated[dict[str, float], Field(min_length=1, max_length=1)] | None = None
+    threshold: float | Annotated[dict[str, float], Field(min_length=1)] | None = None
     score: ScoreScale | None = None
     columns: tuple[str, ...] = ()
     precision: Precision | None = None
@@ -108,6 +125,7 @@ class Member(ExtendedModel):
     image: dict[str, Any] | None = None
     preprocessing: Preprocessing = "standard"
     tokenization: Tokenization = "inline"
+    label_outputs: LabelOutputs | None = None
 
     added: ClassVar[tuple[str, ...]] = (
         "threshold",
@@ -118,6 +136,7 @@ class Member(ExtendedModel):
         "image",
         "preprocessing",
         "tokenization",
+        "label_outputs",
     )
 
     @property
@@ -211,6 +230,7 @@ class Pool(ExtendedModel):
             contain image files of that size.
         members: The models.
         ignored_columns: Other columns of the labeled table. Requests may include them, but no model receives them.
+        labels: The labels of multi-label models. The classes are then sets of them, named by their JSON lists.
 
     >>> members = [coe.Member(name="first", runner="callable", model="models:first")]
     >>> pool = coe.Pool(classes=["inside", "outside"], input_shape=[8], members=members)
@@ -228,8 +248,9 @@ class Pool(ExtendedModel):
     is_pixels: bool = False
     members: Annotated[tuple[Member, ...], Field(min_length=1)]
     ignored_columns: tuple[str, ...] = ()
+    labels: tuple[str, ...] = ()
 
-    added: ClassVar[tuple[str, ...]] = ("columns", "is_pixels", "ignored_columns")
+    added: ClassVar[tuple[str, ...]] = ("columns", "is_pixels", "ignored_columns", "labels")
 
     @model_validator(mode="after")
     def _names_are_unique(self) -> Self:

@@ -139,8 +139,9 @@ class AccessMiddleware:
 
         headers = first_headers(scope)
         path = path_of(scope)
-        context, rejection = self.begin(path, headers, scope.get("client"))
-        if rejection is None and self._policy.is_local and path not in OPEN_PATHS:
+        guarded_as = "/predict" if (scope["method"], path) == ("POST", "/") else path  # only the dashboard is open
+        context, rejection = self.begin(guarded_as, headers, scope.get("client"))
+        if rejection is None and self._policy.is_local and guarded_as not in OPEN_PATHS:
             rejection = self._web_page_rejection(scope["method"], headers)
 
         handler = self._app

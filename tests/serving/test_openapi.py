@@ -57,6 +57,8 @@ OPERATIONS = [
     ("/v1/models", "get"),
     ("/v1/models/{name}", "get"),
     ("/v1/chat/completions", "post"),
+    ("/v1/moderations", "post"),
+    ("/", "post"),
 ]
 
 

@@ -21,6 +21,7 @@ from transformers.models.auto.modeling_auto import MODEL_FOR_AUDIO_CLASSIFICATIO
 from coe.data.audio import FOR_AUDIO
 from coe.errors import CoeError, InvalidInput, Remedy
 from coe.members.hub.source import CONFIG, Source, in_a_line, saved
+from coe.members.label_scores import ADD_MULTI_LABEL, single_label_error
 from coe.members.runners.torch_runner import MADE_ANEW
 from coe.members.scores import not_a_score
 from coe.storage.proposed_keys import ModelKeys
@@ -81,9 +82,15 @@ def check_classifier(source: Source, config: Any, kind: str) -> None:
     if config.architectures and not any(f"For{kind}" in name for name in config.architectures):
         rule = f"{source.name} must be a For{kind} model, fine-tuned with a classification head"
         remedy = ""
+        if any(re.search("TokenClassification|QuestionAnswering", name) for name in config.architectures):
+            remedy = "models that tag entities or spans are not supported"
         if source.settings("modules.json"):
             remedy = f"a sentence encoder needs a head: {{embeddings: {source.name}, head: head.skops}}"
         raise source.invalid(rule, ", ".join(config.architectures), remedy)
+    if source.member.label_outputs is not None and not source.options.hypothesis:
+        if config.problem_type in ("single_label_classification", "regression"):
+            raise single_label_error(source.member, f"problem_type: {config.problem_type}")
+        return
     is_accepted = source.options.top_label or source.member.sha256 is not None
     if source.member.score is not None:
         if config.num_labels != 1:
@@ -95,6 +102,8 @@ def check_classifier(source: Source, config: Any, kind: str) -> None:
     if config.problem_type in others and not is_accepted:
         rule = f"{source.name} must predict one class, but was trained {others[config.problem_type]}"
         remedy = Remedy("if its highest score is the answer, add ", ModelKeys(top_label=True), " to its entry")
+        if config.problem_type != "regression":
+            remedy = Remedy(ADD_MULTI_LABEL, "; or, ", remedy)
         raise source.invalid(rule, f"problem_type: {config.problem_type}", remedy)
 
 

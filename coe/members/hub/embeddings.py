@@ -45,17 +45,31 @@ class Embeddings(Texts):
                 ".bin"
             ]:
                 raise source.invalid(f"{source.name} contains a pickle", module["path"], "save the encoder again")
-        head = Member(name=source.member.name, runner="sklearn", weights=source.options.head)
+        head = Member(
+            name=source.member.name,
+            runner="sklearn",
+            weights=source.options.head,
+            label_outputs=source.member.label_outputs,
+        )
         estimator = read_estimator(head, source.base_dir)
         if not hasattr(estimator, "classes_") or not hasattr(estimator, "n_features_in_"):
             raise source.invalid(
                 f"{head.weights} must contain a classifier fitted on embeddings", type(estimator).__name__
             )
-        labels, self._dimension = tuple(map(spelled, estimator.classes_)), int(estimator.n_features_in_)
-        self.classes = ClassMap.of(labels, self.pool, source.where, source.options.classes)
-        self._head = SklearnRunner(
-            head, Pool(classes=labels, input_shape=(self._dimension,), members=(head,)), source.base_dir
-        )
+        self._dimension = int(estimator.n_features_in_)
+        if self.pool.labels:
+            labels = self.pool.classes
+            self.classes = ClassMap(np.arange(len(labels)), labels, is_confirmed=True)
+        else:
+            labels = tuple(map(spelled, estimator.classes_))
+            self.classes = ClassMap.of(labels, self.pool, source.where, source.options.classes)
+
+        head_pool = Pool.model_construct(classes=labels, input_shape=(self._dimension,), members=(head,))
+        self._head = SklearnRunner(head, head_pool, source.base_dir)
+
+    def _stated_limit(self) -> int:
+        own: int | None = self.source.settings("sentence_bert_config.json").get("max_seq_length")
+        return super()._stated_limit() if self.source.options.max_length or not own else own
 
     def _sentence_transformer(self, dtype: Any) -> Any:
         asked = {"dtype": dtype, "use_safetensors": True}

@@ -35,13 +35,14 @@ def padded_passes(lengths: IntArray, batch_size: int, group: Callable[[IntArray]
     """Return the size of each pass of a typical batch, with its padding, in items of the batch's mean length.
 
     Args:
-        lengths: The tokens of each sequence of each item of a sample, of shape (items, sequences).
+        lengths: The tokens of each sequence of each item of a sample, of shape (items, sequences); 0 for none.
         batch_size: The number of items. They are taken at evenly spaced quantiles of the sample.
         group: Returns the positions of the sequences in each pass, for their lengths.
     """
     by_length = np.argsort(lengths.sum(axis=1), kind="stable")
     quantiles = (np.arange(batch_size) + 0.5) / batch_size
     batch = lengths[by_length[(quantiles * len(lengths)).astype(int)]].ravel()
+    batch = batch[batch > 0]
 
     item_tokens = batch.sum() / batch_size
     return tuple(float(len(positions) * batch[positions].max() / item_tokens) for positions in group(batch))

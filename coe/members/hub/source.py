@@ -47,6 +47,8 @@ class HubOptions(FrozenModel):
     """The value of a white pixel, where pictures are arrays."""
     max_length: PositiveCount | None = None
     """Tokens after which a text is cut off; by default as many as the model takes."""
+    long_texts: Literal["truncate", "reject", "windows"] = "truncate"
+    """The handling of a text with more tokens than the model reads."""
     top_label: bool = False
     """True takes the highest score of a model that was trained for several labels at once."""
     engine: Literal["fastest", "torch", "onnxruntime", "tensorrt", "openvino", "compile"] = "fastest"
@@ -166,7 +168,7 @@ class Source:
             ModelKeys(threshold=0.5, score="sigmoid"),
             " for a score after the sigmoid, or ",
             ModelKeys(threshold=0, score="raw"),
-            " for the logit",
+            " for the logit; ranking documents by that score is not supported",
         )
         return InvalidInput(Problem(self.where, rule, "num_labels: 1", remedy))
 

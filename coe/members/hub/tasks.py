@@ -28,6 +28,7 @@ from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
 from coe.members.hub.source import Source
 from coe.members.images.steps import ImagePipeline
+from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.members.scores import score_cut
 from coe.members.threshold import threshold_of, with_own_sigmoid
@@ -63,12 +64,14 @@ class Task(ABC):
 
     def _inspect(self) -> None:
         checkpoint.check_classifier(self.source, self.config, self.kind)
-        if self.cut is None:
+        if self.cut is None and not self.pool.labels:
             self.classes = ClassMap.of(self._labels, self.pool, self.source.where, self.source.options.classes)
         else:
-            self.classes = ClassMap(np.arange(2), self.pool.classes, is_confirmed=True)
+            self.classes = ClassMap(np.arange(len(self.pool.classes)), self.pool.classes, is_confirmed=True)
 
     def _from_logits(self, logits: NDArray[np.float32]) -> Probabilities:
+        if self.pool.labels:
+            return sigmoid_scores(logits, self.source.member)
         if self.cut is not None:
             return self.cut.probabilities(logits)
         if self._thresholded_sigmoids is not None:
@@ -76,13 +79,19 @@ class Task(ABC):
         return softmax(logits)
 
     @cached_property
-    def _thresholded_sigmoids(self) -> BoolArray | None:
-        """Which outputs of a multi-label head belong to the class of its threshold. None for other models."""
-        if self.config.problem_type != "multi_label_classification":
-            return None
-
+    def thresholded_outputs(self) -> BoolArray | None:
+        """Which outputs belong to the class of the model's threshold. None if it has no such threshold."""
         threshold = threshold_of(self.source.member, self.pool)
         return None if threshold is None else np.equal(self.classes.columns, threshold.positive)
+
+    @property
+    def _thresholded_sigmoids(self) -> BoolArray | None:
+        """The `thresholded_outputs` of a multi-label head. None for other models."""
+        return self.thresholded_outputs if self.config.problem_type == "multi_label_classification" else None
+
+    def by_class(self, scores: Probabilities) -> Probabilities:
+        """Arrange the result of `scores` by the pool's classes. Label scores stay in the order of the outputs."""
+        return scores if self.pool.labels else self.classes.probabilities(scores)
 
     @property
     def _labels(self) -> list[str]:
@@ -155,7 +164,7 @@ class Task(ABC):
 
     def _in_columns(self, pipeline: Any, items: Any, **asked: Any) -> Probabilities:
         """(items, outputs): a pipeline's scores, for one item at a time."""
-        needs_logits = self.cut is not None or self._thresholded_sigmoids is not None
+        needs_logits = bool(self.pool.labels) or self.cut is not None or self._thresholded_sigmoids is not None
         function = "none" if needs_logits else "softmax"
         said = (pipeline([item], top_k=self.config.num_labels, function_to_apply=function, **asked) for item in items)
         rows = np.array([[one["score"] for one in sorted(row, key=lambda one: int(one["label"]))] for (row,) in said])

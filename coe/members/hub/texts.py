@@ -12,14 +12,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.labels import listed, softmax, spelled
+from coe.errors import Remedy
 from coe.members.hub import checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Inputs
 from coe.members.hub.lengths import groups, padded_passes
 from coe.members.hub.source import Source
 from coe.members.hub.tasks import Task
-from coe.members.hub.tokenizing import TextEncoder, TokenRow
+from coe.members.hub.tokenizing import Sequences, TextEncoder, TokenRow
+from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
+from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Pool, Probabilities
 
 CPU_CALL_TOKENS = 8
@@ -32,7 +35,7 @@ SENTENCE = "the film was not very good and my card has still not come after a we
 
 
 class Texts(Task):
-    """A classifier of texts or pairs of texts: an encoder, or a decoder with a head. Long texts are truncated."""
+    """A classifier of texts or pairs of texts: an encoder, or a decoder with a head. See `long_texts` for long ones."""
 
     kind = "SequenceClassification"
     _prompt = ""
@@ -48,12 +51,44 @@ class Texts(Task):
         self._longest = checkpoint.NO_LIMIT
         self._may_pad = self._may_group = True
 
-        stated_limit = checkpoint.most_tokens(self.config, self._tokenizer, None)
-        self._counted_limit = min(stated_limit, source.options.max_length or stated_limit)
+        stated_limit = self._stated_limit()
+        self.counted_limit = min(stated_limit, source.options.max_length or stated_limit)
+        """The token limit, as far as it is known without the weights."""
+
+        self._uses_windows = source.options.long_texts == "windows"
+        if self._uses_windows and not pool.labels and self.thresholded_outputs is None:
+            rule = "must know which class to look for in the windows of a long text"
+            example = ModelKeys(threshold={pool.classes[-1]: 0.5})
+            raise source.invalid(rule, remedy=Remedy("name it in its entry, as in ", example))
+
+    def _stated_limit(self) -> int:
+        return checkpoint.most_tokens(self.config, self._tokenizer, None)
+
+    def _new_encoder(self, max_tokens: int) -> TextEncoder:
+        encoder = TextEncoder(
+            self._tokenizer, max_tokens, self._prompt, self._hypotheses, uses_windows=self._uses_windows
+        )
+        if self._uses_windows and (self.pool.is_record or self._prompt or not encoder.is_fast):
+            rule = "cannot be scored in windows, which need single texts, no prompt and a fast tokenizer"
+            raise self.source.invalid(rule, remedy="write `long_texts: reject`")
+        return encoder
+
+    @cached_property
+    def _counter(self) -> TextEncoder:
+        """An encoder that needs no weights."""
+        return self._new_encoder(self.counted_limit)
+
+    def count_truncated(self, items: Sequence[Any]) -> int:
+        """Return the number of items that exceed the model's stated limit."""
+        return sum(sequences.is_truncated for sequences in self._counter.encode(items))
 
     def token_counts(self, texts: Sequence[Any]) -> IntArray:
-        """Return the tokens of each text alone, up to the model's stated limit. This needs no weights."""
-        token_ids = self._tokenizer(list(texts), truncation=True, max_length=self._counted_limit)["input_ids"]
+        """Return the tokens of each text, up to the stated limit or in all its windows. This needs no weights."""
+        if self._uses_windows:
+            windows = (sequences[:: len(self._hypotheses) or 1] for sequences in self._counter.encode(texts))
+            return np.array([sum(len(row["input_ids"]) for row in rows) for rows in windows], dtype=np.int64)
+
+        token_ids = self._tokenizer(list(texts), truncation=True, max_length=self.counted_limit)["input_ids"]
         return np.array([len(ids) for ids in token_ids], dtype=np.int64)
 
     def made_up(self) -> list[Any]:
@@ -68,12 +103,34 @@ class Texts(Task):
 
     def scores(self, items: Sequence[Any]) -> Probabilities:
         """Return the probabilities that are served, of shape (items, outputs)."""
-        return self.scores_preprocessed(self._encoder.encode(items))
+        return self.scores_preprocessed(self.encode(items))
+
+    def encode(self, items: Sequence[Any]) -> list[Sequences]:
+        """Return the result of `steps` for some items."""
+        return self._encoder.encode(items)
 
     def scores_preprocessed(self, inputs: Sequence[Sequence[TokenRow]]) -> Probabilities:
         """Return the probabilities for each item's tokenized sequences."""
         rows = [row for sequences in inputs for row in sequences]
-        return self._probabilities(self._outputs(rows, self._passes(rows, self.device)))
+        scores = self._probabilities(self._outputs(rows, self._passes(rows, self.device)))
+        if len(scores) == len(inputs):
+            return scores
+
+        n_windows = [len(sequences) // (len(self._hypotheses) or 1) for sequences in inputs]
+        return np.stack([self._highest(windows) for windows in np.split(scores, np.cumsum(n_windows)[:-1])])
+
+    def _highest(self, windows: Probabilities) -> Probabilities:
+        """Return each label's highest score, or the window in which the class with a threshold is most probable."""
+        if self.pool.labels:
+            return np.asarray(windows.max(axis=0))
+        return np.asarray(windows[windows[:, self.thresholded_outputs].sum(axis=1).argmax()])
+
+    def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:
+        """Compare with the pipeline, which has no windows. A synthetic text stands in for one that needs them."""
+        if self._uses_windows:
+            fits = [len(sequences) <= max(1, len(self._hypotheses)) for sequences in self.encode(items)]
+            items = [item if is_short else self.made_up()[-1] for item, is_short in zip(items, fits, strict=True)]
+        return super().compare(items)
 
     def expected(self, items: Sequence[Any]) -> Probabilities:
         """Return the probabilities of the pipeline, or of a graph for one sequence at a time."""
@@ -87,7 +144,10 @@ class Texts(Task):
 
     def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
         """Return the passes in which a GPU would run typical batches of these texts, with their padding."""
-        lengths = np.array([[self._width([row]) for row in sequences] for sequences in self._encoder.encode(items)])
+        encoded = self.encode(items)
+        lengths = np.zeros((len(encoded), max(map(len, encoded))), dtype=np.int64)
+        for item_lengths, sequences in zip(lengths, encoded, strict=True):
+            item_lengths[: len(sequences)] = [self._width([row]) for row in sequences]
         return {size: padded_passes(lengths, size, lambda own: self._groups(own, "cuda")) for size in batch_sizes}
 
     @contextmanager
@@ -112,7 +172,7 @@ class Texts(Task):
         """
         most = self.engine.width or checkpoint.most_tokens(self.config, self._tokenizer, model)
         self._longest = min(most, self.source.options.max_length or most)
-        self._encoder = TextEncoder(self._tokenizer, self._longest, self._prompt, self._hypotheses)
+        self._encoder = self._new_encoder(self._longest)
         if model is not None and self._pad_id is None and hasattr(model, "score"):
             model.config.get_text_config().pad_token_id = -1  # else a decoder refuses even texts of equal length
 
@@ -220,10 +280,15 @@ class ZeroShot(Texts):
         self.classes = ClassMap(np.arange(len(classes)), classes, is_confirmed=True)
 
     def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
+        if self.pool.labels:
+            # As in the pipeline, each label's entailment competes with the first other output, or else with the last.
+            logits = outputs[:, self._entailment] - outputs[:, -1 if self._entailment == 0 else 0]
+            return sigmoid_scores(logits.reshape(-1, len(self._hypotheses)), self.source.member)
         return softmax(outputs[:, self._entailment].reshape(-1, len(self._hypotheses)))
 
     def _of_pipeline(self, texts: Sequence[str], tokenizer: Any) -> Probabilities:
         pipeline = self._pipeline("zero-shot-classification", tokenizer=tokenizer)
         pipeline.model.config.label2id = {label: number for number, label in enumerate(self._labels)}
-        said = (pipeline(text, candidate_labels=self._hypotheses, hypothesis_template="{}") for text in texts)
+        options = {"hypothesis_template": "{}", "multi_label": bool(self.pool.labels)}
+        said = (pipeline(text, candidate_labels=self._hypotheses, **options) for text in texts)
         return np.array([[one["scores"][one["labels"].index(text)] for text in self._hypotheses] for one in said])

@@ -31,6 +31,16 @@ _TRIALS = ("", " ", " Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ")
 _MAX_TRIAL_TOKENS = 16_384
 
 
+WINDOW_OVERLAP = 0.25
+"""The share of a window that the next one repeats, so that a phrase on the boundary is whole in one of them."""
+
+
+class Sequences(list[TokenRow]):
+    """The sequences of one item: one per hypothesis, for each of its windows."""
+
+    is_truncated = False
+
+
 @dataclass(frozen=True)
 class _Template:
     """The values of each input before a text, for each of its tokens, and after it."""
@@ -59,9 +69,19 @@ class TextEncoder:
         max_tokens: The length to which a sequence is truncated.
         prompt: A text to put before every item.
         hypotheses: If given, each text yields one sequence for each hypothesis, and only the text is truncated.
+        uses_windows: Whether a long text is split into overlapping windows instead. This needs the fast path.
     """
 
-    def __init__(self, tokenizer: Any, max_tokens: int, prompt: str = "", hypotheses: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        tokenizer: Any,
+        max_tokens: int,
+        prompt: str = "",
+        hypotheses: Sequence[str] = (),
+        *,
+        uses_windows: bool = False,
+    ) -> None:
+        self._uses_windows = uses_windows
         self._tokenizer = tokenizer
         self._max_tokens = max_tokens
         self._prompt = prompt
@@ -75,25 +95,32 @@ class TextEncoder:
         """Whether single texts take the fast path."""
         return bool(self._templates)
 
-    def encode(self, items: Sequence[Any]) -> list[list[TokenRow]]:
+    def encode(self, items: Sequence[Any]) -> list[Sequences]:
         """Return the sequences of each text or pair of texts."""
         if self.is_fast and isinstance(items[0], str):
             return self._fill(self._split(items))
         return self.encode_with_library(items)
 
-    def encode_with_library(self, items: Sequence[Any]) -> list[list[TokenRow]]:
+    def encode_with_library(self, items: Sequence[Any]) -> list[Sequences]:
         """Return the result of `encode` from a call of the tokenizer."""
         texts = [self._prompt + text for text in items] if self._prompt else list(items)
         rows = self._call_library(texts, self._max_tokens)
         per_item = len(self._hypotheses) or 1
-        return [rows[start : start + per_item] for start in range(0, len(rows), per_item)]
+        encoded = [Sequences(rows[start : start + per_item]) for start in range(0, len(rows), per_item)]
+
+        # Only a sequence that fills the limit can have been cut, which one more token shows.
+        for text, sequences in zip(texts, encoded, strict=True):
+            if any(len(row["input_ids"]) >= self._max_tokens for row in sequences):
+                longer = self._call_library([text], self._max_tokens + 1)
+                sequences.is_truncated = any(len(row["input_ids"]) > self._max_tokens for row in longer)
+        return encoded
 
     def steps(self, *, has_pairs: bool) -> tuple[Step, ...]:
         """Return the steps from items to the result of `encode`."""
         if self.is_fast and not has_pairs:
             return (
                 Step.of_batches(f"split {self._backend_digest} after {self._prompt!r}", self._split),
-                Step.of_batches(f"fill {self._templates}", self._fill),
+                Step.of_batches(f"{'windows' if self._uses_windows else 'fill'} {self._templates}", self._fill),
             )
 
         # Without the templates as evidence, tokenizers are equal only if they come from the same files.
@@ -114,8 +141,16 @@ class TextEncoder:
             encodings = backend.encode_batch_fast(texts, add_special_tokens=False)
         return [encoding.ids for encoding in encodings]
 
-    def _fill(self, texts_ids: Sequence[list[int]]) -> list[list[TokenRow]]:
-        return [[template.fill(ids) for template in self._templates] for ids in texts_ids]
+    def _fill(self, texts_ids: Sequence[list[int]]) -> list[Sequences]:
+        room = min(template.max_text_tokens for template in self._templates)
+
+        encoded = []
+        for ids in texts_ids:
+            parts = _windows(ids, room) if self._uses_windows else [ids]
+            sequences = Sequences(template.fill(part) for part in parts for template in self._templates)
+            sequences.is_truncated = len(ids) > room and not self._uses_windows
+            encoded.append(sequences)
+        return encoded
 
     @cached_property
     def _backend_digest(self) -> str:
@@ -182,3 +217,9 @@ class TextEncoder:
         with self._lock:
             columns = self._tokenizer(*texts, truncation=max_tokens is not None and truncation, max_length=max_tokens)
         return [dict(zip(columns, values, strict=True)) for values in zip(*columns.values(), strict=True)]
+
+
+def _windows(ids: list[int], size: int) -> list[list[int]]:
+    """Return overlapping parts of at most `size` tokens that cover a text."""
+    overlap = int(WINDOW_OVERLAP * size)
+    return [ids[start : start + size] for start in range(0, max(1, len(ids) - overlap), size - overlap)]

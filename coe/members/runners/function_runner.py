@@ -23,6 +23,7 @@ from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Remedy, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
+from coe.members.label_scores import checked_scores
 from coe.members.preprocessing import Step
 from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys
@@ -52,7 +53,7 @@ class CallableRunner(Runner):
         self._base_dir = base_dir
         self._function: Callable[..., Any] | None = None
         self._cut = score_cut(member, pool)
-        self.in_order = pool.classes if self._cut is None else ()
+        self.in_order = pool.classes if self._cut is None and not pool.labels else ()
         self._min_side = MIN_DECODED_SIDE if member.preprocessing == "fast" else None
 
     def load(self) -> None:
@@ -121,6 +122,8 @@ class CallableRunner(Runner):
         count = len(items)
         found = np.asarray(self._function(items, **self._member.options))
         where = model_location(self._member.name)
+        if self._pool.labels:
+            return checked_scores(found, self._member)
         if self._cut is not None:
             return self._cut.probabilities(found)
         if found.dtype.kind == "f" and is_one_output(found.shape, self._pool):

@@ -9,6 +9,7 @@ import numpy as np
 
 from coe.data.labels import listed
 from coe.errors import InvalidInput, Problem, Remedy
+from coe.members.label_scores import ADD_MULTI_LABEL
 from coe.members.scores import ADD_THRESHOLD, UnexpectedScore
 from coe.types import IntArray
 
@@ -17,8 +18,8 @@ def no_classifier(where: str, *, is_multi_label: bool, found: str, remedy: str =
     """The refusal of a multi-label model, or else of a regressor."""
     if is_multi_label:
         rule = "is a multi-label model, but must give one answer per item"
-        remedy = (
-            "train a classifier for each label, or call it from a function that returns the probabilities of one label"
+        remedy = Remedy(
+            ADD_MULTI_LABEL, "; boosted trees must then be called from a function that returns their scores"
         )
         return InvalidInput(Problem(where, rule, found, remedy))
 

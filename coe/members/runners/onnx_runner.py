@@ -50,6 +50,7 @@ from coe.members.devices.onnx_session import counted, session_of
 from coe.members.images.geometry import Geometry, Pixels, stack_channels_first
 from coe.members.images.options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps
+from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
 from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
@@ -145,6 +146,8 @@ class OnnxRunner(Runner):
             self._columns = pool_classes(range(len(self._pool.classes)), self._pool, self._where, named)
             self.in_order = tuple(self._pool.classes[column] for column in self._columns)
         self._label_name, scores = self._exported(session.get_outputs())
+        if self._pool.labels:
+            self.in_order = ()
         if self._cut is not None:
             self.in_order = ()
             if self._label_name is not None:
@@ -218,7 +221,10 @@ class OnnxRunner(Runner):
         if label.type not in LABELS or not is_scores or self._output_name not in (None, scores.name):
             return None, None
         shape = list(label.shape or (0,))
-        if shape[1:] not in ([], [1]):
+        if self._pool.labels:
+            if shape[1:] in ([], [1]):
+                raise single_label_error(self._member, f"output '{label.name}' of shape {shape}")
+        elif shape[1:] not in ([], [1]):
             if self._output_name:
                 return None, None
             raise no_classifier(self._where, is_multi_label=True, found=f"output '{label.name}' of shape {shape}")
@@ -240,7 +246,7 @@ class OnnxRunner(Runner):
         if found.type not in ("tensor(float16)", "tensor(float)", "tensor(double)"):
             raise self._invalid(f"output '{wanted}' must have a floating point type", found.type)
         shape, classes = list(found.shape or ()), len(self._pool.classes)
-        if self._cut is not None:
+        if self._cut is not None or self._pool.labels:
             return str(wanted)
         if wanted == REGRESSED and "output" not in self._member.options:
             raise no_classifier(self._where, is_multi_label=False, found=f"output '{wanted}' of shape {shape}")
@@ -276,6 +282,8 @@ class OnnxRunner(Runner):
             raise self._invalid("the graph failed", _line(error)) from error
         if self._cut is not None:
             return BatchReply(self._cut.probabilities(found))
+        if self._pool.labels:
+            return BatchReply(self._label_scores(np.asarray(found)))
         if labels and np.size(labels[0]) > items:
             raise no_classifier(self._where, is_multi_label=True, found=f"labels of shape {np.shape(labels[0])}")
         if isinstance(found, list):  # a map from class to probability for each item
@@ -303,6 +311,16 @@ class OnnxRunner(Runner):
         return self._answers(
             np.asarray(self._inputs.run(self._session, [self._label_name], self._inputs.of_frame(frame))[0])
         )
+
+    def _label_scores(self, values: NDArray[Any]) -> Probabilities:
+        if self._activation in ("softmax", "quantized softmax"):
+            raise single_label_error(self._member, "a final softmax")
+        if self._activation == "log sigmoid":
+            values = np.exp(values)
+
+        is_exported = self._label_name is not None and "output" not in self._member.options
+        are_scores = is_exported or self._activation is not None or self._output == "probabilities"
+        return checked_scores(values, self._member) if are_scores else sigmoid_scores(values, self._member)
 
     def _probabilities(self, values: NDArray[np.float32]) -> Probabilities:
         is_multi_label = self._activation in ("sigmoid", "log sigmoid") and values.ndim == 2 and values.shape[1] > 1

@@ -36,6 +36,7 @@ from coe.members import pickles
 from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner, text_column_key
 from coe.members.code import make_importable, model_files, weight_files
 from coe.members.features import named as given_names
+from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier, places_in
 from coe.members.runners.pickled_trees import booster_columns, is_booster, native_runner
@@ -152,7 +153,10 @@ class SklearnRunner(Runner):
         threadpool_limits(limits=1)
         model = self._read()
         classes = getattr(model, "classes_", None)
-        if self._cut is None:
+        if (outputs := self._member.label_outputs) is not None:
+            if not outputs.is_regressor and not _is_multi_label(model):
+                raise single_label_error(self._member, last_step(model))
+        elif self._cut is None:
             _refuse_other_kinds(model, self._where)
         elif classes is not None and len(classes):
             raise not_a_score(self._where, last_step(model))
@@ -160,11 +164,11 @@ class SklearnRunner(Runner):
             raise self._invalid(
                 "must be a regressor", last_step(model), "call it from a function that returns its score"
             )
-        if is_booster(model) or saving_with_categories(model) is not None:
+        if outputs is None and (is_booster(model) or saving_with_categories(model) is not None):
             self._trees = native_runner(model, self._class_names or classes, self._member, self._pool)
             self.features, self.in_order = self._trees.features, self._trees.in_order
             return
-        if self._cut is None:
+        if self._cut is None and outputs is None:
             self._match_classes(model, classes)
         self._with_categories = saving_with_categories(_last_estimator(model)) is not None and _passes_on(model)
         takes = getattr(model, "n_features_in_", None) or None  # 0 in CatBoost's models
@@ -320,6 +324,8 @@ class SklearnRunner(Runner):
     def _reply(self, inputs: Any) -> BatchReply:
         try:
             with joblib.parallel_config("sequential"):
+                if self._member.label_outputs is not None:
+                    return BatchReply(_label_scores(self._model, inputs, self._member))
                 if self._cut is not None:
                     return BatchReply(self._cut.probabilities(self._model.predict(inputs)))
                 scores, answers = scores_and_answers(self._model, inputs, self._where)
@@ -401,6 +407,22 @@ def scores_and_answers(model: Any, inputs: Any, where: str = "estimator") -> tup
     return scores, _answers(model, inputs, where)
 
 
+def _label_scores(model: Any, inputs: Any, member: Member) -> Probabilities:
+    """Return a multi-label estimator's probability of each label, or the sigmoid of its decision function."""
+    if member.label_outputs is not None and member.label_outputs.is_regressor:
+        return sigmoid_scores(model.predict(inputs), member)
+    if not hasattr(model, "predict_proba"):
+        if hasattr(model, "decision_function"):
+            return sigmoid_scores(model.decision_function(inputs), member)
+        return checked_scores(model.predict(inputs), member)
+
+    scores = model.predict_proba(inputs)
+    if isinstance(scores, list):  # one array per label, which has a single column if the label never varied
+        columns = zip(scores, model.classes_, strict=True)
+        scores = np.column_stack([probs[:, np.asarray(classes) == 1].sum(axis=1) for probs, classes in columns])
+    return checked_scores(scores, member)
+
+
 def _margin_per_class(margins: NDArray[Any]) -> NDArray[Any]:
     """Return the result of `decision_function` with a column for each class, even if there are only two."""
     return margins if margins.ndim == 2 else np.stack([np.zeros(len(margins)), margins], axis=1)
@@ -451,14 +473,22 @@ def _refuse_other_kinds(model: Any, where: str) -> None:
     kind, classes = type(last).__name__, getattr(model, "classes_", None)
     if _is_regressor(model) and (classes is None or not len(classes)):
         raise no_classifier(where, is_multi_label=False, found=kind)
+    if _is_multi_label(model):
+        raise no_classifier(where, is_multi_label=True, found=kind)
+
+
+def _is_multi_label(model: Any) -> bool:
+    last = _last_estimator(model)
+    kind = type(last).__name__
+    classes = getattr(model, "classes_", None)
+
     binarizer = getattr(last, "label_binarizer_", None) or getattr(last, "_label_binarizer", None)
     is_indicator = getattr(binarizer, "y_type_", "") == "multilabel-indicator"
     if kind == "XGBClassifier" and last.__sklearn_is_fitted__():
         is_indicator = (
             int(json.loads(last.get_booster().save_config())["learner"]["learner_model_param"].get("num_target", 1)) > 1
         )
-    if is_indicator or (classes is not None and len(classes) and np.ndim(classes[0]) != 0):
-        raise no_classifier(where, is_multi_label=True, found=kind)
+    return is_indicator or (classes is not None and len(classes) > 0 and np.ndim(classes[0]) != 0)
 
 
 def save_estimator(estimator: Any, path: Path) -> list[str]:

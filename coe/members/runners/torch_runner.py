@@ -23,6 +23,7 @@ from coe.members.code import fingerprint, imported
 from coe.members.devices.assignment import compute_threads
 from coe.members.images.options import cropped_pool, image_options, read_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps
+from coe.members.label_scores import checked_scores, sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.onnx_pixels import PixelFormat
@@ -51,7 +52,7 @@ class TorchRunner(Runner):
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self._cut = score_cut(member, pool)
-        self.in_order = pool.classes if self._cut is None else ()
+        self.in_order = pool.classes if self._cut is None and not pool.labels else ()
         self._where = model_location(member.name)
         self._is_sigmoid: bool | None = None
         self._member = member
@@ -196,6 +197,8 @@ class TorchRunner(Runner):
         assert self._module is not None, "call load() first"
         with torch.inference_mode(), self._mode():
             logits = self._call(inputs)
+            if self._pool.labels:
+                return self._label_scores(logits.float().cpu().numpy(), inputs)
             if self._cut is not None:
                 return self._cut.probabilities(torch.atleast_1d(logits).float().cpu().numpy())
             if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == len(inputs):
@@ -204,6 +207,11 @@ class TorchRunner(Runner):
                 raise self._invalid("must return logits of shape (items, classes)", str(tuple(logits.shape)))
             values = logits.float().cpu().numpy()
         return self._logits.probabilities(values, model_location(self._member.name), "remove the final softmax")
+
+    def _label_scores(self, values: Any, inputs: Any) -> Probabilities:
+        if self._is_sigmoid is None:
+            self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs)
+        return checked_scores(values, self._member) if self._is_sigmoid else sigmoid_scores(values, self._member)
 
     def _of_one_output(self, values: Any, inputs: Any) -> Probabilities:
         if self._is_sigmoid is None:

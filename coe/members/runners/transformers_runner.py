@@ -28,6 +28,7 @@ from coe.errors import Remedy, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.devices.assignment import compute_threads, placed
 from coe.members.hub.source import Source
+from coe.members.hub.tokenizing import Sequences
 from coe.members.preprocessing import Step
 from coe.members.scores import not_a_score
 from coe.storage.proposed_keys import ModelKeys
@@ -108,11 +109,27 @@ class TransformersRunner(Runner):
 
     def predict(self, batch: Batch) -> Probabilities:
         """The probabilities that the model's pipeline gives, by the pool's classes."""
-        assert self._task is not None, "call load() first"
+        return self.classify(batch).probs
+
+    def classify(self, batch: Batch) -> BatchReply:
+        """Predict a batch, and report the texts that exceed the token limit."""
+        task = self._task
+        assert task is not None, "call load() first"
         started = time.process_time()
-        probs = self._task.classes.probabilities(self._task.scores(self._items(batch)))
+        items = self._items(batch)
+        if isinstance(task, Texts):
+            reply = self._reply(task, task.encode(items))
+        else:
+            reply = BatchReply(task.by_class(task.scores(items)))
         self._busy_s += time.process_time() - started
-        return probs
+        return reply
+
+    def _reply(self, task: Task, inputs: Sequence[Any]) -> BatchReply:
+        probs = task.by_class(task.scores_preprocessed(inputs))
+        truncated = [row for row, item in enumerate(inputs) if isinstance(item, Sequences) and item.is_truncated]
+        if self._source.options.long_texts == "reject":
+            probs[truncated] = 0
+        return BatchReply(probs, truncated=truncated)
 
     def preprocessing(self) -> tuple[Step, ...]:
         """Return the steps for image files, and for texts with `tokenization: pipelined`. Arrays have none."""
@@ -130,9 +147,9 @@ class TransformersRunner(Runner):
         """Predict items that have passed through `preprocessing`."""
         assert self._task is not None, "call load() first"
         started = time.process_time()
-        probs = self._task.classes.probabilities(self._task.scores_preprocessed(inputs))
+        reply = self._reply(self._task, inputs)
         self._busy_s += time.process_time() - started
-        return BatchReply(probs)
+        return reply
 
     def compare_with_pipeline(self, batch: Batch | None, names: Sequence[str]) -> str:
         """Ask the model's own pipeline about the same items, or made-up ones; `InvalidInput` where a probability differs."""
@@ -184,6 +201,11 @@ class TransformersRunner(Runner):
         """Count the tokens of texts. Images have none."""
         task = self._inspected()
         return task.token_counts(self._items(batch)) if isinstance(task, Texts) else None
+
+    def count_long_texts(self, batch: Batch) -> tuple[int, int]:
+        """Count the texts that exceed the stated token limit."""
+        task = self._inspected()
+        return (task.count_truncated(self._items(batch)), task.counted_limit) if isinstance(task, Texts) else (0, 0)
 
     def _items(self, batch: Batch) -> list[Any]:
         items = np.asarray(batch)

@@ -25,6 +25,9 @@ from coe.web.prometheus import Readings, as_text, counter, families, gauge
 PROC = Path("/proc/self")
 OF_CALLS = ("tier", "member", "node_type")
 
+TRUNCATED_TEXTS: Counter[str] = Counter()
+"""The texts that exceeded a token limit since this process started, by model."""
+
 METRICS = {
     # Requests
     "coe_requests_total": counter(
@@ -58,6 +61,9 @@ METRICS = {
         "Requests to hosted models that timed out or were interrupted. The provider may have billed them, but they are"
         " excluded from all cost metrics.",
         *OF_CALLS,
+    ),
+    "coe_truncated_texts_total": counter(
+        "Texts that exceeded a model's token limit, and were truncated or rejected.", "member"
     ),
     "coe_busy_seconds_total": counter("Time that replicas were busy, in seconds.", *OF_CALLS),
     "coe_member_cost_usd_total": counter("Usage cost in USD by model: busy time and API fees.", *OF_CALLS),
@@ -305,6 +311,7 @@ def _process(tasks: int, calls: Mapping[str, int], proc: Path) -> Readings:
         yield "coe_router_resident_bytes", pages * os.sysconf("SC_PAGE_SIZE")
         yield "coe_router_open_files", len(list((proc / "fd").iterdir()))
     yield "coe_router_calls_total", calls
+    yield "coe_truncated_texts_total", TRUNCATED_TEXTS
     yield "coe_router_cpu_seconds_total", time.process_time()
 
 

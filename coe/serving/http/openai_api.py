@@ -14,7 +14,8 @@ from pydantic import Field
 from coe.errors import InvalidInput
 from coe.members.scores import has_scores
 from coe.router.queries import Overloaded
-from coe.serving.http import chat, protocol
+from coe.serving.http import chat, moderations, protocol
+from coe.serving.http.label_answers import LabelFields, answer_names, label_answers
 from coe.serving.http.model_scores import ScoreFields, scores_of
 from coe.serving.http.protocol import (
     Service,
@@ -27,6 +28,7 @@ from coe.serving.http.protocol import (
     status_of,
     wants_details,
 )
+from coe.serving.http.truncation import TOO_LONG, rejected_items
 from coe.serving.http.v2 import tensors
 from coe.types.records import Answer
 from coe.web.error_responses import openai_error
@@ -79,6 +81,8 @@ class OpenAIApi:
         context.answers = answers
         (answer,) = answers
         headers = answer_headers(answers)
+        if rejected_items(answers, plan.pool):
+            return _refused(TOO_LONG, 413, "messages", "too_large", headers)
         if not isinstance(answer, Answer):
             return _refused("no model answered", 503, code="unanswered", headers=headers)
         content = chat.completion(
@@ -94,7 +98,42 @@ class OpenAIApi:
         )
         if has_scores(plan.pool):
             content["coe"] |= scores_of(answers, plan.pool)[0]._asdict()
+        if plan.pool.labels and (result := label_answers(answers, plan.pool)[0]) is not None:
+            content["coe"] |= result._asdict()
+            content["choices"][0]["message"]["content"] = answer_names(answers, plan.pool)[0]
         return JSONResponse(content, headers=headers)
+
+    async def moderate(self, request: Request) -> Response:
+        """Flag texts by the model's labels."""
+        plan = self._service.plan
+        context = context_of(request)
+        categories = moderations.categories_of(plan.pool)
+        if not categories or not plan.pool.is_text:
+            message = f"{plan.name} has no categories: it needs texts, and `multi_label` or a class with a `threshold`"
+            return _refused(message, 404, code="not_a_moderation_model")
+
+        try:
+            timeout_s = asked_timeout_s(context.headers.get("x-request-timeout-ms"))
+            body = await body_of(request, self._service)
+            texts = await self._service.parser.parsed(moderations.parse_texts, body, self._service.access.max_items)
+            items = {f"{context.request_id}-{number}": np.array([text]) for number, text in enumerate(texts)}
+            answers = await self._service.ask(items, timeout_s)
+        except InvalidInput as error:
+            return _mistake(error)
+        except Overloaded as error:
+            return _refused(str(error), 503, code="overloaded", headers=retry_after(error.retry_after_s))
+
+        context.answers = answers
+        headers = answer_headers(answers)
+        if too_long := rejected_items(answers, plan.pool):
+            return _refused(TOO_LONG, 413, f"input[{too_long[0]}]", "too_large", headers)
+
+        results = [result for result in label_answers(answers, plan.pool) if result is not None]
+        if len(results) < len(texts):
+            return _refused("no model answered", 503, code="unanswered", headers=headers)
+
+        entries = [moderations.moderation_result(result, categories) for result in results]
+        return JSONResponse({"id": f"modr-{context.request_id}", "model": plan.name, "results": entries}, 200, headers)
 
     def _no_texts(self) -> JSONResponse | None:
         """404 where items are no texts, so that there is no chat."""
@@ -184,7 +223,7 @@ class Usage(protocol.JsonObject):
     total_tokens: int
 
 
-class Extension(protocol.Cost, ScoreFields):
+class Extension(protocol.Cost, ScoreFields, LabelFields):
     """Details of the decision."""
 
     class_: int = Field(alias="class", ge=-2, description="Class index; -2 if the models abstained.")
@@ -230,6 +269,14 @@ def mount(api: FastAPI, service: Service, clock: Callable[[], float] = time.time
         response_model=ModelEntry,
         responses={404: absent},
         openapi_extra={"parameters": [protocol.in_path("name")]},
+    )
+    api.add_api_route(
+        "/v1/moderations",
+        own.moderate,
+        methods=["POST"],
+        response_model=moderations.Moderation,
+        responses=errors,
+        openapi_extra={"requestBody": protocol.json_body(moderations.SCHEMA)},
     )
     api.add_api_route(
         "/v1/chat/completions",

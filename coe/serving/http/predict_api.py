@@ -6,6 +6,8 @@
 
 A picture is a file in base64 as "input", the whole body, or a part of a form (`image_items`).
 
+A body with `inputs` instead of `items` is a request of Text Embeddings Inference (`hugging_face_api`).
+
 `class` is the index of the answer in the pool's classes, `tier` the number of the tier that answered, from 1. Where all
 members that replied abstained, `answer` is null and `class` is -2, as in tables and ledgers.
 """
@@ -28,7 +30,9 @@ from coe.errors import InvalidInput
 from coe.members.scores import has_scores
 from coe.router.queries import Unanswered
 from coe.serving.http import number_arrays, protocol
+from coe.serving.http.hugging_face_api import InferenceForm, Inputs, InputsReader, InvalidInputs, inputs_reply
 from coe.serving.http.image_items import PictureReader, with_pictures
+from coe.serving.http.label_answers import LabelFields, label_answers
 from coe.serving.http.model_scores import ScoreFields, scores_of
 from coe.serving.http.parsed_items import PARTIAL, ParsedItems
 from coe.serving.http.protocol import (
@@ -55,8 +59,10 @@ from coe.serving.http.protocol import (
 )
 from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered
 from coe.serving.http.top_classes import TOP_K, TopClass, requested_top_k, with_top_classes
+from coe.serving.http.truncation import TOO_LONG, rejected_items, truncated_items
 from coe.serving.http.uploads import form_boundary
 from coe.types import Pool
+from coe.types.label_sets import set_name
 from coe.types.pool import Column
 from coe.types.records import Answer
 from coe.web.request_context import UniqueIds
@@ -79,8 +85,10 @@ class PredictForm:
         self._pool = pool
         self._pictures = PictureReader.of(pool)
         self._boundary = form_boundary(headers.get("content-type", ""))
+        self._is_partial = wants_details(request, "partial")
         self.read = partial(
-            parsed_items,
+            _parse_request,
+            tei=InputsReader(pool, service.records, fresh_ids, service.access.max_items, nests_single_text=False),
             input_shape=pool.input_shape,
             fresh_ids=fresh_ids,
             max_items=service.access.max_items,
@@ -88,7 +96,7 @@ class PredictForm:
             records=service.records,
             pictures=self._pictures,
             boundary=self._boundary,
-            is_partial=wants_details(request, "partial"),
+            is_partial=self._is_partial,
         )
 
     def is_upload(self, body: bytes) -> bool:
@@ -99,12 +107,15 @@ class PredictForm:
         """Return whether checking or decoding a body's images would hold up other requests."""
         return self._pictures is not None and self._pictures.are_many(body, self._boundary)
 
-    def asked(self, question: ParsedItems) -> tuple[Mapping[str, np.ndarray], float]:
+    def asked(self, question: ParsedItems | Inputs) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
-        return question, self._timeout_s
+        return question.items if isinstance(question, Inputs) else question, self._timeout_s
 
-    def reply(self, question: ParsedItems, answers: Sequence[Answer | Unanswered]) -> Reply:
+    def reply(self, question: ParsedItems | Inputs, answers: Sequence[Answer | Unanswered]) -> Reply:
         """The answers in the order of the items; 503 where one of them has none."""
+        if isinstance(question, Inputs):
+            return inputs_reply(question, answers, self._pool)
+
         content = response_body(
             question,
             answers,
@@ -113,11 +124,16 @@ class PredictForm:
             probabilities=self._has_probabilities,
             top_k=self._top_k,
         )
-        return 503 if Unanswered in map(type, answers) else 200, JSON + answer_lines(answers), orjson.dumps(content)
+        status = 503 if Unanswered in map(type, answers) else 200
+        if not self._is_partial and rejected_items(answers, self._pool):
+            status = 413
+        return status, JSON + answer_lines(answers), orjson.dumps(content)
 
     @staticmethod
     def refusal(error: InvalidInput) -> Response:
         """The response to a mistake."""
+        if isinstance(error, InvalidInputs):
+            return InferenceForm.refusal(error)
         return JSONResponse(error_body(error), status_code=status_of(error, 422))
 
 
@@ -155,6 +171,18 @@ class PredictApi:
         """The plan being served, without the models' options, which are private."""
         content = self._service.plan.model_dump_json(exclude={"pool": {"members": {"__all__": {"options"}}}})
         return Response(content, media_type="application/json")
+
+
+def _parse_request(body: bytes, tei: InputsReader, **options: Any) -> ParsedItems | Inputs:
+    """Parse a body with `items`, or else with `inputs`. The options are those of `parsed_items`."""
+    try:
+        return parsed_items(body, **options)
+    except InvalidInput:
+        takes_numbers = tei.pool.input_dtype == "float32" and not tei.pool.is_pixels
+        content = parsed_json(body) if not takes_numbers and b'"inputs"' in body else None
+        if not isinstance(content, dict) or "inputs" not in content or "items" in content:
+            raise
+    return tei.validate(content)
 
 
 def parsed_items(
@@ -291,12 +319,21 @@ def response_body(
     content = answer_body(items, answers, classes)
     if has_scores(pool):
         content = with_model_scores(content, answers, pool)
+    if pool.labels:
+        content = with_labels(content, answers, pool)
+        probabilities, top_k = False, None  # sets have no distribution; `label_scores` takes its place
     if details:
         content = with_details(content, answers)
     if probabilities:
         content = with_probabilities(content, answers, classes)
     if top_k is not None:
         content = with_top_classes(content, answers, classes, top_k)
+
+    entries = content["answers"]
+    for position in truncated_items(answers):
+        entries[position]["truncated"] = True
+    for position in rejected_items(answers, pool):
+        entries[position] = {"id": entries[position]["id"], "error": TOO_LONG}
     content["answers"] = items.with_errors(content["answers"])
     return content
 
@@ -347,10 +384,19 @@ def with_model_scores(content: Mapping[str, Any], answers: Sequence[Answer | Una
     return {**content, "answers": items}
 
 
+def with_labels(content: Mapping[str, Any], answers: Sequence[Answer | Unanswered], pool: Pool) -> dict[str, Any]:
+    """Return the body of `/predict` with each item's set of labels, all labels' scores, and the model that gave them."""
+    items = [
+        item if result is None else item | result._asdict() | {"answer": set_name(result.labels)}
+        for item, result in zip(content["answers"], label_answers(answers, pool), strict=True)
+    ]
+    return {**content, "answers": items}
+
+
 # --- Models for the OpenAPI document ----------------------------------------------------------------------------------
 
 
-class Prediction(protocol.Cost, ScoreFields):
+class Prediction(protocol.Cost, ScoreFields, LabelFields):
     """The answer to one item."""
 
     id: str
@@ -359,6 +405,7 @@ class Prediction(protocol.Cost, ScoreFields):
     tier: int = Field(ge=1, description="The tier that answered, starting at 1.")
     score: float
     degraded: bool = Field(description="A vote was missing.")
+    truncated: bool | None = Field(None, description="Present if a model read only a part of the text.")
     probabilities: dict[str, float] | None = Field(
         None, description="Probability of each class, if requested; null if no tier answered as planned."
     )
@@ -372,6 +419,7 @@ class NoPrediction(protocol.Cost):
 
     id: str
     error: str
+    truncated: bool | None = None
 
 
 class Predictions(protocol.JsonObject):
@@ -403,7 +451,10 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
         response_model=Predictions,
         responses={
             408: {"model": protocol.Refusal, "description": "Timed out reading the request body"},
-            413: {"model": protocol.Refusal, "description": "Request body too large, or too many items"},
+            413: {
+                "model": protocol.Refusal | Predictions,
+                "description": "Too large a body or text, or too many items",
+            },
             415: {"model": protocol.Refusal, "description": "Compressed bodies are not supported"},
             422: {"model": protocol.Refusal, "description": "Invalid request"},
             503: {

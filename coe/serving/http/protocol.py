@@ -442,6 +442,8 @@ def answer_headers(answers: Sequence[Answer | Unanswered]) -> dict[str, str]:
             headers["x-coe-calls-under-way"] = str(under_way)
         if unpriced := sum([s.unpriced for s in spent]):
             headers["x-coe-unpriced-requests"] = str(unpriced)
+        if truncated := sum([s.is_truncated for s in spent]):
+            headers["x-coe-truncated"] = str(truncated)
     if isinstance(answers, Answers) and answers.version:
         headers["x-coe-version"] = answers.version
     if isinstance(answers, Answers) and answers.retry_after_s is not None:

@@ -14,7 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 import coe
 from coe.router.queries import Submit
-from coe.serving.http import live_page, openai_api, predict_api
+from coe.serving.http import hugging_face_api, live_page, openai_api, predict_api
 from coe.serving.http.direct_routes import DirectRoutes
 from coe.serving.http.image_items import PictureReader
 from coe.serving.http.protocol import FastRoutes, Service
@@ -52,6 +52,7 @@ def application(
     )
     predict, infer = predict_api.mount(api, service), v2_api.mount(api, service)
     openai_api.mount(api, service)
+    hugging_face_api.mount(api, service)
     if service.totals is not None:
         live_page.mount(api, lambda: _totals_of(service), service.calls, all_metrics)
     api.add_exception_handler(HTTPException, _framework_error)
@@ -139,7 +140,7 @@ def _demand_tokens(api: FastAPI) -> None:
         document["components"]["securitySchemes"] = {"token": {"type": "http", "scheme": "bearer"}}
         document["security"] = [{"token": []}]
         for path in OPEN_PATHS & document["paths"].keys():
-            document["paths"][path]["get"]["security"] = []
+            document["paths"][path].get("get", {})["security"] = []
         return document
 
     api.openapi = with_tokens  # type: ignore[method-assign]  # FastAPI's documented way to extend it

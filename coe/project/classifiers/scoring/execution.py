@@ -112,7 +112,7 @@ class JobExecutor:
 
         classes = self._backends.pool.classes
         sample = OutputView(self._state.stores, self._population.draw_sample(job.certificate.sampled), classes)
-        if sample[job.reference].probs is None:
+        if sample[job.reference].probs is None or self._backends.pool.labels:
             return ()
         return scales_to_reference(job.cascade, sample, job.reference, len(classes))
 

@@ -23,7 +23,7 @@ from coe.members.score_scale import infer_score_scale, is_scale_open, score_scal
 from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.remedy_lines import with_project_values
-from coe.project.classifiers.stages import hub_models
+from coe.project.classifiers.stages import hub_models, long_texts, multi_label
 from coe.project.classifiers.stages.input_options import infer_input_options, with_input_options
 from coe.project.classifiers.stages.model_inputs import model_inputs, with_text_columns
 from coe.project.file import FILE, Data, Promise
@@ -64,6 +64,12 @@ class Inputs:
     @cached_property
     def rows(self) -> DataSet:
         """All rows with their splits, except duplicates and rows that a model was trained on."""
+        if self._project.file.is_multi_label:
+            return multi_label.in_sets(self._project, self._configured_pool, self._file_rows)
+        return self._file_rows
+
+    @cached_property
+    def _file_rows(self) -> DataSet:
         return self._load_rows()
 
     @cached_property
@@ -89,17 +95,20 @@ class Inputs:
         parse_models = [
             partial(member_from, name, entry, project.folder) for name, entry in project.file.models.items()
         ]
-        rows, *members = gathered(lambda: self.rows, *parse_models)
+        rows, *members = gathered(lambda: self._file_rows, *parse_models)
         assert rows.found is not None
         if rows.is_picture and project.file.preprocessing == "fast":
             members = [with_fast_preprocessing(member) for member in members]
         if project.file.tokenization == "pipelined" and not (rows.is_picture or rows.found.has_images):
             members = [_with_pipelined_tokenization(member) for member in members]
 
+        members = [long_texts.with_long_texts(member, project.file.long_texts) for member in members]
+
         settings = data_settings(project)
+        has_own_classes = is_label_free or project.file.is_multi_label
         pool = Pool(
             name=project.name,
-            classes=("0", "1") if is_label_free else _label_names(rows),  # without labels, a placeholder for now
+            classes=("0", "1") if has_own_classes else _label_names(rows),  # a placeholder for now
             input_shape=rows.x.shape[1:],
             input_dtype=_input_dtype(rows),
             is_pixels=not rows.is_picture and rows.found.has_images,
@@ -107,6 +116,9 @@ class Inputs:
             ignored_columns=rows.found.other_columns if rows.columns else (),
             members=tuple(with_text_columns(member, settings, bool(rows.columns)) for member in members),
         )
+        if project.file.is_multi_label:
+            return multi_label.with_labels(project, pool, rows)
+
         pool = pool.model_copy(update={"members": tuple(self._with_score_scale(m, pool) for m in pool.members)})
         if is_label_free:
             return pool.model_copy(update={"classes": self._classes_without_labels(pool)})
@@ -131,6 +143,8 @@ class Inputs:
                 parts.extend(content_hashes(self.rows.x))  # the table may hold only the images' paths
             if self.rows.is_picture and any(map(states_geometry, self._configured_pool.members)):
                 parts.append("image files")  # images of one size are otherwise pixels, which have other splits
+        if project.file.is_multi_label:
+            parts += self.rows.classes or ()
         return digest(*parts)
 
     def notes(self) -> list[str]:
@@ -147,6 +161,9 @@ class Inputs:
                 member_from(member.name, project.file.models[member.name], project.folder)
             ):
                 notes.append(score_scale_note(member, project.folder))
+        if self.pool.labels:
+            notes += multi_label.assumed_order_notes(project, self.pool)
+        notes += long_texts.truncation_notes(project, self.pool, self.rows, self.rows_fingerprint)
         return [note for note in notes if note] + self.input_option_notes()
 
     def input_option_notes(self) -> list[str]:

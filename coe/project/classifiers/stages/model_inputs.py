@@ -41,12 +41,14 @@ def model_inputs(
     named_columns = [names for names in columns_by_model if names not in ((), (ANY_TEXT,))]
     by_name = any(member.columns for member in members)
 
+    labels = (*file.named_labels, *map(spelled, data.classes)) if file.is_multi_label else None
+
     # `data.text` and `data.image` decide the kind of input.
     text = tuple(map(spelled, data.text))
     image = spelled(data.image or "")
     if text or image:
         input_columns = (image,) if image else text
-        return (*named_columns, input_columns), ModelInputs(text, image, by_name=by_name, folder=folder)
+        return (*named_columns, input_columns), ModelInputs(text, image, by_name=by_name, folder=folder, labels=labels)
 
     # Otherwise the models do.
     runners = {member.runner for member in members}
@@ -56,6 +58,7 @@ def model_inputs(
         takes_images=not named_columns and not runners.isdisjoint(IMAGE_RUNNERS) and not has_text_model,
         by_name=by_name,
         folder=folder,
+        labels=labels,
     )
     all_name_their_columns = len(named_columns) == len(members)
     read_by = tuple(named_columns) if all_name_their_columns else ()

@@ -369,7 +369,7 @@ class Predictions:
         comparisons = [
             partial(compare, member)
             for member in self._inputs.pool.members
-            if member.runner in library_answers.RUNNERS and data.x.ndim == 2
+            if member.runner in library_answers.RUNNERS and data.x.ndim == 2 and not pool.labels
         ]
         warnings = [warning for of_model in gathered(*comparisons) for warning in of_model]
         self._last_comparison = (fingerprints, warnings)

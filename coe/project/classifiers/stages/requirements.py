@@ -17,6 +17,7 @@ from coe.project.kind import Load
 from coe.project.load.curve import project_load
 from coe.project.quantities import per_second
 from coe.types import BEST, Workload
+from coe.types.label_sets import names_with_rows
 from coe.types.loads import LoadCurve
 from coe.types.workloads import Payload
 
@@ -65,7 +66,12 @@ class Requirements:
     def may_be_rebalanced(self) -> bool:
         """Return whether per-class guarantees rest on balanced data, without a `prevalence` that confirms it."""
         file = self._project.file
-        if not promise_settings(self._project).each_class or file.prevalence or file.is_label_free:
+        if (
+            not promise_settings(self._project).each_class
+            or file.prevalence
+            or file.is_label_free
+            or file.is_multi_label
+        ):
             return False
         return is_balanced(self._predictions.table())
 
@@ -74,12 +80,12 @@ class Requirements:
         limits = promise_settings(self._project).each_class
         if limits is None:
             return None
+        pool = self._students.pool
         if isinstance(limits, dict):
-            return named(location(self._project, "promise.each_class"), limits, self._students.pool.classes)
+            return named(location(self._project, "promise.each_class"), limits, pool.labels or pool.classes)
 
         # A single limit applies to every class that occurs in the data.
-        labels = set(self._predictions.table().labels.tolist())
-        return {name: limits for index, name in enumerate(self._students.pool.classes) if index in labels}
+        return dict.fromkeys(names_with_rows(pool.classes, self._predictions.table().labels), limits)
 
     def _error_costs_usd(self) -> dict[str, dict[str, float]] | None:
         """Return the cost of each wrong answer by true class and answer, or None without `mistakes`."""

@@ -31,6 +31,7 @@ from coe.members.column_tensors import ENCODED
 from coe.members.scores import has_scores
 from coe.router.queries import Unanswered
 from coe.serving.http.image_items import PictureReader
+from coe.serving.http.label_answers import answer_names, label_answers
 from coe.serving.http.model_scores import scores_of
 from coe.serving.http.protocol import (
     ID,
@@ -94,6 +95,8 @@ class ServedModel:
     is_picture: bool = False
     scored_pool: Pool | None = None
     """The models, if one of them has a threshold."""
+    label_pool: Pool | None = None
+    """The models, if they are multi-label."""
 
     @property
     def outputs(self) -> dict[str, str]:
@@ -118,8 +121,17 @@ class ServedModel:
         records = RecordReader(pool.columns, pool.ignored_columns) if pool.columns else None
         version = plan.short_fingerprint
         scored_pool = pool if has_scores(pool) else None
+        label_pool = pool if pool.labels else None
         return cls(
-            plan.name, version, pool.input_shape, pool.classes, pool.is_text, records, pool.is_picture, scored_pool
+            plan.name,
+            version,
+            pool.input_shape,
+            pool.classes,
+            pool.is_text,
+            records,
+            pool.is_picture,
+            scored_pool,
+            label_pool,
         )
 
     @property
@@ -412,6 +424,13 @@ def output(
     name: str, answers: Sequence[Answer | Unanswered], model: ServedModel
 ) -> tuple[str, list[int], list[object]]:
     """Datatype, shape and flat values of an output. Every item has an answer."""
+    if model.label_pool is not None and name == "label":
+        return "BYTES", [len(answers)], [text or "" for text in answer_names(answers, model.label_pool)]
+    if model.label_pool is not None and name == PROBABILITIES:
+        labels = model.label_pool.labels
+        results = label_answers(answers, model.label_pool)
+        flat: list[object] = [result.label_scores[label] if result else 0.0 for result in results for label in labels]
+        return "FP32", [len(answers), len(labels)], flat
     if name == PROBABILITIES:
         unknown = [0.0] * len(model.classes)
         rows = [row or unknown for row in probabilities_of(answers)]

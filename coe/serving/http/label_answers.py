@@ -1,0 +1,64 @@
+"""The labels in a reply: a multi-label model's set and scores, or the probabilities of the model that answered."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pydantic import Field
+
+from coe.members.label_scores import SetCodec
+from coe.router.queries import Answers, Unanswered, VoteRow
+from coe.serving.http.protocol import JsonObject, class_name
+from coe.types import Pool
+from coe.types.label_sets import set_name
+from coe.types.records import Answer
+
+
+class LabelAnswer(NamedTuple):
+    """An item's labels, the score of every label or class, and the model that gave these scores."""
+
+    labels: list[str]
+    label_scores: dict[str, float]
+    model: str
+
+
+class LabelFields(JsonObject):
+    """The fields of a multi-label answer, for the OpenAPI document."""
+
+    labels: list[str] | None = Field(None, description="The labels that reach their thresholds. Needs `multi_label`.")
+    label_scores: dict[str, float] | None = Field(None, description="Each label's score from the answering model.")
+
+
+def label_answers(answers: Sequence[Answer | Unanswered], pool: Pool) -> list[LabelAnswer | None]:
+    """Return each item's labels and scores, from the first model that voted for the answer; None if there is none."""
+    votes = answers.deciding_votes if isinstance(answers, Answers) else [None] * len(answers)
+    return [_label_answer(answer, row, pool) for answer, row in zip(answers, votes, strict=True)]
+
+
+def _label_answer(answer: Answer | Unanswered, votes: VoteRow | None, pool: Pool) -> LabelAnswer | None:
+    if isinstance(answer, Unanswered) or answer.answer < 0 or votes is None:
+        return None
+
+    cast = votes.answers[votes.row].tolist()
+    if answer.answer not in cast:
+        return None
+
+    column = cast.index(answer.answer)
+    model = votes.voters[column]
+    if not pool.labels:
+        scores = dict(zip(pool.classes, votes.probs[votes.row, column].tolist(), strict=True))
+        return LabelAnswer([pool.classes[answer.answer]], scores, model)
+
+    row = slice(votes.row, votes.row + 1)
+    codec = SetCodec(pool.member(model), pool)
+    (values,), (is_present,) = codec.decode(votes.probs[row, column], votes.answers[row, column])
+    labels = [label for label, present in zip(pool.labels, is_present, strict=True) if present]
+    return LabelAnswer(labels, dict(zip(pool.labels, values.tolist(), strict=True)), model)
+
+
+def answer_names(answers: Sequence[Answer | Unanswered], pool: Pool) -> list[str | None]:
+    """Return each answer as a text. A set is its JSON list, even if it has no class of its own."""
+    sets = label_answers(answers, pool) if pool.labels else [None] * len(answers)
+    classes = [class_name(answer.answer, pool.classes) if isinstance(answer, Answer) else None for answer in answers]
+    return [name if labels is None else set_name(labels.labels) for name, labels in zip(classes, sets, strict=True)]
