@@ -85,7 +85,6 @@ def reference() -> str:
         _model_keys(),
         "## Keys of a machine\n\nFor example, `{aws/g6.xlarge: {usd_per_hour: 0.55, quota: 4}}`.\n",
         _machine_keys(),
-        "## Python\n\nThe [Python API](python-api.md) page lists every public name.\n",
         "## Metrics\n\n### Classifier service\n\nEvery sample also has the label `router`.\n",
         _metrics(service_metrics.METRICS, LATENCY_HISTOGRAM),
         "### LLM gateway\n",
@@ -124,11 +123,8 @@ def _command_section(name: str) -> str:
 
 def _group_section(name: str, group: Any) -> str:
     rows = ((f"`coe {name} {sub}`", _first(command.help)) for sub, command in _subcommands(group))
-    parts = [f"### coe {name}\n", f"{_first(group.help or VERBS[name][1])}\n", _table(("Command", "Description"), rows)]
-
-    for sub, command in _subcommands(group):
-        parts += [f"Options of `coe {name} {sub}`:\n", _list(map(_option, _options(command)))]
-    return "\n".join(parts)
+    summary = f"{_first(group.help or VERBS[name][1])} `coe {name} COMMAND --help` lists each command's options.\n"
+    return "\n".join((f"### coe {name}\n", summary, _table(("Command", "Description"), rows)))
 
 
 def _options(command: Any) -> list[Any]:
