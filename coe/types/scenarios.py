@@ -135,7 +135,7 @@ class Scaling(ExtendedModel):
     max_cost: Annotated[str, BeforeValidator(_validate_max_cost)] | None = None
     """The fleet's highest rent: `$12/h`, or `3x` the plan's at the peak. Models may then exceed their planned replicas."""
     rent_beyond_plan: bool = True
-    """Whether the cluster files allow more nodes than planned if `max_replicas` needs them."""
+    """Whether the cluster files allow more nodes than planned if `max_replicas` needs them. Standbys require it."""
     max_routers: PositiveCount | None = None
     """Maximum routers; the cluster files add nodes for them on demand. Defaults to the planned routers. If
     `max_replicas` is a number and the service listens on all addresses, that many may start on free nodes.
@@ -275,9 +275,9 @@ class ScalingSettings(Scaling):
 
     max_replicas: Annotated[PositiveCount | dict[Name, PositiveCount], _replica_limit(1)] | None = MAX_REPLICAS_OF_0_4
     """Maximum replicas per model and instance type: a number, one per model, or `null` for the planned replicas. The
-    default of 100 rents no nodes beyond the plan. The default is `null` instead with `scaling: true`, a varying load,
-    a `min_replicas` of 0 or per model, `max_cost`, `target_utilization`, `peak_window_s`, `node_start_s` or
-    `rent_beyond_plan`.
+    default is `null` instead with `scaling: true`, a `min_replicas` of 0 or per model, `max_cost`,
+    `target_utilization`, `peak_window_s`, `node_start_s` or `rent_beyond_plan`. Otherwise, omitting this key implies
+    `rent_beyond_plan: false`, so there are no standbys, and a varying load is limited to the planned replicas.
     """
 
 
