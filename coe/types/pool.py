@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, ClassVar, Literal, Self, get_args
 
-from pydantic import Field, field_validator, model_validator
+from pydantic import BeforeValidator, Field, field_validator, model_validator
 
 from coe.errors import InvalidInput, Problem
 from coe.types.base import ExtendedModel, FrozenModel, Name, PositiveCount, refuse_repeats
@@ -61,6 +61,14 @@ def _is_outside_unit_interval(threshold: object) -> bool:
     return any(isinstance(value, int | float) and not 0 < value < 1 for value in values)
 
 
+def _list_as_tuple(value: object) -> object:
+    return tuple(value) if isinstance(value, list) else value
+
+
+_Names = Annotated[tuple[str, ...], BeforeValidator(_list_as_tuple)]
+"""Names inside a `Member`. Its validators turn JSON arrays into lists, which strict validation would reject."""
+
+
 class LabelOutputs(FrozenModel):
     """The outputs of a multi-label model, and how they become a set of labels.
 
@@ -68,10 +76,10 @@ class LabelOutputs(FrozenModel):
         names: The label of each output, in the model's order.
         thresholds: For each label of the pool, the score from which it is part of the answer.
         answers_any_set: Whether the model also answers with large sets, on which the other models abstain.
-        is_regressor: Whether it is a scikit-learn regressor of logits, as students are.
+        is_regressor: Whether it is a regressor of logits, as students are.
     """
 
-    names: tuple[str, ...]
+    names: _Names
     thresholds: dict[str, Annotated[float, Field(gt=0, lt=1)]]
     answers_any_set: bool = False
     is_regressor: bool = False
@@ -119,7 +127,7 @@ class Member(ExtendedModel):
     sha256: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")] | None = None
     threshold: float | Annotated[dict[str, float], Field(min_length=1)] | None = None
     score: ScoreScale | None = None
-    columns: tuple[str, ...] = ()
+    columns: _Names = ()
     precision: Precision | None = None
     engine: Engine | None = None
     image: dict[str, Any] | None = None
