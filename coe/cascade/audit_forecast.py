@@ -8,6 +8,7 @@ from dataclasses import replace
 import numpy as np
 
 from coe.cascade.decide import decide
+from coe.cascade.recall import includes
 from coe.types import ABSTAINED, BoolArray, Cascade, IntArray
 from coe.types.tables import PredictionTable
 
@@ -25,15 +26,15 @@ def disagreement_bound(cascade: Cascade, sample: PredictionTable, delta: float) 
 
 
 def missed_shares(cascade: Cascade, sample: PredictionTable, classes: Iterable[str], delta: float) -> dict[str, float]:
-    """Bound, for each class, the share of the last tier's answers with it that the cascade answers differently."""
+    """Bound, for each class or label, the share of the last tier's answers with it that the cascade misses."""
     from coe.cascade.counts import loss_upper_bound
 
     answers, audited = _answers_and_audits(cascade, sample)
 
     bounds = {}
     for name in classes:
-        in_class = audited == sample.classes.index(name)
-        missed = int((answers != audited)[in_class].sum())
+        in_class = includes(sample, audited, name)
+        missed = int((in_class & ~includes(sample, answers, name)).sum())
         bounds[name] = loss_upper_bound(missed, int(in_class.sum()), delta) if in_class.any() else 1.0
     return bounds
 

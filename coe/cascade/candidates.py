@@ -14,9 +14,10 @@ import numpy as np
 from scipy.special import ndtr, ndtri
 
 from coe.cascade.counts import PairedCounts, class_counts, class_passes, reference_answers
+from coe.cascade.recall import rarest_of_each_row
 from coe.cascade.sweep import RecallTargets
 from coe.types import Cascade, Claim, FrontPoint
-from coe.types.label_sets import classes_by_label
+from coe.types.label_sets import recall_names
 from coe.types.tables import PredictionTable
 
 _MAX_CANDIDATES = 12
@@ -67,24 +68,30 @@ def recall_targets(
     There are up to three levels of strictness. The loosest allows as many losses against the reference model as the
     certificate's test would on this sample, the next half as many, and the strictest none.
 
+    The rows of labels overlap, so each counts toward its rarest limited label, and its whole set must be correct. This
+    only proposes candidates; the certificate tests each label on all of its rows.
+
     Returns:
-        None if there are no limits, or if they are for labels, whose rows overlap. Those only order the candidates.
+        None if there are no limits.
     """
-    if not class_limits or classes_by_label(sample.classes):
+    if not class_limits:
         return None
 
-    classes = len(sample.classes)
+    names = recall_names(sample.classes)
+    class_of_row = rarest_of_each_row(sample, class_limits)
+    classes = max(len(names), int(class_of_row.max()) + 1)
+
     is_reference_correct = reference_answers(sample, reference) == sample.labels
-    reference_correct = np.bincount(sample.labels[is_reference_correct], minlength=classes)
-    rows = np.bincount(sample.labels, minlength=classes)
+    reference_correct = np.bincount(class_of_row[is_reference_correct], minlength=classes)
+    rows = np.bincount(class_of_row, minlength=classes)
 
     min_correct = np.zeros((3, classes), dtype=np.int64)
     for name, epsilon in class_limits.items():
-        label = sample.classes.index(name)
+        label = names.index(name)
         max_losses = _max_passing_losses(int(rows[label]), epsilon, delta)
         min_correct[:, label] = reference_correct[label] - np.array([max_losses, max_losses // 2, 0])
 
-    return RecallTargets(sample.labels, np.unique(min_correct, axis=0))
+    return RecallTargets(class_of_row, np.unique(min_correct, axis=0))
 
 
 def _max_passing_losses(rows: int, epsilon: float, delta: float) -> int:

@@ -21,19 +21,27 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
 from scipy.special import bdtr, betaincinv
 
 from coe.cascade.evaluate import loss_mask
-from coe.cascade.groups import betting_test_passes, betting_upper_bound, group_losses, log_capital, standard_error
+from coe.cascade.groups import (
+    betting_test_passes,
+    betting_upper_bound,
+    group_losses,
+    log_capital,
+    selected_group_losses,
+    standard_error,
+)
 from coe.cascade.paired import excess_p_value, excess_upper_bound
+from coe.cascade.recall import label_indicators
 from coe.errors import InvalidInput, Problem
 from coe.types import MISSING_VOTE, BoolArray, Claim, FloatArray, FrontPoint, IntArray
 from coe.types.cascades import ClassLoss, GroupLosses, StratumLoss
-from coe.types.label_sets import classes_by_label, classes_with
+from coe.types.label_sets import LabelSets, label_sets
 from coe.types.tables import PredictionTable
 from coe.utils.bisection import bisect
 
@@ -414,8 +422,8 @@ def class_losses(
         return ()
 
     reference_answer = reference_answers(table, reference)
-    if classes_by_label(table.classes):
-        return tuple(_label_loss(answer, reference_answer, table, *limit) for limit in class_limits.items())
+    if (sets := label_sets(table.classes)) is not None:
+        return tuple(_label_losses(answer, reference_answer, table, sets, class_limits))
 
     is_loss = loss_mask(answer, reference_answer, table.labels)
     is_gain = loss_mask(reference_answer, answer, table.labels)
@@ -437,29 +445,33 @@ def class_losses(
     return tuple(results)
 
 
-def _label_loss(
-    answer: IntArray, reference_answer: IntArray, table: PredictionTable, label: str, epsilon: float
-) -> ClassLoss:
-    """Count the losses and gains on the rows that have a label. An answer is right if its set contains that label."""
-    contains = classes_with(table.classes, label)
-    has_label = contains[table.labels]
+def _label_losses(
+    answer: IntArray, reference_answer: IntArray, table: PredictionTable, sets: LabelSets, limits: Mapping[str, float]
+) -> Iterator[ClassLoss]:
+    """Count the losses and gains on the rows of each label. An answer is right if its set contains that label."""
+    truth = label_indicators(table, table.labels)
+    found = label_indicators(table, answer)
+    found_by_reference = label_indicators(table, reference_answer)
 
-    def presence(answers: IntArray) -> IntArray:
-        return np.where(answers >= 0, contains[np.maximum(answers, 0)], answers)
+    for name, epsilon in limits.items():
+        column = sets.labels.index(name)
+        has_label = truth[:, column]
 
-    truth = has_label.astype(np.int64)
-    is_loss = has_label & loss_mask(presence(answer), presence(reference_answer), truth)
-    is_gain = has_label & loss_mask(presence(reference_answer), presence(answer), truth)
+        # An answer is 1 if it has the label and 0 if not. Missing answers keep their codes.
+        own = np.where(answer >= 0, found[:, column], answer)
+        references = np.where(reference_answer >= 0, found_by_reference[:, column], reference_answer)
+        is_loss = has_label & loss_mask(own, references, np.ones_like(answer))
+        is_gain = has_label & loss_mask(references, own, np.ones_like(answer))
 
-    sets = [table.classes[number] for number in np.flatnonzero(contains)]
-    return ClassLoss(
-        name=label,
-        epsilon=epsilon,
-        items=int(has_label.sum()),
-        losses=int(is_loss.sum()),
-        gains=int(is_gain.sum()),
-        groups=group_losses(is_loss.astype(np.int64) - is_gain, table, sets),
-    )
+        classes = np.flatnonzero(sets.contains[:, column] | (np.arange(len(table.classes)) == sets.other))
+        yield ClassLoss(
+            name=name,
+            epsilon=epsilon,
+            items=int(has_label.sum()),
+            losses=int(is_loss.sum()),
+            gains=int(is_gain.sum()),
+            groups=selected_group_losses(is_loss.astype(np.int64) - is_gain, table, has_label, classes.tolist()),
+        )
 
 
 def class_counts(loss: ClassLoss) -> PairedCounts:

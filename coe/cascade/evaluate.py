@@ -17,10 +17,11 @@ import numpy as np
 from coe.cascade.decide import decide
 from coe.cascade.groups import betting_upper_bound, group_losses
 from coe.cascade.probabilities import preprocess_outputs
+from coe.cascade.recall import count_rows
 from coe.errors import InvalidInput, Problem
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, CascadeStats, FloatArray, IntArray, Tier
 from coe.types.cascades import ClassFound
-from coe.types.label_sets import classes_by_label
+from coe.types.label_sets import recall_names
 from coe.types.tables import Outputs, PredictionTable
 
 CONFIDENCE = 0.95
@@ -355,24 +356,11 @@ def collapsed_class(answer: IntArray, table: PredictionTable, reference: str) ->
 
 def _recall_counts(answer: IntArray, table: PredictionTable, reference: str) -> _RecallCounts:
     (column,) = table.columns([reference])
-    labels = table.labels
-    classes = len(table.classes)
-
-    if by_label := classes_by_label(table.classes):
-        contains = np.column_stack(list(by_label.values()))
-        has_label = contains[labels]
-
-        def recalled(answers: IntArray) -> IntArray:
-            counts: IntArray = (has_label & contains[np.maximum(answers, 0)]).sum(axis=0)  # class 0 is the empty set
-            return counts
-
-        return _RecallCounts(tuple(by_label), recalled(labels), recalled(answer), recalled(table.answers[:, column]))
-
     return _RecallCounts(
-        names=table.classes,
-        rows=np.bincount(labels, minlength=classes),
-        correct=np.bincount(labels[answer == labels], minlength=classes),
-        reference_correct=np.bincount(labels[table.answers[:, column] == labels], minlength=classes),
+        names=recall_names(table.classes),
+        rows=count_rows(table, table.labels),
+        correct=count_rows(table, answer),
+        reference_correct=count_rows(table, table.answers[:, column]),
     )
 
 

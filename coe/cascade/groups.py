@@ -53,6 +53,15 @@ def group_losses(
 
     labels = None if classes is None else [table.classes.index(name) for name in classes]
     selected = slice(None) if labels is None else np.isin(table.labels, labels)
+    return selected_group_losses(net_loss, table, selected, labels)
+
+
+def selected_group_losses(
+    net_loss: IntArray | BoolArray, table: PredictionTable, selected: BoolArray | slice, labels: Sequence[int] | None
+) -> GroupLosses | None:
+    """Return `group_losses` for some rows. `labels` lists the classes that such rows can have, or is None for all."""
+    if table.groups is None:
+        return None
 
     group_of_row = table.group_numbers[selected]
     rows = np.bincount(group_of_row)

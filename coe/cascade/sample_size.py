@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from coe.cascade.counts import PairedCounts, class_counts, required_labels, rows_enough
 from coe.cascade.guarantee import Guarantee, Outcome
+from coe.cascade.recall import includes
 from coe.types import Front, Looks
 from coe.types.cascades import FewGroups, ScarceClass
-from coe.types.label_sets import classes_with
 from coe.types.seen import part_of_delta
 from coe.types.tables import PredictionTable
 
@@ -84,14 +84,13 @@ def scarce_classes(
     """
     scarce = []
     for name, epsilon in guarantee.class_limits.items():
-        counts_toward = classes_with(predictions.classes, name)
         required_rows = rows_enough(epsilon, level)
-        sample_rows = int(counts_toward[sample.labels].sum())
+        sample_rows = int(includes(sample, sample.labels, name).sum())
         if sample_rows >= required_rows:
             continue
 
         # Only a share of the rows that the user adds will end up in the certification split.
-        total_rows = int(counts_toward[predictions.labels].sum())
+        total_rows = int(includes(predictions, predictions.labels, name).sum())
         held_out_share = sample_rows / total_rows if sample_rows else len(sample) / len(predictions)
         required_total = max(math.ceil(required_rows / held_out_share), required_rows)
         scarce.append(

@@ -31,12 +31,13 @@ from coe.cascade.exhaustive import SearchResult, exhaustive_search
 from coe.cascade.leakage import check_no_leakage, item_hashes
 from coe.cascade.path import pooled_path
 from coe.cascade.prepared import PreparedSample
+from coe.cascade.recall import names_with_rows
 from coe.cascade.space import Space
 from coe.cascade.verdict import oracle_cost, verdict_in_words
 from coe.cost.calls import CallCosts, call_costs, constant
 from coe.errors import InvalidInput, Problem
 from coe.types import BEST, Cascade, Claim, Costs, Front, FrontPoint
-from coe.types.label_sets import are_sets, names_with_rows
+from coe.types.label_sets import label_sets
 from coe.types.tables import PredictionTable
 
 SPLIT = "calibration"
@@ -139,7 +140,7 @@ def search(
         )
 
     # The pooled path approaches the reference model, so it has no gain to offer.
-    may_pool = max_loss > 0 and not are_sets(predictions.classes)  # the outputs for sets are no distribution
+    may_pool = max_loss > 0 and label_sets(predictions.classes) is None  # the outputs for sets are no distribution
     path = pooled_path(loss_sample, prepared.cost, reference, max_loss) if may_pool else ()
     return _build_front(prepared, result, path, max_loss, delta, claim, split, allow_expensive=allow_expensive)
 
@@ -161,7 +162,7 @@ def class_limits(
     if max_class_loss is None:
         return {}
 
-    classes = names_with_rows(predictions.classes, predictions.labels)
+    classes = names_with_rows(predictions)
     limits = dict(max_class_loss) if isinstance(max_class_loss, Mapping) else dict.fromkeys(classes, max_class_loss)
 
     for name, limit in limits.items():

@@ -1,9 +1,7 @@
 """Multi-label models, whose outputs are one independent score per label.
 
-The rest of coe works with class probabilities, so `SetCodec` encodes the scores as such. The answer is the class of the
-labels that reach their thresholds (`coe.types.label_sets`). Its probability is the confidence of the least certain
-label: the sigmoid of the distance from its threshold, in log-odds. The rest is divided among the first other classes
-in proportion to the scores, so that replies and students can recover them.
+The rest of coe works with class probabilities, so `SetCodec` applies a model's thresholds and encodes its scores as
+such. See `coe.types.label_sets`.
 """
 
 from __future__ import annotations
@@ -16,8 +14,8 @@ from scipy.special import expit, logit
 
 from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.storage.proposed_keys import ModelKeys
-from coe.types import ABSTAINED, BoolArray, FloatArray, IntArray, Member, Pool, Probabilities
-from coe.types.label_sets import OTHER_SET, max_set_size, set_name
+from coe.types import BoolArray, FloatArray, IntArray, Member, Pool, Probabilities
+from coe.types.label_sets import label_margins, label_sets, max_set_size, set_name
 
 RUNNERS = ("transformers", "sklearn", "onnx", "torch", "callable")
 """The runners that can return a score for each label."""
@@ -25,9 +23,6 @@ ADD_MULTI_LABEL = Remedy("to answer with sets of labels, add ", ModelKeys(multi_
 
 MIN_SCORE = 1e-30
 """The lowest score that a runner returns, because a row of zeros abstains."""
-MIN_DISTANCE = 4e-6
-MAX_DISTANCE = 16.0
-"""The distances from a threshold, in log-odds, that float32 can carry."""
 DECIMALS = 6
 
 
@@ -78,13 +73,14 @@ class SetCodec:
 
     def __init__(self, member: Member, pool: Pool) -> None:
         outputs = member.label_outputs
+        sets = label_sets(pool.classes)
         assert outputs is not None
-        self._labels = pool.labels
-        self._classes = pool.classes
+        assert sets is not None
+
+        self._sets = sets
         self._columns = [outputs.names.index(label) for label in pool.labels]
         self._thresholds = np.array([outputs.thresholds[label] for label in pool.labels])
         self._max_size = len(pool.labels) if outputs.answers_any_set else max_set_size(len(pool.labels))
-        self._class_numbers: dict[str, int] = {}
 
     def encode(self, outputs: Probabilities) -> Probabilities:
         """Return the class probabilities for scores of shape (items, outputs).
@@ -93,46 +89,21 @@ class SetCodec:
         """
         scores = outputs[:, self._columns]
         is_present = scores >= self._thresholds.astype(np.float32)  # so that 7 trees of 10 reach 0.7
-        answers = self._numbers(is_present)
-
-        distances = np.abs(logit(scores.astype(np.float64)) - logit(self._thresholds))
-        distances = np.clip(distances, MIN_DISTANCE, MAX_DISTANCE)
-        doubt = expit(-distances.min(axis=1, keepdims=True))
-
-        # Centered scores are 0.5 at their thresholds. The last carrier completes the sum.
-        signed = np.where(is_present, distances, -distances)
-        shares = np.column_stack([expit(signed), expit(-signed).sum(axis=1)]) / len(self._labels)
-
-        probs = np.zeros((len(scores), len(self._classes)), dtype=np.float32)
-        np.put_along_axis(probs, self._carriers(answers), doubt * shares, axis=1)
-        np.put_along_axis(probs, answers[:, np.newaxis], 1 - doubt, axis=1)
+        probs = self._sets.encode(logit(scores.astype(np.float64)) - logit(self._thresholds), is_present)
 
         abstains = ~outputs.any(axis=1) | (is_present.sum(axis=1) > self._max_size)
         probs[abstains] = 0
         return probs
 
+    def logits(self, probs: Probabilities, answers: IntArray) -> FloatArray:
+        """Return the logits of the scores of answered rows, of shape (items, labels)."""
+        return np.asarray(label_margins(probs, answers, len(self._columns)) + logit(self._thresholds))
+
     def decode(self, probs: Probabilities, answers: IntArray) -> tuple[FloatArray, BoolArray]:
         """Return the scores of answered rows, and whether each reaches its threshold; both of shape (items, labels)."""
-        assert (answers > ABSTAINED).all()
-        carried = np.take_along_axis(probs, self._carriers(answers), axis=1).astype(np.float64)
-        centered = len(self._labels) * carried[:, :-1] / carried.sum(axis=1, keepdims=True)
-        is_present = centered > 0.5
+        exact = expit(self.logits(probs, answers))
+        is_present = exact >= self._thresholds
 
-        exact = expit(logit(np.clip(centered, 0, 1)) + logit(self._thresholds))
         rounded = np.round(exact, DECIMALS)
         keeps_side = (rounded >= self._thresholds) == is_present
         return np.where(keeps_side, rounded, exact), is_present
-
-    def _numbers(self, is_present: BoolArray) -> IntArray:
-        if not self._class_numbers:
-            self._class_numbers = {name: number for number, name in enumerate(self._classes)}
-
-        names = (set_name(self._labels[column] for column in np.flatnonzero(row)) for row in is_present)
-        other = self._class_numbers.get(OTHER_SET)
-        return np.array([self._class_numbers.get(name, other) for name in names], dtype=np.int64)
-
-    def _carriers(self, answers: IntArray) -> IntArray:
-        """Return the first classes other than each answer, of shape (items, labels + 1)."""
-        first = np.arange(len(self._labels) + 1)
-        carriers: IntArray = first + (first >= answers[:, np.newaxis])
-        return carriers

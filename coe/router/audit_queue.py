@@ -94,16 +94,17 @@ class AuditQueue:
 
         early_answer = query.withheld_answer or answer
         is_early = early_answer.tier != self._last_tier.number
-        is_found_by_last_tier = answer.tier == self._last_tier.number and answer.answer in self.sampler.limited_classes
-        if not (is_early or is_found_by_last_tier) or not self.sampler.draw():
+        is_escalated = answer.tier == self._last_tier.number
+        recalled = self.sampler.recall.of_escalated(answer, query.deciding_votes) if is_escalated else ()
+        if not (is_early or recalled) or not self.sampler.draw():
             return
 
-        now_s = self._context.clock()
-        if is_found_by_last_tier:
-            self._context.record(escalation_record(answer, now_s))
+        for record in recalled:
+            self._context.record(record)
         if not is_early:
             return
 
+        now_s = self._context.clock()
         audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=early_answer)
         audit.length = query.length
         self._set_weight(audit, 1)
@@ -270,6 +271,8 @@ class AuditQueue:
             audit.query_id, early.tier, early.answer, last_tier_label, audit.arrival_s, now_s, outcome, weight
         )
         self._context.record(record)
+        for label_record in self.sampler.recall.of_comparison(record, audit.deciding_votes):
+            self._context.record(label_record)
 
         # The last tier may fail on just those queries that differ.
         if self.controller is not None and outcome in ("differs", "failed"):
@@ -277,11 +280,6 @@ class AuditQueue:
 
     def _record_withheld_percent(self, percent: int) -> None:
         self._context.record(self.sampler.settings_record(self._context.clock(), percent))
-
-
-def escalation_record(answer: Answer, now_s: float) -> Audit:
-    """Return the record of a sampled answer of the last tier, which counts toward the recall of its class."""
-    return Audit(answer.query_id, answer.tier, answer.answer, answer.answer, now_s, now_s, "escalated")
 
 
 def _confidence(query: Query, answer: Answer) -> Score:

@@ -22,8 +22,10 @@ from coe.cascade.audit_forecast import disagreement_bound, missed_shares
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.planner.columns import call_fee_usd
+from coe.router.recall_audits import RecallAudits
 from coe.router.tightening import TARGET_FRACTION
 from coe.types import Audits, Cascade, Placement, Plan
+from coe.types.label_sets import audited_names
 from coe.types.records import Auditing, BatchRun
 from coe.types.tables import PredictionTable
 
@@ -114,7 +116,7 @@ class AuditSampler:
         self.usd_per_audit = usd_per_audit(plan)
 
         thresholds = _indexed_class_thresholds(audits, plan)
-        self.limited_classes = frozenset(index for index, _, _ in thresholds)
+        self.recall = RecallAudits(plan.pool.classes, [index for index, _, _ in thresholds])
         self._class_thresholds = json.dumps(thresholds) if thresholds else ""
 
         usd_per_hour = audits.usd_per_hour / plan.router.replicas
@@ -277,10 +279,10 @@ def with_alert_threshold(audits: Audits, plan: Plan, predictions: PredictionTabl
 
 
 def audited_class_limits(plan: Plan) -> dict[str, float]:
-    """Return the limits of `each_class` that audits can test. They compare whole answers, not the labels in a set."""
+    """Return the limits of `each_class` that a plan is certified for."""
     certificate = plan.cascade.certificate
     limits = () if certificate is None else certificate.classes
-    return {limit.name: limit.epsilon for limit in limits if limit.name in plan.pool.classes}
+    return {limit.name: limit.epsilon for limit in limits}
 
 
 def _class_thresholds(plan: Plan, predictions: PredictionTable, delta: float) -> dict[str, float]:
@@ -296,7 +298,7 @@ def _class_thresholds(plan: Plan, predictions: PredictionTable, delta: float) ->
 
 def _indexed_class_thresholds(audits: Audits, plan: Plan) -> list[tuple[int, str, float]]:
     """Return the index, name and alert threshold of each class that has one."""
-    classes = plan.pool.classes
+    classes = audited_names(plan.pool.classes)
     thresholds = audits.class_alarm_above or {}
 
     if unknown := [name for name in thresholds if name not in classes]:

@@ -72,8 +72,8 @@ class RouterCore:
 
         self._context = context
         self.tiers = [TierQueue(number, cascade, by_member, context, self) for number in range(len(cascade.tiers))]
-        limited_classes = () if sampler is None else sampler.limited_classes
-        self._shadow = None if cascade.shadow_of is None else ShadowMode(cascade, context, limited_classes)
+        recall = None if sampler is None else sampler.recall
+        self._shadow = None if cascade.shadow_of is None else ShadowMode(cascade, context, recall)
         self.audits = None if sampler is None else AuditQueue(sampler, self.tiers[-1], context)
 
         later_tiers_s = 0.0

@@ -8,11 +8,9 @@ If the reference model fails, the cascade's answer is a fallback like any other.
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
-from coe.router.audit_queue import escalation_record
 from coe.router.context import RouterContext
 from coe.router.queries import Query, VoteRow
+from coe.router.recall_audits import RecallAudits
 from coe.types import MISSING_VOTE, Cascade
 from coe.types.records import Answer, Audit
 
@@ -20,10 +18,10 @@ from coe.types.records import Answer, Audit
 class ShadowMode:
     """Replaces the answers of a cascade whose `shadow_of` is set."""
 
-    def __init__(self, cascade: Cascade, context: RouterContext, limited_classes: Collection[int] = ()) -> None:
+    def __init__(self, cascade: Cascade, context: RouterContext, recall: RecallAudits | None = None) -> None:
         assert cascade.shadow_of is not None
         self._context = context
-        self._limited_classes = limited_classes
+        self._recall = recall
         self._reference = cascade.shadow_of
         self._tier = cascade.tier_of(self._reference)
         self._voter = cascade.voters(self._tier).index(self._reference)
@@ -62,13 +60,17 @@ class ShadowMode:
             return
 
         outcome = "same" if shadow.answer == served.answer else "differs"
+        now_s = served.done_s
+        votes = query.deciding_votes
+
         if shadow.tier < self._tier or outcome == "differs":
-            now_s = served.done_s
-            self._context.record(
-                Audit(query.query_id, shadow.tier, shadow.answer, served.answer, now_s, now_s, outcome)
-            )
-        elif served.answer in self._limited_classes:
-            self._context.record(escalation_record(served, served.done_s))
+            audit = Audit(query.query_id, shadow.tier, shadow.answer, served.answer, now_s, now_s, outcome)
+            records = [audit] if self._recall is None else [audit, *self._recall.of_comparison(audit, votes)]
+        else:
+            records = [] if self._recall is None else self._recall.of_escalated(served, votes)
+
+        for record in records:
+            self._context.record(record)
 
     def _reference_vote(self, query: Query) -> VoteRow | None:
         """Return the reference model's column of the deciding votes, or None if that model has failed."""

@@ -3,6 +3,11 @@
 The class of a set is named by its JSON list, such as ``["anger", "disgust"]``. With few labels, every set has a class.
 With many, only the smaller sets do, and all others share the class `OTHER_SET`. Only the reference model may answer
 with that class, so two different sets never count as equal.
+
+A model's output for an item is a *margin* for each label: the distance of its score from its threshold, in log-odds.
+`LabelSets` encodes margins as class probabilities. The answer is the class of the labels with a positive margin. Its
+probability is the sigmoid of the smallest absolute margin, which is the confidence of the least certain label. The rest
+is divided among the first other classes, the *carriers*, in such a way that the margins can be recovered.
 """
 
 from __future__ import annotations
@@ -10,16 +15,19 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
-from itertools import combinations
+from itertools import combinations, takewhile
 from math import comb
 
 import numpy as np
 
-from coe.types.base import BoolArray, IntArray
+from coe.types.base import BoolArray, FloatArray, IntArray, Probabilities
 
 MAX_SETS = 512
 """The most sets that every model may answer with. Each is a column of the models' outputs."""
 OTHER_SET = "other labels"
+MIN_MARGIN = 4e-6
+MAX_MARGIN = 16.0
+"""The range of absolute margins that float32 can carry."""
 
 
 def set_name(labels: Iterable[str]) -> str:
@@ -46,43 +54,113 @@ def set_classes(labels: Sequence[str], observed: Iterable[str] = ()) -> tuple[st
     names = [set_name(subset) for size in range(max_size + 1) for subset in combinations(labels, size)]
     names += sorted(set(observed) - set(names))
 
-    # A single label has two sets, which are too few columns to carry its score.
+    # A single label has two sets, which are too few columns to carry its margin.
     if max_size < len(labels) or len(labels) == 1:
         names.append(OTHER_SET)
     return tuple(names)
 
 
-def are_sets(classes: Sequence[str]) -> bool:
-    """Return whether these are the classes of a multi-label pool."""
-    return classes[0] == set_name(())
+class LabelSets:
+    """The classes of a multi-label pool. `label_sets` returns them.
+
+    Attributes:
+        labels: The labels.
+        contains: Whether each class has each label, of shape (classes, labels). `OTHER_SET` has none.
+        other: The index of `OTHER_SET`, or the number of classes if there is none.
+    """
+
+    def __init__(self, classes: Sequence[str], labels: Sequence[str]) -> None:
+        self.labels = tuple(labels)
+        self.other = len(classes) - (classes[-1] == OTHER_SET)
+
+        column_of = {label: column for column, label in enumerate(labels)}
+        self.contains: BoolArray = np.zeros((len(classes), len(labels)), dtype=np.bool_)
+        for index, name in enumerate(classes[: self.other]):
+            self.contains[index, [column_of[label] for label in json.loads(name)]] = True
+
+        self._index_of = {row.tobytes(): index for index, row in enumerate(self.contains[: self.other])}
+
+    def classes_of(self, indicators: BoolArray) -> IntArray:
+        """Return the class of each set, given as indicators of shape (items, labels)."""
+        return np.array([self._index_of.get(row.tobytes(), self.other) for row in indicators], dtype=np.int64)
+
+    def indicators(self, answers: IntArray, votes: IntArray, probs: Probabilities | None) -> BoolArray:
+        """Return the labels of each answer, of shape (items, labels). A missing answer has none.
+
+        Args:
+            answers: Class indices, of shape (items,).
+            votes: The answers of some models to the same items, of shape (items, models).
+            probs: Their probabilities, which have the labels of `OTHER_SET`. Without them, that class has none.
+        """
+        is_listed = (answers >= 0) & (answers < self.other)
+        indicators: BoolArray = self.contains[np.where(is_listed, answers, 0)]  # the first class is the empty set
+
+        is_source = (votes == self.other) & (answers == self.other)[:, np.newaxis]
+        rows = np.flatnonzero(is_source.any(axis=1))
+        if probs is not None and len(rows):
+            source_probs = probs[rows, is_source[rows].argmax(axis=1)]
+            indicators[rows] = label_margins(source_probs, answers[rows], len(self.labels)) > 0
+        return indicators
+
+    def encode(self, margins: FloatArray, indicators: BoolArray) -> Probabilities:
+        """Return the class probabilities for margins and for whether each counts as positive; both (items, labels)."""
+        distances = np.clip(np.abs(margins), MIN_MARGIN, MAX_MARGIN)
+        signed = np.where(indicators, distances, -distances)
+        doubt = _sigmoid(-distances.min(axis=1, keepdims=True))
+
+        # One carrier for each label, and one that completes the sum.
+        shares = np.column_stack([_sigmoid(signed), _sigmoid(-signed).sum(axis=1)]) / len(self.labels)
+
+        answers = self.classes_of(indicators)
+        probs = np.zeros((len(margins), len(self.contains)), dtype=np.float32)
+        np.put_along_axis(probs, _carriers(answers, len(self.labels)), doubt * shares, axis=1)
+        np.put_along_axis(probs, answers[:, np.newaxis], 1 - doubt, axis=1)
+        return probs
+
+
+def label_margins(probs: Probabilities, answers: IntArray, n_labels: int) -> FloatArray:
+    """Return the margins that one model's probabilities carry, of shape (items, labels). All rows have answers."""
+    carried = np.take_along_axis(probs, _carriers(answers, n_labels), axis=1).astype(np.float64)
+    sigmoids = n_labels * carried[:, :-1] / carried.sum(axis=1, keepdims=True)
+
+    sigmoids = np.clip(sigmoids, *_sigmoid(np.array([-MAX_MARGIN, MAX_MARGIN])))
+    return np.asarray(np.log(sigmoids / (1 - sigmoids)))
+
+
+def label_sets(classes: tuple[str, ...]) -> LabelSets | None:
+    """Return the sets that classes stand for, or None if they are ordinary classes."""
+    return _parse_classes(classes) if classes[0] == set_name(()) else None
+
+
+def recall_names(classes: tuple[str, ...]) -> tuple[str, ...]:
+    """Return what has a recall: the labels of sets, or else the classes."""
+    sets = label_sets(classes)
+    return classes if sets is None else sets.labels
+
+
+def audited_names(classes: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the name of each index in the ledger's audits: the classes, followed by the labels if there are any."""
+    sets = label_sets(classes)
+    return classes if sets is None else (*classes, *sets.labels)
 
 
 @lru_cache(maxsize=8)
-def classes_by_label(classes: tuple[str, ...]) -> dict[str, BoolArray]:
-    """Return each label's mask of the classes that contain it, or nothing if the classes are not all sets of labels."""
-    if not are_sets(classes):
-        return {}
-
+def _parse_classes(classes: tuple[str, ...]) -> LabelSets | None:
     try:
-        sets = [() if name == OTHER_SET else json.loads(name) for name in classes]
-        labels = list(dict.fromkeys(label for members in sets for label in members))
-    except (ValueError, TypeError):  # ordinary classes, of which one is named like the empty set
-        return {}
-
-    if max_set_size(len(labels)) < len(labels):
-        return {}
-    return {label: np.array([label in members for members in sets]) for label in labels}
+        members = (json.loads(name) for name in classes[1:] if name != OTHER_SET)
+        labels = [label for (label,) in takewhile(lambda labels: len(labels) == 1, members)]
+        sets = LabelSets(classes, labels)
+    except (ValueError, TypeError, KeyError):  # ordinary classes, of which one is named like the empty set
+        return None
+    return sets if labels and set_classes(labels, classes[: sets.other]) == classes else None
 
 
-def classes_with(classes: tuple[str, ...], name: str) -> BoolArray:
-    """Return the mask of the classes that count toward the recall of a class or a label."""
-    by_label = classes_by_label(classes)
-    return by_label[name] if name in by_label else np.arange(len(classes)) == classes.index(name)
+def _carriers(answers: IntArray, n_labels: int) -> IntArray:
+    """Return the first classes other than each answer, of shape (items, labels + 1)."""
+    first = np.arange(n_labels + 1)
+    carriers: IntArray = first + (first >= answers[:, np.newaxis])
+    return carriers
 
 
-def names_with_rows(classes: tuple[str, ...], true_classes: IntArray) -> list[str]:
-    """Return what has a recall in some rows: their labels if every set has a class, and otherwise their classes."""
-    present = np.unique(true_classes)
-    if by_label := classes_by_label(classes):
-        return [label for label, contains in by_label.items() if contains[present].any()]
-    return [classes[number] for number in present.tolist()]
+def _sigmoid(values: FloatArray) -> FloatArray:
+    return np.asarray(1 / (1 + np.exp(-values)))

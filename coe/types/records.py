@@ -90,6 +90,9 @@ class Audit(NamedTuple):
     Answers that `tighten` withheld are sampled too, at no cost. Their outcome is withheld_same, withheld_differs or
     withheld_skipped. So are the last tier's own answers with a limited class, whose outcome is escalated.
 
+    If answers are sets, each label of the last tier's set has a further record. Its outcome is label_same or
+    label_differs, and `last` is the label's index; see `coe.router.recall_audits`.
+
     stands_for: the number of sampled answers that this one represents. It is 0 for a skipped audit that others make up
     for, and above 1 for those others.
     """

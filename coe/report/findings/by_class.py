@@ -7,10 +7,12 @@ from collections.abc import Iterator
 import numpy as np
 
 from coe.cascade.evaluate import price_table
+from coe.cascade.recall import label_indicators
 from coe.report.sums.audits import Audited
 from coe.report.sums.queries import CompactQueries
 from coe.report.types import ClassServed
-from coe.types import IntArray, Plan
+from coe.types import BoolArray, IntArray, Plan
+from coe.types.label_sets import audited_names, label_sets, recall_names
 from coe.types.tables import PredictionTable
 
 
@@ -18,14 +20,15 @@ def classes_served(
     plan: Plan, asked: CompactQueries, table: PredictionTable | None, audits: Audited | None
 ) -> tuple[ClassServed, ...]:
     """Every class that was seen, the one that loses most first; empty where neither labels nor audits tell it."""
-    names = plan.pool.classes
+    names = audited_names(plan.pool.classes)
+    first = len(names) - len(recall_names(plan.pool.classes))  # labels come after their sets
     if asked.count(lambda block: block.judged):
         found = list(_labelled(plan, asked, table))
     elif audits is not None:
         found = [
             ClassServed(name=names[number], known_by="audits", queries=queries, found=same, by_reference=queries)
             for number, queries, same in audits.by_class
-            if number >= 0
+            if number >= first
         ]
     else:
         return ()
@@ -36,20 +39,41 @@ def classes_served(
 
 def _labelled(plan: Plan, asked: CompactQueries, table: PredictionTable | None) -> Iterator[ClassServed]:
     """By the labels, with the reference's recorded answers to the same queries where these are known."""
-    names, reference = plan.pool.classes, plan.workload.reference
+    names = recall_names(plan.pool.classes)
+    sets = label_sets(plan.pool.classes)
+    reference = plan.workload.reference
     recorded = table if table is not None and reference in table.members and asked.are_recorded() else None
     queries, found, theirs = (np.zeros(len(names), dtype=np.int64) for _ in range(3))
 
-    def count(labels: IntArray) -> IntArray:
-        counts: IntArray = np.bincount(labels, minlength=len(names))
-        return counts
+    # The ledger does not have the labels of large sets, but the recorded predictions do.
+    large_sets = None
+    if sets is not None and recorded is not None:
+        large_sets = label_indicators(recorded, np.full(len(recorded), sets.other))
+
+    def labels_of(answers: IntArray, rows: IntArray) -> BoolArray:
+        assert sets is not None
+        indicators = sets.contains[np.maximum(answers, 0)]
+        if large_sets is not None:
+            indicators[answers == sets.other] = large_sets[rows[answers == sets.other]]
+        return indicators
+
+    def count_recalled(answers: IntArray, labels: IntArray, rows: IntArray) -> IntArray:
+        if sets is None:
+            return np.bincount(labels[answers == labels], minlength=len(names))
+        return np.asarray((labels_of(answers, rows) & labels_of(labels, rows)).sum(axis=0))
 
     for block in asked.blocks():
-        queries += count(block.labels[block.judged])
-        found += count(block.labels[block.judged & block.correct])
+        is_counted = block.judged
+        if sets is not None and recorded is None:
+            is_counted = is_counted & (block.answers != sets.other)
+        labels = block.labels[is_counted]
+        rows = block.rows[is_counted]
+
+        queries += count_recalled(labels, labels, rows)
+        found += count_recalled(block.answers[is_counted], labels, rows)
         if recorded is not None:
-            answers = recorded.answers[np.maximum(block.rows, 0), recorded.columns([reference])[0]]
-            theirs += count(block.labels[block.judged & (answers == block.labels)])
+            theirs += count_recalled(recorded.answers[rows, recorded.columns([reference])[0]], labels, rows)
+
     for number in np.flatnonzero(queries).tolist():
         yield ClassServed(
             name=names[number],

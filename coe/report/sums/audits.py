@@ -37,8 +37,12 @@ from coe.types.sums import AuditWeights, HourSums, audit_terms
 Verdict = Literal["kept", "open", "drift"]
 
 WITHHELD_OUTCOMES = ("withheld_same", "withheld_differs", "withheld_skipped")
-FREE_OUTCOMES = (*WITHHELD_OUTCOMES, "escalated")
-"""The outcomes of sampled answers that came from the last tier, and therefore needed no call."""
+LABEL_OUTCOMES = ("label_same", "label_differs")
+"""The outcomes for the single labels of an audited set."""
+FREE_OUTCOMES = (*WITHHELD_OUTCOMES, *LABEL_OUTCOMES, "escalated")
+"""The outcomes that needed no call of their own, because the last tier's answer was known."""
+SAME_OUTCOMES = ("same", "label_same")
+DIFFERING_OUTCOMES = ("differs", "label_differs")
 LOST_OUTCOMES = ("failed", "busy", "unpaid")
 """The outcomes that may depend on the traffic. Audits that were dropped at a restart do not."""
 MENTIONED_SHARE = 0.001
@@ -108,7 +112,7 @@ class Audited(FrozenModel):
     drift_since_s: float | None
     """When the current drift alert fired."""
     by_class: tuple[tuple[int, Count, Count], ...] = ()
-    """Class index, the compared queries that the last tier gave it to, and those of them that were answered alike."""
+    """Index of a class or label, the compared queries that the last tier gave it to, and those answered alike."""
     strictness: Count = 0
     """The percentage of early answers that `tighten` escalates; a number of steps in ledgers up to release 0.5.0."""
     window_start_s: float | None = None
@@ -193,9 +197,9 @@ class AuditSums:
             outcomes[outcome] += count
             if outcome not in FREE_OUTCOMES:
                 self._outcomes[outcome] += count
-            if outcome in ("same", "differs"):
+            if outcome in SAME_OUTCOMES or outcome in DIFFERING_OUTCOMES:
                 compared, same = self._by_class.get(last, (0, 0))
-                self._by_class[last] = compared + count, same + count * (outcome == "same")
+                self._by_class[last] = compared + count, same + count * (outcome in SAME_OUTCOMES)
 
         weights = weights or AuditWeights()
         served = self._close_period(outcomes, weights, now_s)
@@ -214,7 +218,8 @@ class AuditSums:
         served.extra_observed = extra["same"] + extra["differs"]
         served.extra_differing = extra["differs"]
         served.lost = sum(outcomes[outcome] + extra[outcome] for outcome in LOST_OUTCOMES)
-        served.max_weight = weights.largest if served.observed or served.lost else 1
+        has_weights = served.observed or served.lost or any(outcomes[outcome] for outcome in LABEL_OUTCOMES)
+        served.max_weight = weights.largest if has_weights else 1
         if self._cascade.shadow_of is not None:  # No answer is early, and each that would have been is audited.
             served.early = served.observed
 
@@ -229,16 +234,18 @@ class AuditSums:
         lost = served.lost + math.ceil(settings.share * served.degraded)
 
         for index, _, threshold in _class_thresholds(settings.class_thresholds):
-            observed = sum(counts.get((outcome, index), 0) for outcome in ("same", "differs", "escalated"))
+            differing = sum(counts.get((outcome, index), 0) for outcome in DIFFERING_OUTCOMES)
+            observed = differing + sum(counts.get((outcome, index), 0) for outcome in (*SAME_OUTCOMES, "escalated"))
             if not observed and not lost:
                 continue
 
-            extra_same, extra_differing = (weights.extra.get(name, {}).get(index, 0) for name in ("same", "differs"))
+            extra_same = sum(weights.extra.get(outcome, {}).get(index, 0) for outcome in SAME_OUTCOMES)
+            extra_differing = sum(weights.extra.get(outcome, {}).get(index, 0) for outcome in DIFFERING_OUTCOMES)
             of_class = AuditCounts(
                 served.start_s,
                 served.end_s,
                 observed=observed,
-                differing=counts.get(("differs", index), 0),
+                differing=differing,
                 lost=lost,
                 extra_observed=extra_same + extra_differing,
                 extra_differing=extra_differing,

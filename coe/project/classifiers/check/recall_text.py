@@ -19,12 +19,13 @@ def recall_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
     if len(notable) > MAX_CLASSES:
         notable = [counts for counts in notable if counts.found < counts.by_reference][:MAX_CLASSES]
 
+    kind = _kind(plan)
     for counts in notable:
         unit = "row" if counts.rows == 1 else "rows"
-        line = f"Recall of class '{counts.name}' ({counts.rows:,} {unit}): {_recall_comparison(plan, counts)}"
+        line = f"Recall of {kind} '{counts.name}' ({counts.rows:,} {unit}): {_recall_comparison(plan, counts)}"
         if 2 * counts.found < counts.by_reference:
             # With enough rows, a cascade that loses half of a class would have been rejected.
-            line += "; with so few rows this may be noise, so add rows of this class"
+            line += f"; with so few rows this may be noise, so add rows of this {kind}"
         yield f"{line}."
 
 
@@ -45,8 +46,12 @@ def agreement_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
 
     listing = ", ".join(f"'{counts.name}' {agreement(counts):.1%} of {counts.by_reference:,}" for counts in lowest)
     if len(predicted) > len(lowest):
-        listing += "; the other classes are no lower"
-    yield f"Agreement with {reference}, by the class that it predicts: {listing}."
+        listing += f"; the other {'labels' if plan.pool.labels else 'classes'} are no lower"
+    yield f"Agreement with {reference}, by the {_kind(plan)} that it predicts: {listing}."
+
+
+def _kind(plan: Plan) -> str:
+    return "label" if plan.pool.labels else "class"
 
 
 def _is_notable(counts: ClassFound, classes: Sequence[ClassFound], workload: Workload) -> bool:

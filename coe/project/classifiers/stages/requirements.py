@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import cached_property
 
+from coe.cascade.recall import names_with_rows
 from coe.cascade.search import SPLIT, most_accurate
 from coe.data.labels import in_yaml
 from coe.errors import InvalidInput, Problem
@@ -17,7 +18,6 @@ from coe.project.kind import Load
 from coe.project.load.curve import project_load
 from coe.project.quantities import per_second
 from coe.types import BEST, Workload
-from coe.types.label_sets import names_with_rows
 from coe.types.loads import LoadCurve
 from coe.types.workloads import Payload
 
@@ -85,7 +85,7 @@ class Requirements:
             return named(location(self._project, "promise.each_class"), limits, pool.labels or pool.classes)
 
         # A single limit applies to every class that occurs in the data.
-        return dict.fromkeys(names_with_rows(pool.classes, self._predictions.table().labels), limits)
+        return dict.fromkeys(names_with_rows(self._predictions.table()), limits)
 
     def _error_costs_usd(self) -> dict[str, dict[str, float]] | None:
         """Return the cost of each wrong answer by true class and answer, or None without `mistakes`."""
