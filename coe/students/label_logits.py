@@ -7,21 +7,16 @@ from abc import abstractmethod
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-from scipy.special import logit
-
-from coe.members.label_scores import SetCodec
 from coe.students.ngrams import FILE, ngram_steps
 from coe.students.recipe import Recipe, TrainingSet
 from coe.types import Member, Pool
-from coe.types.pool import LabelOutputs
-
-MIN_SCORE = 1e-3
-"""Scores are clipped to this distance from 0 and 1, so that the fit is not spent on labels that are beyond doubt."""
 
 
 class LabelRecipe(Recipe):
     """A scikit-learn regressor of the reference model's logits."""
+
+    learns_classes = False
+    learns_labels = True
 
     @abstractmethod
     def regressor(self, seed: int) -> Any:
@@ -33,20 +28,15 @@ class LabelRecipe(Recipe):
 
         from coe.members.runners.sklearn_runner import save_estimator
 
-        assert data.probs is not None
-        scores, _ = SetCodec(data.reference, data.pool).decode(data.probs, data.answers)
-        logits = logit(np.clip(scores, MIN_SCORE, 1 - MIN_SCORE))
-
+        logits = data.label_logits()
         model = self.regressor(data.seed)
         with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
             model.fit(data.texts if data.pool.is_text else data.x, logits if logits.shape[1] > 1 else logits[:, 0])
         save_estimator(model, folder / FILE)
 
-    def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:
-        """Return the fields of a scikit-learn model that has only the pool's labels."""
-        assert reference.label_outputs is not None
-        outputs = LabelOutputs(names=pool.labels, thresholds=reference.label_outputs.thresholds, is_regressor=True)
-        return {"runner": "sklearn", "weights": f"{folder}/{FILE}", "label_outputs": outputs}
+    def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
+        """Return the fields of a scikit-learn model."""
+        return {"runner": "sklearn", "weights": f"{folder}/{FILE}"}
 
 
 class LabelNgrams(LabelRecipe):

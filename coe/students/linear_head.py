@@ -40,8 +40,8 @@ def write_linear_head(features: NDArray[Any], data: TrainingSet, folder: Path, *
     classes = len(data.pool.classes)
 
     if data.probs is not None:
-        model = RidgeCV(np.logspace(-4, 2, 7)).fit(features, centered_logits(data.probs))
-        weight = model.coef_
+        model = RidgeCV(np.logspace(-4, 2, 7)).fit(features, _target_logits(data, is_normalized=is_normalized))
+        weight = np.atleast_2d(model.coef_)
         bias = model.intercept_
     else:
         with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
@@ -56,6 +56,15 @@ def write_linear_head(features: NDArray[Any], data: TrainingSet, folder: Path, *
 
     arrays: dict[str, Any] = {"weight": weight.astype(np.float32), "bias": bias.astype(np.float32)}
     np.savez(folder / HEAD, **arrays, is_normalised=is_normalized)
+
+
+def _target_logits(data: TrainingSet, *, is_normalized: bool) -> FloatArray:
+    assert data.probs is not None
+    if not data.pool.labels:
+        return centered_logits(data.probs)
+
+    # The logits are linear in the reference's own features, which a limit would spoil.
+    return data.label_logits() if is_normalized else data.label_logits(max_logit=np.inf)
 
 
 class EncoderRecipe(Recipe):

@@ -11,8 +11,12 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.members.label_scores import SetCodec
 from coe.students.soft_targets import soft_targets
-from coe.types import IntArray, Member, Pool, Probabilities
+from coe.types import FloatArray, IntArray, Member, Pool, Probabilities
+
+MAX_LABEL_LOGIT = 7.0
+"""A limit for the targets of multi-label students, so that the fit is not spent on labels that are beyond doubt."""
 
 
 class UnsuitableModel(Exception):
@@ -64,6 +68,12 @@ class TrainingSet:
         probs = None if self.probs is None else self.probs[rows]
         return replace(self, x=self.x[rows], answers=self.answers[rows], probs=probs)
 
+    def label_logits(self, max_logit: float = MAX_LABEL_LOGIT) -> FloatArray:
+        """Return a multi-label reference's logits, of shape (rows, labels), limited to `max_logit` on either side."""
+        assert self.probs is not None
+        logits = SetCodec(self.reference, self.pool).logits(self.probs, self.answers)
+        return np.clip(logits, -max_logit, max_logit)
+
     @property
     def texts(self) -> list[str]:
         """The rows of a text model."""
@@ -78,6 +88,9 @@ class Recipe(ABC):
     """Modules that it needs beside scikit-learn and skops."""
     generation: ClassVar[int] = 1
     """The set of recipes that introduced it. A project with stored students does not start to train later ones."""
+    learns_classes: ClassVar[bool] = True
+    learns_labels: ClassVar[bool] = False
+    """Whether it can learn from a reference with one class per item, and from a multi-label one."""
 
     @abstractmethod
     def applies(self, reference: Member, pool: Pool) -> bool:

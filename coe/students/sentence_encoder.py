@@ -21,6 +21,7 @@ class SentenceEncoder(EncoderRecipe):
     """MiniLM's embeddings of any text."""
 
     name = "minilm"
+    learns_labels = True
     packages = ("onnxruntime", "tokenizers")
 
     def applies(self, reference: Member, pool: Pool) -> bool:
@@ -46,6 +47,7 @@ class KernelHead(SentenceEncoder):
 
     name = "kernel"
     generation = 2
+    learns_labels = False
 
     def write_head(self, data: TrainingSet, folder: Path) -> None:
         train_kernel_head(data, folder)

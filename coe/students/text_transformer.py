@@ -69,6 +69,7 @@ class TokenTable(_TransformerRecipe):
     """The mean of the reference's own token embeddings, without any of its layers."""
 
     name = "tokens"
+    learns_labels = True
 
     def write_encoder(self, data: TrainingSet, folder: Path) -> None:
         import transformers
@@ -89,6 +90,7 @@ class JointLinear(TokenTable):
 
     name = "joint"
     generation = 2
+    learns_labels = False
 
     def write_head(self, data: TrainingSet, folder: Path) -> None:
         train_joint_head(data, folder)
@@ -100,6 +102,7 @@ class Int8Text(_TransformerRecipe):
     name = "int8"
     packages = ("tokenizers", "onnx", "onnxruntime")
     normalizes_features = False
+    learns_labels = True
 
     def write_encoder(self, data: TrainingSet, folder: Path) -> None:
         from coe.students.int8_layers import write_int8_layers
@@ -114,7 +117,7 @@ class Int8Text(_TransformerRecipe):
     def write_head(self, data: TrainingSet, folder: Path) -> None:
         if data.probs is not None and not data.reference.options.get("head"):
             # The encoder returns the reference's own logits. Few rows suffice to map them to the pool's classes.
-            data = data.sample(max(MIN_HEAD_ROWS, HEAD_ROWS_PER_CLASS * len(data.pool.classes)))
+            data = data.sample(max(MIN_HEAD_ROWS, HEAD_ROWS_PER_CLASS * len(data.pool.labels or data.pool.classes)))
         super().write_head(data, folder)
 
     def _write_traced_graph(self, network: Any, tokenizer: Any, data: TrainingSet, folder: Path) -> None:

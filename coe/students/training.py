@@ -24,7 +24,7 @@ from coe.students.sentence_encoder import KernelHead, SentenceEncoder
 from coe.students.text_transformer import EarlyExits, Int8Text, JointLinear, TokenTable
 from coe.students.word_overlap import WordOverlap
 from coe.types import Count, FrozenModel, Member, Pool
-from coe.types.pool import STUDENT, STUDENTS
+from coe.types.pool import STUDENT, STUDENTS, LabelOutputs
 
 log = logging.getLogger("coe.students")
 
@@ -42,8 +42,9 @@ RECIPES = (
     Int8Images(),
     WordOverlap(),
     Int8Pairs(),
+    LabelNgrams(),
+    LabelMlp(),
 )
-MULTI_LABEL_RECIPES = (LabelNgrams(), LabelMlp())
 RECORD = "student.json"
 GENERATION = max(recipe.generation for recipe in RECIPES)
 
@@ -71,11 +72,9 @@ def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> l
     Raises:
         InvalidInput: A name is not that of a recipe that applies.
     """
-    recipes: Collection[Recipe] = RECIPES
-    if pool.labels:
-        recipes = MULTI_LABEL_RECIPES
-    elif reference.options.get("long_texts", "truncate") != "truncate":
-        recipes = (Ngrams(),)  # the others truncate
+    recipes = [recipe for recipe in RECIPES if (recipe.learns_labels if pool.labels else recipe.learns_classes)]
+    if reference.options.get("long_texts", "truncate") != "truncate":
+        recipes = [recipe for recipe in recipes if recipe.name == Ngrams.name]  # the others truncate
 
     applicable = [recipe for recipe in recipes if recipe.applies(reference, pool)]
     choices = [recipe.name for recipe in applicable]
@@ -144,9 +143,17 @@ def load_or_train_students(
                 progress(f"training {name}", 1, 1)
 
         if not record.unsuitable:
-            yield Member(name=name, **recipe.member_fields(data.reference, data.pool, folder))
+            fields = recipe.member_fields(data.reference, data.pool, folder)
+            yield Member(name=name, label_outputs=_label_outputs(data), **fields)
         elif recipe.name != FirstTrees.name:  # that recipe is tried on every estimator, so it needs no note
             yield f"{name} was not trained: {record.unsuitable}."
+
+
+def _label_outputs(data: TrainingSet) -> LabelOutputs | None:
+    """Return the outputs of a multi-label student: the pool's labels, with the reference's thresholds."""
+    if data.reference.label_outputs is None:
+        return None
+    return LabelOutputs(names=data.pool.labels, thresholds=data.reference.label_outputs.thresholds, is_regressor=True)
 
 
 def _read_record(folder: Path, fingerprint: str) -> StudentRecord | None:

@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 from coe.data.labels import softmax
 from coe.errors import Command, InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, Runner
+from coe.members.label_scores import sigmoid_scores
 from coe.members.remote import resolved
 from coe.members.runners.encoder_gated import GATED_HEAD, EncodedTexts, GatedHead
 from coe.members.runners.encoder_layers import EXITS, Exit, LayerStack, TokenIds, layer_file, open_session
@@ -97,6 +98,7 @@ class EncoderRunner(Runner):
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self._where, self._pool = model_location(member.name), pool
+        self._member = member
         self._folder = resolved(member.weights or "", base_dir)
         self._encoder: Encoder | None = None
         self._gated_head: GatedHead | None = None
@@ -139,7 +141,8 @@ class EncoderRunner(Runner):
 
         features = self._encoder.encode(texts)
         features = unit_length(features) if self._head["is_normalised"] else features
-        return softmax(features @ self._head["weight"].T + self._head["bias"])
+        logits = features @ self._head["weight"].T + self._head["bias"]
+        return sigmoid_scores(logits, self._member) if self._pool.labels else softmax(logits)
 
     def close(self) -> None:
         self._encoder = None
