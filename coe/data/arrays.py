@@ -11,7 +11,8 @@ from numpy.typing import NDArray
 
 from coe.data.cells import classes_of
 from coe.data.class_label import UNLABELLED
-from coe.data.labels import one_each
+from coe.data.label_lists import indicated_sets, listed_sets
+from coe.data.labels import listed, one_each, spelled
 from coe.data.one_hot import as_indices
 from coe.data.rounding import refuse_joined
 from coe.data.rows import Rows, groups_of
@@ -22,8 +23,11 @@ from coe.types.tables import SPLITS
 ARRAYS = ("x", "y", "items", "splits", "classes")
 
 
-def read_arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool) -> Rows:
-    """An NPZ file with x and y, and optionally items, splits, classes, and the array of the groups."""
+def read_arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool, *, has_sets: bool = False) -> Rows:
+    """An NPZ file with x and y, and optionally items, splits, classes, and the array of the groups.
+
+    With `has_sets`, y may have lists as texts, or an indicator column for each label, which `classes` names.
+    """
     arrays = read_npz(path)
     is_labelled = is_data and (needs_labels or "y" in arrays)
     lacking = [name for name in (("x", "y") if is_labelled else ("x",)) if name not in arrays]
@@ -40,7 +44,13 @@ def read_arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool
         raise InvalidInput(Problem(f"{path}: {group}", rule, f"shape {arrays[group].shape}"))
     groups = groups_of(path, arrays, group, lambda name, row: f"{path}: {name}[{row}]", is_training=not is_data)
     others = {name: array for name, array in arrays.items() if name not in (*ARRAYS, group)}
-    if is_labelled:
+    labels: tuple[str, ...] = ()
+    if is_labelled and has_sets and arrays["y"].ndim == 2:
+        labels, arrays["y"] = _label_sets(path, arrays["y"], arrays.pop("classes", None))
+    elif is_labelled and has_sets and arrays["y"].dtype.kind == "U" and "classes" not in arrays:
+        labels, sets = listed_sets(arrays["y"].tolist(), lambda row: f"{path}: y[{row}]")
+        arrays["y"] = np.array(sets)
+    elif is_labelled:
         arrays["y"] = as_indices(arrays["y"])
     if is_labelled and arrays["y"].dtype.kind == "f" and (arrays["y"] % 1 == 0).all():
         arrays["y"] = arrays["y"].astype(np.int64)
@@ -67,7 +77,19 @@ def read_arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool
         group=group or "",
         groups=groups,
         possible_ids={name: array for name, array in others.items() if array.shape == y.shape},
+        labels=labels,
     )
+
+
+def _label_sets(path: Path, y: NDArray[Any], names: NDArray[Any] | None) -> tuple[tuple[str, ...], NDArray[np.str_]]:
+    """Return the label of each indicator column, and the name of each row's set."""
+    labels = tuple(map(spelled, range(y.shape[1]) if names is None else names.ravel().tolist()))
+    if len(labels) != y.shape[1] or len(set(labels)) < len(labels):
+        rule = f"must have a different name for each of the {y.shape[1]} columns of y"
+        raise InvalidInput(Problem(f"{path}: classes", rule, listed(labels)))
+
+    indicators = {label: y[:, column].tolist() for column, label in enumerate(labels)}
+    return labels, np.array(indicated_sets(indicators, lambda label, row: f"{path}: y[{row}, {labels.index(label)}]"))
 
 
 def _are_signs(y: NDArray[Any]) -> bool:

@@ -22,13 +22,27 @@ def class_label_names(metadata: Mapping[bytes, bytes] | None) -> dict[str, list[
     """Column -> the names of its classes, for each `ClassLabel` in the metadata of an Arrow schema."""
     try:
         features = json.loads((metadata or {})[b"huggingface"])["info"]["features"]
+        features = {spelled(column): feature for column, feature in features.items()}
+        features |= {key_of_lists(column): _item_feature(feature) for column, feature in features.items()}
         return {
-            spelled(column): list(map(spelled, feature["names"]))
+            column: list(map(spelled, feature["names"]))
             for column, feature in features.items()
             if isinstance(feature, dict) and feature.get("_type") == "ClassLabel" and feature.get("names")
         }
     except (KeyError, ValueError, TypeError, AttributeError):  # written by another library
         return {}
+
+
+def key_of_lists(column: str) -> str:
+    """Return the key of `class_label_names` for a column whose cells are lists of `ClassLabel`."""
+    return f"{column}[]"
+
+
+def _item_feature(feature: object) -> object:
+    """Return the type of the items of a `Sequence` or a `List`, which older files write as a list of one type."""
+    if isinstance(feature, list):
+        return next(iter(feature), None)
+    return feature.get("feature") if isinstance(feature, dict) else None
 
 
 def with_names(y: IntArray, found: tuple[str, ...], names: Sequence[str]) -> tuple[IntArray, tuple[str, ...]]:

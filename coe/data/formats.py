@@ -94,7 +94,7 @@ def read_rows(
             raise InvalidInput(Problem(str(path), f"is a folder, so it has no group column '{group}'", remedy=remedy))
         rows = folder_rows(path, as_files, needs_labels)
     elif (ending := ending_of(path)) == "npz":
-        return read_arrays(path, like is None, group, needs_labels)
+        return read_arrays(path, like is None, group, needs_labels, has_sets=inputs.labels is not None)
     else:
         read_text(path) if not path.exists() else None  # raises the error for a missing file
         known = ", ".join(f".{name}" for name in (*FORMATS, "npz"))
@@ -173,7 +173,7 @@ def rows_from_columns(
     labels: tuple[str, ...] = ()
     if inputs.labels is not None:
         ignored = {*ITEM_IDS, "split", *(name.lower() for name in (*wanted, group or "") if name not in inputs.text)}
-        columns, label, labels = with_label_sets(columns, label, inputs.labels, ignored, partial(cell_place, place))
+        columns, label, labels = with_label_sets(table, label, inputs.labels, ignored)
     elif needs_labels or label:
         columns = with_one_label(columns, label, partial(cell_place, place))
     alike = {column_name(name) for name in wanted - columns.keys()}

@@ -4,59 +4,96 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import numpy as np
 
 from coe.data.cells import holds_texts
+from coe.data.class_label import key_of_lists
 from coe.data.labels import spelled
-from coe.data.table import Cells
+from coe.data.table import Cells, Table, cell_place
 from coe.errors import InvalidInput, Problem
 from coe.types.label_sets import set_name
 
 LIST_COLUMNS = ("labels", "label", "target", "targets", "tags", "cats", "categories")
 _SEPARATOR = re.compile(r"[,;|]")
 _TRUTHS = {"0": False, "0.0": False, "0,0": False, "false": False, "1": True, "1.0": True, "1,0": True, "true": True}
+_UNLABELED = ("", "-1", "-1.0", "nan", "none")
 
 CellPlace = Callable[[str, int], str]
 
 
 def with_label_sets(
-    columns: dict[str, Cells], label: str | None, known: Collection[str], ignored: Collection[str], place: CellPlace
+    table: Table, label: str | None, known: Collection[str], ignored: Collection[str]
 ) -> tuple[dict[str, Cells], str | None, tuple[str, ...]]:
     """Replace the columns of the labels with one that names each row's set.
 
     Args:
-        columns: The table.
+        table: The table.
         label: The column of lists, or the prefix of the indicator columns, if the user names it.
         known: Labels that the project names. They identify indicator columns among numeric features.
         ignored: Lowercase names of columns that are neither labels nor features.
-        place: Gives the location of a column's row.
 
     Returns:
         The columns, the name of the new column or None without labels, and the labels. These are in the order of the
-            indicator columns, or else sorted, as by scikit-learn's `MultiLabelBinarizer`.
+            indicator columns, or else in that of `listed_sets`.
     """
+    columns = table.columns
+    place = partial(cell_place, table.place)
     by_lowercase = {name.strip().lower(): name for name in columns}
     column = label or next((by_lowercase[name] for name in LIST_COLUMNS if name in by_lowercase), None)
 
     if column is not None and column in columns:
-        sets = [labels_in(cell, place(column, row)) for row, cell in enumerate(columns[column])]
-        names = {name for members in sets for name in members}
-        labels = tuple(sorted(names, key=lambda name: (int(name) if name.isdecimal() else -1, name)))
-        return {**columns, column: [set_name(sorted(members)) for members in sets]}, column, labels
+        class_labels = table.class_names.get(key_of_lists(column), ())
+        labels, names_by_row = listed_sets(columns[column], partial(place, column), class_labels)
+        return {**columns, column: names_by_row}, column, labels
 
     indicators = indicator_columns(columns, label, known, ignored)
     if not indicators:
         return columns, label, ()
 
     labels = tuple(indicators.values())
-    present = np.column_stack([_truths(columns[name], name, place) for name in indicators])
-    names_by_row = [set_name(sorted(labels[number] for number in np.flatnonzero(row))) for row in present]
+    column_of = {label: name for name, label in indicators.items()}
+    by_label = {label: columns[name] for label, name in column_of.items()}
+    names_by_row = indicated_sets(by_label, lambda label, row: place(column_of[label], row))
+
     others = {name: cells for name, cells in columns.items() if name not in indicators}
     return {**others, label or "labels": names_by_row}, label or "labels", labels
+
+
+def listed_sets(
+    cells: Cells, place: Callable[[int], str], class_labels: Sequence[str] = ()
+) -> tuple[tuple[str, ...], list[str]]:
+    """Return the labels of a column of lists, and the name of each row's set.
+
+    Args:
+        cells: The lists.
+        place: Gives the location of a row.
+        class_labels: The name of each index, if the file's metadata has them. They are then the labels. Otherwise the
+            labels are sorted, as by scikit-learn's `MultiLabelBinarizer`.
+    """
+    sets = [labels_in(cell, place(row)) for row, cell in enumerate(cells)]
+    names = {name for members in sets for name in members}
+    labels = tuple(sorted(names, key=lambda name: (int(name) if name.isdecimal() else -1, name)))
+
+    if class_labels and all(name.isdecimal() and int(name) < len(class_labels) for name in names):
+        sets = [{class_labels[int(name)] for name in members} for members in sets]
+        labels = tuple(class_labels)
+    return labels, [set_name(sorted(members)) for members in sets]
+
+
+def indicated_sets(indicators: Mapping[str, Cells], place: CellPlace) -> list[str]:
+    """Return the name of each row's set, given a column of 0 and 1 for each label.
+
+    Raises:
+        InvalidInput: A cell is neither.
+    """
+    labels = np.array(sorted(indicators), dtype=object)
+    present = np.column_stack([_truths(indicators[label], label, place) for label in labels])
+    return [set_name(labels[row]) for row in present]
 
 
 def labels_in(cell: Any, where: str) -> set[str]:
@@ -102,7 +139,9 @@ def indicator_columns(
 
 
 def _is_binary(cells: Cells) -> bool:
-    return all(str(cell).strip().lower() in _TRUTHS for cell in cells)
+    """Return whether a column is meant to be an indicator. Its other cells are then reported as errors."""
+    texts = {str(cell).strip().lower() for cell in cells}
+    return not texts.isdisjoint(_TRUTHS) and texts <= {*_TRUTHS, *_UNLABELED}
 
 
 def _truths(cells: Cells, column: str, place: CellPlace) -> list[bool]:

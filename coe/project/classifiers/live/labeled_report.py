@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from coe.errors import InvalidInput, Problem
 from coe.ledger import LedgerReader
-from coe.project.classifiers.live.label_file import read_labels
+from coe.project.classifiers.live.label_file import read_class_names
 from coe.project.classifiers.live.sample_table import last_export
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.kind import Output
@@ -34,7 +34,11 @@ def with_labels(project: ClassifierProject, report: Report, path: Path) -> Repor
         InvalidInput: The file is invalid, or none of its IDs is in the ledger.
     """
     plan, ledger = _records_of(project, report)
-    labels = read_labels(path, plan.pool.classes)
+
+    # A large set without a class gets an index that no answer has, because the ledger does not tell such sets apart.
+    index_of = {name: index for index, name in enumerate(plan.pool.classes)}
+    names = read_class_names(path, plan.pool)
+    labels = {query_id: index_of.get(name, len(index_of)) for query_id, name in names.items()}
 
     # The IDs of `--differing` may come back with their apostrophe.
     labels = {query_id[1:]: label for query_id, label in labels.items() if _as_text(query_id[1:]) == query_id} | labels

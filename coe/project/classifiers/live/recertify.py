@@ -20,9 +20,10 @@ from coe.errors import Command, InvalidInput, Problem, Unavailable
 from coe.ledger.input_sample import Reservoir, merge_reservoirs, read_sample_files
 from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
-from coe.project.classifiers.live.label_file import read_labels
+from coe.project.classifiers.live.label_file import read_class_names
 from coe.project.classifiers.live.sample_table import EXPORTS, LAST_EXPORT, last_export, write_sample
 from coe.project.classifiers.stages.inputs import data_settings
+from coe.project.classifiers.stages.multi_label import assumed_order
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
@@ -62,8 +63,8 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
 
     # Repeated inputs are part of the traffic, so they count each time.
     data: dict[str, Any] = {"file": path.relative_to(project.folder).as_posix(), "sample": "traffic"}
-    if settings.classes:
-        data["classes"] = list(settings.classes)
+    if classes := settings.classes or _labels_from_rows(project):
+        data["classes"] = list(classes)
     if sample.input_format.dtype == "record":
         data |= {"text": list(settings.text)} if settings.text else {}
 
@@ -80,6 +81,13 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
     state = running(project)
     deploy = Command("up", "--local") if state is not None and state.where != "cluster" else Command("up")
     return replace(output, notes=[*notes, f"next: {deploy}"])
+
+
+def _labels_from_rows(project: ProjectFolder) -> tuple[str, ...]:
+    """Return the order of a multi-label model's outputs if it was taken from the rows, which are being replaced."""
+    if not project.file.is_multi_label:
+        return ()
+    return assumed_order(project, Classifiers(project).results.stages.inputs.pool)
 
 
 # --- The sample ---
@@ -140,15 +148,14 @@ def _sample_to_certify(project: ProjectFolder, labels_path: Path | None) -> tupl
         remedy = f"run `{Command('sample')}`, label its rows, and pass them with `--labels labels.csv`"
         raise InvalidInput(Problem("--recertify", "needs labels, because the guarantee is on accuracy", remedy=remedy))
 
-    classes = Classifiers(project).results.pool.classes
-    labels = read_labels(labels_path, classes)
+    labels = read_class_names(labels_path, Classifiers(project).results.pool)
     sample = last_export(project) or _current_sample(project)
 
     if unlabeled := [row.query_id for row in sample.rows if row.query_id not in labels]:
         rule = f"lacks {len(unlabeled):,} of the {len(sample.rows):,} sampled queries, so the rest is no random sample"
         remedy = "label them too; `service.ledger.input_rows` sets the size of later samples"
         raise InvalidInput(Problem(str(labels_path), rule, f"no label for {unlabeled[0]}", remedy))
-    return sample, [classes[labels[row.query_id]] for row in sample.rows]
+    return sample, [labels[row.query_id] for row in sample.rows]
 
 
 def _write_export(project: ProjectFolder, sample: Reservoir, labels: list[str] | None) -> tuple[Path, dict[str, str]]:

@@ -162,7 +162,7 @@ class Inputs:
             ):
                 notes.append(score_scale_note(member, project.folder))
         if self.pool.labels:
-            notes += multi_label.assumed_order_notes(project, self.pool)
+            notes += multi_label.label_notes(project, self.pool, self._file_rows)
         notes += long_texts.truncation_notes(project, self.pool, self.rows, self.rows_fingerprint)
         return [note for note in notes if note] + self.input_option_notes()
 

@@ -17,6 +17,7 @@ from coe.members.shorthand import member_from
 from coe.members.trained_columns import trained_columns
 from coe.project.cache import ProjectCache
 from coe.project.classifiers.stages import hub_models
+from coe.project.classifiers.stages.multi_label import own_labels
 from coe.project.file import Data, ProjectFile
 from coe.types import Member
 
@@ -41,7 +42,11 @@ def model_inputs(
     named_columns = [names for names in columns_by_model if names not in ((), (ANY_TEXT,))]
     by_name = any(member.columns for member in members)
 
-    labels = (*file.named_labels, *map(spelled, data.classes)) if file.is_multi_label else None
+    labels = None
+    if file.is_multi_label:
+        labels = (*file.named_labels, *map(spelled, data.classes))
+        with suppress(CoeError):
+            labels += tuple(label for member in members for label in own_labels(member, folder))
 
     # `data.text` and `data.image` decide the kind of input.
     text = tuple(map(spelled, data.text))

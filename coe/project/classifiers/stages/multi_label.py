@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 
 from coe.data.dataset import DataSet
-from coe.data.labels import in_yaml, listed, spelled
+from coe.data.labels import folded, listed, spelled
 from coe.errors import InvalidInput, Problem, did_you_mean, model_location
 from coe.members import label_scores
 from coe.members.hub.source import CONFIG, Source
+from coe.project.file import Promise
 from coe.project.folder import ProjectFolder, location
 from coe.types import BEST, Member, Pool
 from coe.types.label_sets import max_set_size, set_classes, set_name
@@ -48,28 +50,18 @@ def with_labels(project: ProjectFolder, pool: Pool, rows: DataSet) -> Pool:
 
 def in_sets(project: ProjectFolder, pool: Pool, rows: DataSet) -> DataSet:
     """Return the rows with the pool's classes. Labels that the project does not name are dropped."""
-    reference = pool.members[-1] if project.file.reference == BEST else pool.member(project.file.reference)
-    assert reference.label_outputs is not None
-
+    outputs = _reference_outputs(project, pool)
     number_of = {name: number for number, name in enumerate(pool.classes)}
-    numbers = [number_of[name] for name in _true_sets(project, rows, pool.labels, reference.label_outputs.names)]
+    numbers = [number_of[name] for name in _true_sets(project, rows, pool.labels, outputs)]
     y = np.array([*numbers, -1])[rows.y]  # an unlabeled row keeps its -1
     return replace(rows, y=y, classes=pool.classes)
 
 
 def _true_sets(project: ProjectFolder, rows: DataSet, labels: Sequence[str], outputs: Sequence[str]) -> list[str]:
     """Return the set that each of the file's classes stands for."""
-    in_data = rows.found.labels if rows.found is not None else ()
-    if in_data:
-        sets = [json.loads(name) for name in rows.classes or ()]
-    else:  # folders and arrays have one label per row
-        in_data = rows.classes or tuple(map(str, range(int(rows.y.max()) + 1)))
-        sets = [[name] for name in in_data]
-
-    # Data sets on the Hub list the numbers of the model's outputs.
-    name_of = {name: name for name in in_data}
-    if set(in_data).isdisjoint(outputs) and all(name.isdecimal() and int(name) < len(outputs) for name in in_data):
-        name_of = {name: outputs[int(name)] for name in in_data}
+    has_sets = rows.found is not None and bool(rows.found.labels)
+    name_of = _model_spellings(rows, outputs)
+    sets = [json.loads(name) for name in rows.classes or ()] if has_sets else [[name] for name in name_of]
 
     unknown = [name for name in name_of.values() if name not in outputs]
     missing = [label for label in labels if label not in name_of.values()]
@@ -82,6 +74,20 @@ def _true_sets(project: ProjectFolder, rows: DataSet, labels: Sequence[str], out
     return [set_name(label for label in labels if label in members) for members in named_sets]
 
 
+def _model_spellings(rows: DataSet, outputs: Sequence[str]) -> dict[str, str]:
+    """Return the model's name for each label of the data, or the label itself if the model lacks it."""
+    # Folders and arrays may have one label per row.
+    in_data = rows.found.labels if rows.found is not None else ()
+    in_data = in_data or rows.classes or tuple(map(str, range(int(rows.y.max()) + 1)))
+
+    # Data sets on the Hub list the numbers of the model's outputs.
+    if set(in_data).isdisjoint(outputs) and all(name.isdecimal() and int(name) < len(outputs) for name in in_data):
+        return {name: outputs[int(name)] for name in in_data}
+
+    by_spelling = {folded(name): name for name in outputs}
+    return {name: name if name in outputs else by_spelling.get(folded(name), name) for name in in_data}
+
+
 def _output_names(project: ProjectFolder, member: Member, rows: DataSet) -> tuple[str, ...]:
     """Return the label of each of a model's outputs."""
     where = model_location(member.name)
@@ -89,7 +95,7 @@ def _output_names(project: ProjectFolder, member: Member, rows: DataSet) -> tupl
         remedy = "call it from a function that returns one score between 0 and 1 for each label"
         raise InvalidInput(Problem(where, "cannot be used with `multi_label`", member.runner, remedy))
 
-    own_names = _own_names(project, member)
+    own_names = own_labels(member, project.folder)
     if own_names:
         return own_names
 
@@ -107,7 +113,7 @@ def _output_names(project: ProjectFolder, member: Member, rows: DataSet) -> tupl
     return names
 
 
-def _own_names(project: ProjectFolder, member: Member) -> tuple[str, ...]:
+def own_labels(member: Member, folder: Path) -> tuple[str, ...]:
     """Return the labels that a model's entry or its config names."""
     given = member.options.get("classes")
     if isinstance(given, list | tuple | dict) and member.runner not in ("callable", "torch"):
@@ -115,24 +121,46 @@ def _own_names(project: ProjectFolder, member: Member) -> tuple[str, ...]:
     if member.runner != "transformers" or {"head", "hypothesis"} & member.options.keys():
         return ()
 
-    source = Source(member, project.folder)
+    source = Source(member, folder)
     source.check_pinned()
     by_number = source.settings(CONFIG).get("id2label") or {}
     names = tuple(spelled(by_number[number]) for number in sorted(by_number, key=int))
     return () if all(name.startswith("LABEL_") for name in names) else names
 
 
-def assumed_order_notes(project: ProjectFolder, pool: Pool) -> list[str]:
-    """Return a note on the models whose outputs are matched with the labels by position alone."""
+def assumed_order(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
+    """Return the labels that are matched by position alone with the outputs of some models, or nothing."""
     if project.file.data is not None and project.file.data.classes:
-        return []
+        return ()
 
-    unnamed = [m for m in pool.members if "hypothesis" not in m.options and not _own_names(project, m)]
-    if not unnamed or unnamed[0].label_outputs is None:
-        return []
+    outputs = (member.label_outputs for member in _unnamed_members(project, pool))
+    return next((output.names for output in outputs if output is not None), ())
+
+
+def label_notes(project: ProjectFolder, pool: Pool, file_rows: DataSet) -> Iterator[str]:
+    """Yield notes on `assumed_order`, and on labels of the data that are ignored because no model has them."""
+    labels = assumed_order(project, pool)
+    if len(labels) > 1:
+        models = ", ".join(member.name for member in _unnamed_members(project, pool))
+        remedy = "To confirm or change it, set `data.classes`."
+        yield f"The outputs of {models} are taken as {listed(labels)}, in this order. {remedy}"
+
+    outputs = _reference_outputs(project, pool)
+    if unknown := [name for name in _model_spellings(file_rows, outputs).values() if name not in outputs]:
+        yield f"The data's labels {listed(unknown)} are ignored, because the models have {listed(outputs)}."
+
+
+def _reference_outputs(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
+    reference = pool.members[-1] if project.file.reference == BEST else pool.member(project.file.reference)
+    assert reference.label_outputs is not None
+    return reference.label_outputs.names
+
+
+def _unnamed_members(project: ProjectFolder, pool: Pool) -> list[Member]:
     return [
-        f"The outputs of {', '.join(member.name for member in unnamed)} are taken as "
-        f"{listed(unnamed[0].label_outputs.names)}, in this order. To confirm or change it, set `data.classes`."
+        member
+        for member in pool.members
+        if "hypothesis" not in member.options and not own_labels(member, project.folder)
     ]
 
 
@@ -164,15 +192,20 @@ def _check_keys(project: ProjectFolder, labels: Sequence[str]) -> None:
     if file.escalate_on == "learned":
         where = location(project, "escalate_on")
         raise InvalidInput(Problem(where, "cannot be `learned` with `multi_label`", remedy="remove it"))
-    if max_set_size(len(labels)) == len(labels):
-        return
 
-    max_labels = max(count for count in range(1, len(labels)) if max_set_size(count) == count)
-    fewer = f"name at most {max_labels} labels, as in `multi_label: {in_yaml(labels[:2])}`"
-    if file.promise is not None and file.promise.each_class:
-        rule = f"cannot be certified for {len(labels)} labels"
-        raise InvalidInput(Problem(location(project, "promise.each_class"), rule, remedy=fewer))
-    if file.reference == BEST:
-        rule = f"must name the reference model, because there are {len(labels)} labels"
-        remedy = f"write `{list(file.models)[-1]}` instead of `best`, or {fewer}"
+    if file.reference == BEST and max_set_size(len(labels)) < len(labels):
+        rule = f"must name the reference model, because only that model answers with large sets of {len(labels)} labels"
+        entry = _with_reference(file.promise, list(file.models)[-1])
+        remedy = f"write `{entry}`, or name fewer labels in `multi_label`"
         raise InvalidInput(Problem(location(project, "promise"), rule, remedy=remedy))
+
+
+def _with_reference(promise: Promise | None, model: str) -> str:
+    """Return the entry of a guarantee with a model as its reference."""
+    if promise is not None and promise.differs is not None:
+        return f"differs: at most {100 * promise.differs.at_most:g}% from {model}"
+
+    max_loss = 0.01 if promise is None else promise.accuracy.max_loss
+    if max_loss < 0:
+        return f"accuracy: at least {-100 * max_loss:g}% above {model}"
+    return f"accuracy: within {100 * max_loss:g}% of {model}"
