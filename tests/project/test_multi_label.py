@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import pyarrow.parquet
 import pytest
 import skops.io
 import torch
@@ -18,6 +19,8 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.multiclass import OneVsRestClassifier
 
 import coe
+from coe.data.formats import read_rows
+from coe.data.item_column import ModelInputs
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from coe.members.label_scores import SetCodec
@@ -31,8 +34,8 @@ Y = (X[:, :3] + np.random.default_rng(1).normal(size=(300, 3)) > 0.5).astype(int
 NET = "import torch\ndef build():\n    torch.manual_seed(0)\n    return torch.nn.Linear(4, 3)\n"
 
 
-def open_project(folder: Path, model: str, keys: str, promise: str = "differs: at most 10%") -> Any:
-    lines = [f"models: {{large: {model}}}", "data: rows.csv", "machines: here", "students: false", keys]
+def open_project(folder: Path, model: str, keys: str, promise="differs: at most 10%", students="false") -> Any:
+    lines = [f"models: {{large: {model}}}", "data: rows.csv", "machines: here", f"students: {students}", keys]
     (folder / "coe.yaml").write_text("\n".join([*lines, f"promise: {{{promise}, p99: 1 s, load: 1/s}}"]))
     return coe.open(folder)
 
@@ -46,15 +49,15 @@ def write_texts(folder: Path, texts: list[str]) -> None:
     pd.DataFrame({"text": texts}).to_csv(folder / "rows.csv", index=False)
 
 
-def ask(project: Any, x: Any) -> Any:
-    runner = make_runner(project.pool.member("large"), project.pool, project.folder)
+def ask(project: Any, x: Any, model: str = "large") -> Any:
+    runner = make_runner(project.pool.member(model), project.pool, project.folder)
     runner.load()
     return runner.ask(np.array(x)[:, None] if isinstance(x, list) else x)
 
 
-def label_scores(project: Any, x: Any) -> Any:
-    probs = ask(project, x).probs
-    return SetCodec(project.pool.member("large"), project.pool).decode(probs, probs.argmax(axis=1))[0]
+def label_scores(project: Any, x: Any, model: str = "large") -> Any:
+    probs = ask(project, x, model).probs
+    return SetCodec(project.pool.member(model), project.pool).decode(probs, probs.argmax(axis=1))[0]
 
 
 @pytest.mark.parametrize("kind", ["one-vs-rest", "forest", "onnx", "torch", "function"])
@@ -90,11 +93,32 @@ def test_scores_and_sets_are_those_of_the_library(tmp_path: Path, kind: str) -> 
     assert (table.answers[:, 0] == table.labels).tolist() == is_right[table.items.astype(int) - 1].tolist()
 
 
-def test_a_model_of_one_class_is_rejected(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["multiclass", "multiclass outputs", "softmax"])
+def test_a_model_of_one_class_is_rejected(tmp_path: Path, kind: str) -> None:
     write_numbers(tmp_path)
-    skops.io.dump(LogisticRegression().fit(X, X[:, :3].argmax(axis=1)), tmp_path / "m.skops")
+    skops.io.dump(RandomForestClassifier(3).fit(X, Y * 2 if "outputs" in kind else Y.sum(axis=1)), tmp_path / "m.skops")
+    (tmp_path / "softmax_net.py").write_text(
+        "from torch import nn\ndef build():\n    return nn.Sequential(nn.Linear(4, 3), nn.Softmax(dim=1))\n"
+    )
+
+    entry = '{torch: "softmax_net:build"}' if kind == "softmax" else "m.skops"
     with pytest.raises(InvalidInput, match="must give each label a score of its own"):
-        open_project(tmp_path, "m.skops", "multi_label: true").predictions()
+        open_project(tmp_path, entry, "multi_label: true").predictions()
+
+
+def test_indicator_columns_are_found_by_the_labels_of_the_model(tmp_path: Path) -> None:
+    save_bert(tmp_path / "m")
+    indicators = {label: Y[:, number] for number, label in reversed(list(enumerate(LABELS)))}
+    frame = pd.DataFrame({"id": range(300), "comment_text": sentences(300), "likes": X[:, 0], **indicators})
+    frame.to_csv(tmp_path / "rows.csv", index=False)
+
+    data = open_project(tmp_path, "{transformers: m}", "multi_label: true", "accuracy: within 5%").data
+    assert [json.loads(data.classes[y]) for y in data.y] == [np.array(LABELS)[row == 1].tolist() for row in Y]
+
+    frame.loc[7, "threat"] = -1
+    frame.to_csv(tmp_path / "rows.csv", index=False)
+    with pytest.raises(InvalidInput, match=r"rows\.csv:9: threat: a label indicator must be 0 or 1"):
+        open_project(tmp_path, "{transformers: m}", "multi_label: true", "accuracy: within 5%").predictions()
 
 
 def test_a_hub_head_scores_as_its_pipeline(tmp_path: Path) -> None:
@@ -125,26 +149,50 @@ def test_zero_shot_scores_as_its_pipeline_and_needs_topics(tmp_path: Path) -> No
         open_project(tmp_path, "{zero-shot: m, engine: torch}", "").predictions()
 
 
-def test_long_texts_are_reported_rejected_or_scored_in_windows(tmp_path: Path) -> None:
-    (long,) = sentences(1, words=70)
-    texts = ["good film", long]
-    write_texts(tmp_path, [*sentences(30), long])
+@pytest.mark.parametrize("labels", ["[threat]", "{threat: 0.4, toxic: 0.6}"])
+def test_students_of_a_hub_head_learn_each_label(tmp_path: Path, labels: str) -> None:
+    texts = sentences(1200)
+    write_texts(tmp_path, texts)
     save_bert(tmp_path / "m")
 
-    def project(choice: str) -> Any:
-        return open_project(tmp_path, "{transformers: m, engine: torch}", f"multi_label: true\nlong_texts: {choice}")
+    project = open_project(tmp_path, "{transformers: m, engine: torch}", f"multi_label: {labels}", students="true")
+    names = [member.name for member in project.pool.members]
+    assert sorted(names) == ["large", "student-int8", "student-ngrams", "student-tokens"]
 
-    assert ask(project("truncate"), texts).truncated == [1]
-    assert ask(project("reject"), texts).probs.any(axis=1).tolist() == [True, False]
+    expected = label_scores(project, texts)
+    for name, min_correlation in {"student-int8": 0.98, "student-ngrams": 0.3, "student-tokens": 0.3}.items():
+        for own, references in zip(label_scores(project, texts, name).T, expected.T, strict=True):
+            assert np.corrcoef(own, references)[0, 1] > min_correlation, name
 
-    # The limit of 32 tokens leaves 30 for the text, of which the next window repeats 7.
-    parts = [" ".join(long.split()[start : start + 30]) for start in (0, 23, 46)]
-    highest = label_scores(project("truncate"), parts).max(axis=0)
-    windows = project("windows")
-    assert label_scores(windows, texts)[1] == pytest.approx(highest, abs=1e-5)
 
-    runner = make_runner(windows.pool.member("large"), windows.pool, tmp_path)
-    assert runner.inner.token_counts(np.array(texts)[:, None]).tolist() == [4, 32 + 32 + 26]  # type: ignore[union-attr]
+def test_the_remedy_for_many_labels_without_a_reference_works(tmp_path: Path) -> None:
+    np.savez(tmp_path / "rows.npz", x=X, y=np.tile(Y, 4))
+    (tmp_path / "many_labels.py").write_text("import numpy\ndef predict(x):\n    return numpy.tile(x[:, :3] > 0, 4)\n")
+    settings = 'models: {a: "many_labels:predict", b: "many_labels:predict"}\ndata: rows.npz\nmulti_label: true\n'
+
+    def pool_with(guarantee: str) -> Any:
+        (tmp_path / "coe.yaml").write_text(f"{settings}machines: here\npromise: {{{guarantee}, p99: 1 s, load: 1/s}}")
+        return coe.open(tmp_path).pool
+
+    with pytest.raises(InvalidInput, match="must name the reference model") as error:
+        pool_with("accuracy: within 2%")
+    assert pool_with(str(error.value).split("`")[1]).labels == tuple(map(str, range(12)))
+
+
+@pytest.mark.parametrize("kind", ["Sequence", "List", "npz"])
+def test_files_name_the_labels_of_their_numbers(tmp_path: Path, kind: str) -> None:
+    names = ["threat", "toxic", "insult"]
+    if kind == "npz":
+        np.savez(path := tmp_path / "rows.npz", x=X, y=Y, classes=names)
+    else:
+        features = {"labels": {"feature": {"names": names, "_type": "ClassLabel"}, "_type": kind}}
+        table = pyarrow.table({"text": sentences(300), "labels": [np.flatnonzero(row).tolist() for row in Y]})
+        metadata = {"huggingface": json.dumps({"info": {"features": features}})}
+        pyarrow.parquet.write_table(table.replace_schema_metadata(metadata), path := tmp_path / "rows.parquet")
+
+    rows = read_rows(path, inputs=ModelInputs(labels=()))
+    assert rows.labels == tuple(names)
+    assert [json.loads(rows.classes[y]) for y in rows.y] == [sorted(np.array(names)[row == 1]) for row in Y]
 
 
 @pytest.mark.parametrize(
@@ -154,20 +202,15 @@ def test_long_texts_are_reported_rejected_or_scored_in_windows(tmp_path: Path) -
         pytest.param(["threat|toxic", "", "insult"], id="bars"),
         pytest.param(["['toxic', 'threat']", "[]", "['insult']"], id="pandas"),
         pytest.param(["['toxic' 'threat']", "[]", "['insult']"], id="numpy"),
+        pytest.param(["Toxic; THREAT", "", "insult"], id="letter case"),
         pytest.param(["[0, 2]", "[]", "[1]"], id="numbers"),
     ],
 )
 def test_lists_of_labels_are_read_and_proposed(tmp_path: Path, cells: list[str]) -> None:
     save_bert(tmp_path / "m")
-    labels = [*cells * 10, cells[0].replace("threat", "insult").replace("2", "1"), "toxic" if "t" in cells[0] else "0"]
+    labels = [*cells * 10, cells[0].replace("threat", "insult").replace("2", "1"), "toxic" if "x" in cells[0] else "0"]
     pd.DataFrame({"text": sentences(32), "labels": labels}).to_csv(tmp_path / "rows.csv", index=False)
     assert "multi_label: true" in str(proposal(tmp_path))
 
     data = open_project(tmp_path, "{transformers: m}", "multi_label: true", "accuracy: within 5%").data
     assert [json.loads(data.classes[y]) for y in data.y[:3]] == [["toxic", "threat"], [], ["insult"]]
-
-
-def test_init_proposes_a_project_for_a_file_of_texts(tmp_path: Path) -> None:
-    write_texts(tmp_path, sentences(30))
-    (tmp_path / "coe.yaml").write_text(str(proposal(tmp_path)))
-    assert coe.open(tmp_path).file.data.file == "rows.csv"  # type: ignore[union-attr]

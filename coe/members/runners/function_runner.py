@@ -23,8 +23,8 @@ from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Remedy, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
-from coe.members.label_scores import checked_scores
 from coe.members.preprocessing import Step
+from coe.members.runners.function_labels import function_scores
 from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool, Probabilities
@@ -120,10 +120,12 @@ class CallableRunner(Runner):
     def _call(self, items: Any) -> Probabilities:
         assert self._function is not None, "call load() first"
         count = len(items)
-        found = np.asarray(self._function(items, **self._member.options))
-        where = model_location(self._member.name)
+        result = self._function(items, **self._member.options)
         if self._pool.labels:
-            return checked_scores(found, self._member)
+            return function_scores(result, self._member)
+
+        found = np.asarray(result)
+        where = model_location(self._member.name)
         if self._cut is not None:
             return self._cut.probabilities(found)
         if found.dtype.kind == "f" and is_one_output(found.shape, self._pool):

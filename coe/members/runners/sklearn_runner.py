@@ -418,6 +418,10 @@ def _label_scores(model: Any, inputs: Any, member: Member) -> Probabilities:
 
     scores = model.predict_proba(inputs)
     if isinstance(scores, list):  # one array per label, which has a single column if the label never varied
+        for classes in model.classes_:
+            if not set(classes) <= {0, 1}:
+                raise single_label_error(member, f"an output with the classes {classes.tolist()}")
+
         columns = zip(scores, model.classes_, strict=True)
         scores = np.column_stack([probs[:, np.asarray(classes) == 1].sum(axis=1) for probs, classes in columns])
     return checked_scores(scores, member)

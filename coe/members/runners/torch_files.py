@@ -138,12 +138,21 @@ class _RowByRow(torch.nn.Module):  # type: ignore[misc]
 
 def ends_with_sigmoid(module: Any, inputs: Any) -> bool:
     """True where a module's output is the result of a sigmoid. The values of a small batch could not tell it from logits."""
+    return _ends_with(module, inputs, ("sigmoid", "special_expit"))
+
+
+def ends_with_softmax(module: Any, inputs: Any) -> bool:
+    """Return whether a module's output is the result of a softmax or of its logarithm."""
+    return _ends_with(module, inputs, ("softmax", "_softmax", "log_softmax", "_log_softmax"))
+
+
+def _ends_with(module: Any, inputs: Any, operations: tuple[str, ...]) -> bool:
     results = []
 
     class Recorder(TorchDispatchMode):  # type: ignore[misc]
         def __torch_dispatch__(self, operation: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
             result = operation(*args, **(kwargs or {}))
-            if operation.__name__.startswith(("sigmoid", "special_expit")):
+            if operation.__name__.startswith(operations):
                 results.append(result)
             return result
 

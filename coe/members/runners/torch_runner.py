@@ -23,7 +23,7 @@ from coe.members.code import fingerprint, imported
 from coe.members.devices.assignment import compute_threads
 from coe.members.images.options import cropped_pool, image_options, read_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps
-from coe.members.label_scores import checked_scores, sigmoid_scores
+from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
 from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.onnx_pixels import PixelFormat
@@ -210,6 +210,8 @@ class TorchRunner(Runner):
 
     def _label_scores(self, values: Any, inputs: Any) -> Probabilities:
         if self._is_sigmoid is None:
+            if torch_files.ends_with_softmax(self._module, inputs):
+                raise single_label_error(self._member, "a final softmax")
             self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs)
         return checked_scores(values, self._member) if self._is_sigmoid else sigmoid_scores(values, self._member)
 
