@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 from ray.serve.handle import DeploymentHandle
 
 from coe.deploy.applications import quiet
+from coe.members.checks.output_changes import output_changes
 from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
 from coe.types import Placement, Plan
 from coe.types.tables import PredictionTable
@@ -46,7 +47,7 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
             else:
                 for member, probs in zip(members, reply.probs, strict=True):
                     if certified is not None and plan.pool.member(member).runner == "transformers":
-                        found |= _difference(member, probs, certified)
+                        found |= _difference(member, probs, certified, len(plan.pool.labels))
                 found |= reply.model_errors or {}
     return found
 
@@ -62,12 +63,13 @@ def self_check_alerts(application: str, plan: Plan) -> list[str]:
     return alerts
 
 
-def _difference(member: str, probs: NDArray[Any], certified: PredictionTable) -> dict[str, str]:
+def _difference(member: str, probs: NDArray[Any], certified: PredictionTable, n_labels: int = 0) -> dict[str, str]:
     """The fault of a member that answers otherwise than for its certificate, as with another version of a library."""
     assert certified.probs is not None
     before = certified.probs[0, certified.members.index(member)]
     most = int((probs - before).argmax())
-    if probs[most] - before[most] <= LOW_PRECISION_TOLERANCE:
+    increase = output_changes(probs[None], before[None], n_labels)[0] if n_labels else probs[most] - before[most]
+    if increase <= LOW_PRECISION_TOLERANCE:
         return {}
     change = f"from the certified {before[most]:.2f} to {probs[most]:.2f}"
     return {

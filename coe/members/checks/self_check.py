@@ -18,6 +18,7 @@ import numpy as np
 
 from coe.errors import InvalidInput, check_version
 from coe.members.base import Batch, BatchReply
+from coe.members.checks.output_changes import count_labels, output_changes
 from coe.members.predict import answered
 from coe.types import IntArray, Member, Probabilities
 
@@ -178,7 +179,7 @@ def run_self_check(member: Member, predict: Predict, folder: Path, *, on_gpu: bo
         return ""
 
     try:
-        return _compare(sample, predict, tolerance(member, on_gpu=on_gpu) + sample.batch_noise)
+        return _compare(sample, predict, tolerance(member, on_gpu=on_gpu) + sample.batch_noise, count_labels(member))
     except Exception as error:  # its message may quote a row, which must not reach the dashboard
         return f"running the sample rows raised {type(error).__name__}"
 
@@ -197,13 +198,13 @@ def _read_sample(folder: Path, name: str) -> CheckSample | None:
     raise UnreadableSample(f"{name} {reason}")
 
 
-def _compare(sample: CheckSample, predict: Predict, max_change: float) -> str:
+def _compare(sample: CheckSample, predict: Predict, max_change: float, n_labels: int) -> str:
     deadline_s = time.monotonic() + MAX_CHECK_S
-    changes = []
+    changes: list[float] = []
     changed_answers = 0
 
     for index, (probs, answer) in enumerate(predict_each(predict, sample.rows)):
-        changes.append(float(np.abs(probs - sample.probs[index]).max()))
+        changes.extend(output_changes(probs[np.newaxis], sample.probs[[index]], n_labels))
         changed_answers += int(answer != sample.answers[index])
         if time.monotonic() > deadline_s:
             break

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
@@ -11,8 +12,10 @@ import numpy as np
 
 from coe.data.dataset import DataSet
 from coe.members.base import Checked, make_runner
+from coe.members.checks.output_changes import count_labels, output_changes
 from coe.members.predict import answered, batch_size, replies
 from coe.types import FloatArray, IntArray, Member, Pool, Probabilities
+from coe.types.label_sets import label_sets
 from coe.types.tables import PredictionTable
 
 FEW_ROWS = 32
@@ -38,20 +41,21 @@ def asked_again(member: Member, pool: Pool, folder: Path, data: DataSet, stored:
     shuffled = np.random.default_rng(0).permutation(len(stored))
     least_right = shuffled[np.argsort(probs[shuffled, stored.labels[shuffled]], kind="stable")]
     few, more = np.union1d(shuffled[: FEW_ROWS // 2], least_right[: FEW_ROWS // 2]), shuffled[:MORE_ROWS]
+    distances = partial(_distances, n_labels=count_labels(member))
     with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
-        changes = _distances(_outputs(member, runner, data.rows(few)), (answers[few], probs[few]))
+        changes = distances(_outputs(member, runner, data.rows(few)), (answers[few], probs[few]))
         if not changes.any():
             return "same"
         # outputs may depend on the other rows of a batch, so one is repeated as it was
         start = few[changes.argmax()] // batch_size(data) * batch_size(data)
         batch = np.arange(start, min(start + batch_size(data), len(data)))
         repeated = _outputs(member, runner, data.rows(batch))
-        if not _distances(repeated, (answers[batch], probs[batch])).any():
+        if not distances(repeated, (answers[batch], probs[batch])).any():
             return "same"
         first, second = (_outputs(member, runner, data.rows(more)) for _ in range(2))
-    from_itself = _distances(first, second)
-    excess = _distances(first, (answers[more], probs[more])) - from_itself
+    from_itself = distances(first, second)
+    excess = distances(first, (answers[more], probs[more])) - from_itself
     if not from_itself.any() or excess.mean() > 3 * excess.std() / np.sqrt(len(excess)):
         return "changed"
     return "random" if (first[0] != second[0]).any() else "same"
@@ -64,10 +68,11 @@ def without_rounding_changes(new: PredictionTable, stored: PredictionTable) -> P
     if new.members != stored.members or not np.array_equal(new.items, stored.items):
         return new
 
+    sets = label_sets(new.classes)
     for column in range(len(new.members)):
         new_outputs = (new.answers[:, column], np.nan_to_num(new.probs[:, column]))
         stored_outputs = (stored.answers[:, column], np.nan_to_num(stored.probs[:, column]))
-        if _distances(new_outputs, stored_outputs).any():
+        if _distances(new_outputs, stored_outputs, 0 if sets is None else len(sets.labels)).any():
             return new
     return replace(new, answers=stored.answers, probs=stored.probs)
 
@@ -83,11 +88,13 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> _Outputs:
     return answers, np.nan_to_num(np.concatenate([reply.probs for reply in parts]))
 
 
-def _distances(one: _Outputs, other: _Outputs) -> FloatArray:
+def _distances(one: _Outputs, other: _Outputs, n_labels: int) -> FloatArray:
     """(rows,): the largest change of a probability, or 1 for another answer; 0 for what rounding explains, as in a tie."""
     (answers, probs), (other_answers, other_probs) = one, other
-    change = np.abs(probs - other_probs).max(axis=1)
+    change = output_changes(probs, other_probs, n_labels)
     rows = np.arange(len(answers))
-    is_tie = np.abs(probs[rows, answers] - probs[rows, other_answers]) <= 2 * ROUNDING
+    is_tie = (
+        change <= ROUNDING if n_labels else np.abs(probs[rows, answers] - probs[rows, other_answers]) <= 2 * ROUNDING
+    )
     is_other = (answers != other_answers) & ~(is_tie & (change > 0))
     return np.where(is_other, 1.0, np.where(change > ROUNDING, change, 0.0))

@@ -17,6 +17,7 @@ from coe.data.records import only_columns
 from coe.deploy.ignore_file import IGNORE
 from coe.deploy.package import IN_IMAGE
 from coe.members.base import Batch, make_runner, own_columns
+from coe.members.checks.output_changes import count_labels, output_changes
 from coe.members.checks.self_check import NO_SAMPLES, CheckSample, Origin, Samples, predict_each, sample_file
 from coe.members.checks.staleness import ROUNDING, asked_again
 from coe.members.checks.synthetic_rows import synthetic_rows
@@ -113,7 +114,7 @@ def _data_sample(project: ClassifierProject, member: Member) -> CheckSample | No
     if alone is None:
         return None
 
-    change = float(np.abs(alone.probs - certified.probs).max())
+    change = float(output_changes(alone.probs, certified.probs, count_labels(member)).max())
     if change <= ROUNDING:
         return certified
 
