@@ -53,6 +53,8 @@ SEND_S_PER_MB = 0.3e-3
 PROXY_S_PER_MB = 0.8e-3
 """Seconds per megabyte for a router to receive and parse a request, for it to send an item to one replica, and for the
 proxy to forward a request; `python -m benchmarks.service.router_bytes` measures them."""
+TOKENIZE_S_PER_CHAR = 0.35e-6
+"""Seconds for a router to count the tokens of a text; rounded from 0.31 µs with BERT's tokenizer."""
 AUDIT_WAIT_S = 1.0
 """How long a batch of audits waits to fill. Fuller batches cost less, and no client is waiting."""
 
@@ -80,7 +82,8 @@ class RouterTime:
 
         receive_s = RECEIVE_S_PER_MB[payload.encoding] * payload.request_bytes / 1e6
         send_s = SEND_S_PER_MB * items_per_query * payload.item_bytes / 1e6
-        return cls(ROUTER_QUERY_S + receive_s + send_s, ROUTER_CALL_S)
+        tokenize_s = TOKENIZE_S_PER_CHAR * payload.tokenized_chars
+        return cls(ROUTER_QUERY_S + receive_s + send_s + tokenize_s, ROUTER_CALL_S)
 
     @classmethod
     def for_plan(cls, plan: Plan) -> RouterTime:

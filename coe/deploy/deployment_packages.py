@@ -15,7 +15,8 @@ from coe.types import Plan
 def file_references(plan: Plan, tokens: str | None = None) -> dict[str, list[Any]]:
     """Return, for every deployment, the parts of the plan that refer to its code, weights and other files."""
     rules = [tier.rule for tier in plan.cascade.tiers]
-    references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, tokens]}
+    tokenizers = [limit.tokenizer for limit in plan.pool.token_limits]
+    references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, *tokenizers, tokens]}
     for placement in plan.all_placements:
         members = map(plan.pool.member, placement.members)
         references[placement.deployment] = [

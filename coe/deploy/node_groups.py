@@ -304,6 +304,8 @@ def extras(plan: AnyPlan) -> list[str]:
     runners = {member.runner for member in members}
     needed = runners & {"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "torch", "transformers"}
     needed |= {"students"} if "encoder" in runners else set()
+    if plan.pool.token_limits and "transformers" not in needed:
+        needed.add("students")  # the routers need its `tokenizers`
     needed |= {extra for member in members for extra in extras_of(member, plan.pool)}
     needed |= {"onnx" for member in members if member.engine in ("onnxruntime", "tensorrt")}
     if (plan.pool.is_picture or plan.pool.is_pixels) and "transformers" not in needed:  # which includes Pillow

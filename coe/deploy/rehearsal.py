@@ -89,7 +89,8 @@ def rehearse_plan(plan: Plan, *, max_processes: int, time_limit_s: float, notify
     _check_size(plan, fleet, max_processes)
 
     port = local_cluster.free_port()
-    stand_in_plan = plan.model_copy(update={"pool": with_stand_ins(plan.pool), "python_path": ""})
+    stand_in_pool = with_stand_ins(plan.pool).model_copy(update={"token_limits": ()})  # no project file is deployed
+    stand_in_plan = plan.model_copy(update={"pool": stand_in_pool, "python_path": ""})
     config = serve_config(stand_in_plan, ledger_dir=None, port=port)
 
     with tempfile.TemporaryDirectory(prefix="coe-rehearsal-") as name, _interrupt_on_sigterm():

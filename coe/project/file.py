@@ -459,8 +459,8 @@ class ProjectFile(FrozenModel):
     matter, such as `[toxic, threat]` or `{toxic: 0.5, threat: 0.2}`.
     """
     long_texts: Literal["truncate", "reject", "windows"] = "truncate"
-    """What a transformer does with a text beyond its token limit. `windows` scores overlapping parts, and takes each
-    label's highest score.
+    """What a transformer does with a text beyond its token limit. `reject` refuses it before any model runs. `windows`
+    scores up to 32 overlapping parts, and takes each label's highest score.
     """
     preprocessing: Preprocessing = "standard"
     """`fast` speeds up the decoding and resizing of image files for all models. A few answers may change."""

@@ -340,6 +340,7 @@ class RouterCore:
             else:
                 if label != MISSING_VOTE and not self._context.rejects_degraded:
                     query.fallback = answer
+                    query.fallback_votes = query.deciding_votes
                 query.queued_s = now_s
                 escalated.append(query)
 
@@ -351,6 +352,7 @@ class RouterCore:
         last_tier = self.tiers[-1]
         if not self._context.rejects_degraded:
             query.fallback = answer
+            query.fallback_votes = query.deciding_votes
 
         if self._start_if_cold(last_tier.number, 1) or last_tier.retry_in_s():
             self._finish(query, query.fallback)
@@ -412,6 +414,7 @@ class RouterCore:
 
         if answer is query.fallback:
             answer = answer._replace(done_s=self._context.clock(), degraded=True, status="fallback")
+            query.deciding_votes = query.fallback_votes
 
         # A query is recorded and billed even if its client has disconnected.
         self._context.record(answer)

@@ -218,6 +218,8 @@ class Query:
     """When the client stops waiting."""
     fallback: Answer | None = None
     """The answer of the latest tier that escalated the query. It is used if no later tier answers."""
+    fallback_votes: VoteRow | None = None
+    """The votes behind that answer."""
     carried_votes: dict[str, tuple[int, Probabilities] | None] = field(default_factory=dict)
     """Each earlier member's answer and probabilities, or None if it failed. Kept only if a later tier carries votes."""
     spent: QueryCost = field(default_factory=QueryCost)
@@ -265,7 +267,7 @@ class Answers(list["Answer | Unanswered"]):
     retry_after_s: float | None = None
     """If an item is unanswered, the time after which a retry may succeed, if that is known."""
     deciding_votes: Sequence[VoteRow | None] = ()
-    """For each item, the votes of the last tier that it reached."""
+    """For each item, the votes behind its answer."""
     scales: Sequence[ProbabilityScale] = ()
     """The probability calibration of the plan that answered, one per tier."""
     version: str = ""

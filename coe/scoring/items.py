@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -19,6 +19,7 @@ from coe.data.image_rows import column_images, file_in, start_of
 from coe.data.records import PLACEHOLDERS, TRUTHS, NoCell, is_gap, number, records
 from coe.data.table import Cells, Place, Table, cell_place
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members.token_limits import LengthGuard, too_long_problem
 from coe.scoring.source import TableSource, rows_of
 from coe.types import IntArray, Pool
 
@@ -89,8 +90,20 @@ class Layout:
             if isinstance(result, Exception):
                 pieces.append(Items(rows[:0], empty, {int(rows[span.start]): str(result)}))
             else:
-                pieces.append(Items(rows[span], result, {}))
+                pieces.append(self._reject_long_texts(Items(rows[span], result, {}), table, span.start))
         return Items.concatenate(pieces) if pieces else Items(rows, empty, {})
+
+    def _reject_long_texts(self, items: Items, table: Table, start: int) -> Items:
+        """Give an error to each item that a service would reject. They begin at row `start` of `table`."""
+        if not self.pool.token_limits:
+            return items
+
+        too_long = LengthGuard(self.pool.token_limits, self.folder).too_long(list(items.x))
+        errors = {
+            int(items.rows[index]): str(too_long_problem(table.place(start + index), limit))
+            for index, limit in too_long.items()
+        }
+        return replace(items.select(np.delete(np.arange(len(items)), list(too_long))), errors=errors)
 
     def files_fingerprint(self, source: TableSource) -> str:
         """Return a digest of the sizes and modification times of the image files that the table names."""

@@ -36,7 +36,7 @@ from coe.router.scaling import deployed_placements
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
 from coe.serving.drift_state import DriftMemory, DriftStore, FolderStore
-from coe.serving.http.metrics import TRUNCATED_TEXTS
+from coe.serving.http.text_counts import TRUNCATED_TEXTS
 from coe.serving.ledgers import open_ledger
 from coe.serving.live_totals import AskRouter, LiveTotals
 from coe.serving.readiness import Readiness

@@ -16,6 +16,7 @@ from coe.students.first_trees import FirstTrees
 from coe.students.int8_images import Int8Images
 from coe.students.int8_pairs import Int8Pairs
 from coe.students.label_logits import LabelMlp, LabelNgrams
+from coe.students.linear_head import EncoderRecipe
 from coe.students.mlp import Mlp
 from coe.students.new_trees import NewTrees
 from coe.students.ngrams import Ngrams
@@ -73,8 +74,11 @@ def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> l
         InvalidInput: A name is not that of a recipe that applies.
     """
     recipes = [recipe for recipe in RECIPES if (recipe.learns_labels if pool.labels else recipe.learns_classes)]
-    if reference.options.get("long_texts", "truncate") != "truncate":
-        recipes = [recipe for recipe in recipes if recipe.name == Ngrams.name]  # the others truncate
+    long_texts = reference.options.get("long_texts") or "truncate"
+    if long_texts != "truncate":
+        # No student may answer for a part of a text. One with the reference's own limit never sees a rejected text.
+        truncating = EncoderRecipe if long_texts == "windows" else SentenceEncoder
+        recipes = [recipe for recipe in recipes if not isinstance(recipe, truncating)]
 
     applicable = [recipe for recipe in recipes if recipe.applies(reference, pool)]
     choices = [recipe.name for recipe in applicable]

@@ -9,6 +9,7 @@ from pydantic import BeforeValidator, Field, field_validator, model_validator
 from coe.errors import InvalidInput, Problem
 from coe.types.base import ExtendedModel, FrozenModel, Name, PositiveCount, refuse_repeats
 from coe.types.secrets import secret_in
+from coe.types.token_limits import TokenLimit
 from coe.types.variants import Engine, Precision
 
 STUDENT = "student-"
@@ -239,6 +240,7 @@ class Pool(ExtendedModel):
         members: The models.
         ignored_columns: Other columns of the labeled table. Requests may include them, but no model receives them.
         labels: The labels of multi-label models. The classes are then sets of them, named by their JSON lists.
+        token_limits: The lengths above which a text is rejected. A project derives them from `long_texts`.
 
     >>> members = [coe.Member(name="first", runner="callable", model="models:first")]
     >>> pool = coe.Pool(classes=["inside", "outside"], input_shape=[8], members=members)
@@ -257,8 +259,9 @@ class Pool(ExtendedModel):
     members: Annotated[tuple[Member, ...], Field(min_length=1)]
     ignored_columns: tuple[str, ...] = ()
     labels: tuple[str, ...] = ()
+    token_limits: tuple[TokenLimit, ...] = ()
 
-    added: ClassVar[tuple[str, ...]] = ("columns", "is_pixels", "ignored_columns", "labels")
+    added: ClassVar[tuple[str, ...]] = ("columns", "is_pixels", "ignored_columns", "labels", "token_limits")
 
     @model_validator(mode="after")
     def _names_are_unique(self) -> Self:

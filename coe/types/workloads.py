@@ -75,18 +75,22 @@ class TokenLengths(FrozenModel):
 RequestFormat = Literal["binary", "json"]
 
 
-class Payload(FrozenModel):
+class Payload(ExtendedModel):
     """The mean size of a query.
 
     Attributes:
         encoding: How clients send it: as a file or a binary tensor, as a file in JSON, or as other JSON.
         request_bytes: Its size in a client's request.
         item_bytes: Its size between a router and a replica.
+        tokenized_chars: The characters that a router tokenizes, to reject texts that are too long.
     """
 
     encoding: Literal["binary", "base64", "json"] = "binary"
     request_bytes: Count
     item_bytes: Count
+    tokenized_chars: Count = 0
+
+    added: ClassVar[tuple[str, ...]] = ("tokenized_chars",)
 
 
 class Budget(FrozenModel):

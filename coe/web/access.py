@@ -19,10 +19,15 @@ from coe.web.rate_limiter import RateLimiter
 from coe.web.request_context import SERVE_SENDS_ID, RequestContext, UniqueIds, choose_request_id, first_headers, path_of
 from coe.web.tokens import TokenList
 
-OPEN_PATHS = frozenset({"/", "/healthz", "/readyz", "/v2/health/live", "/v2/health/ready"})
+OPEN_PATHS = frozenset({"/", "/health", "/healthz", "/readyz", "/v2/health/live", "/v2/health/ready"})
 """The paths without authentication or limits: health checks, and the dashboard's page, which contains no data."""
 MONITORING_PATHS = frozenset({"/metrics", "/live.json", "/report", "/plan"})
 """The paths that describe the service. They cost nothing, so a client may read them after spending its budget."""
+
+
+def guarded_path(method: str, path: str) -> str:
+    """Return the path whose rules apply to a request. At `/`, the dashboard is open, but a POST asks for answers."""
+    return "/predict" if (method, path) == ("POST", "/") else path
 
 
 class AccessPolicy:
@@ -139,7 +144,7 @@ class AccessMiddleware:
 
         headers = first_headers(scope)
         path = path_of(scope)
-        guarded_as = "/predict" if (scope["method"], path) == ("POST", "/") else path  # only the dashboard is open
+        guarded_as = guarded_path(scope["method"], path)
         context, rejection = self.begin(guarded_as, headers, scope.get("client"))
         if rejection is None and self._policy.is_local and guarded_as not in OPEN_PATHS:
             rejection = self._web_page_rejection(scope["method"], headers)

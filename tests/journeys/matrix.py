@@ -101,6 +101,11 @@ class Journey:
     def is_label_free(self) -> bool:
         return self.guarantee.startswith("differs")
 
+    @property
+    def long_texts(self) -> str:
+        """The value of that key. Only one kind of model has it, so it follows another factor."""
+        return "reject" if self.model == "transformers" and self.scaling == "autoscaled" else "truncate"
+
 
 def all_journeys() -> list[Journey]:
     """Return journeys that must succeed, and that cover all pairs of levels."""

@@ -158,6 +158,8 @@ def _settings(project: JourneyProject) -> dict[str, Any]:
         settings["placement"] = _placement(journey)
     if journey.scaling == "autoscaled":
         settings["service"] = {"scaling": True}
+    if journey.long_texts != "truncate":
+        settings["long_texts"] = journey.long_texts
     if journey.monitoring in ("audits", "shadow"):
         settings["monitoring"] = journey.monitoring
     if journey.monitoring == "tighten":

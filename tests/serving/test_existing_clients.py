@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import io
+import re
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -15,113 +16,246 @@ import pytest
 from huggingface_hub import InferenceClient
 from huggingface_hub.errors import HfHubHTTPError
 from PIL import Image
+from scipy.special import expit
 
-from coe.members.label_scores import SetCodec
-from coe.router.queries import MemberReply
-from coe.serving.http.protocol import Service
-from coe.serving.http.web import application
+from coe.members.scores import score_cut
+from coe.router.cold_start import ColdStart
+from coe.router.queries import MemberReply, Overloaded
 from coe.storage import files
 from coe.types import Access, BearerTokens, Placement
-from coe.types.label_sets import set_classes
-from coe.types.pool import Column, LabelOutputs
+from coe.types.pool import Column
+from coe.types.records import Answer
 from coe.web.tokens import new_token, token_entry
-from tests.serving.web_case import FakeRouter, planned, served
-from tests.threaded_server import listening
+from tests.serving.moderation_case import SCORES, ModerationRouter, changed
+from tests.serving.web_case import TABLE, FakeRouter, Served, planned, served
 
 pytestmark = pytest.mark.slow
 
-SCORES = {"toxic": 0.9, "insult": 0.2, "threat": 0.4}
-OUTPUTS = LabelOutputs(names=tuple(SCORES), thresholds={"toxic": 0.5, "insult": 0.5, "threat": 0.3})
+RANKED = [{"label": label, "score": SCORES[label]} for label in ("toxic", "threat", "insult")]
+HARMLESS = [{"label": label, "score": 0.01} for label in SCORES]
+REQUESTS = [
+    pytest.param("/", {"inputs": ["a", "b", "c"]}, id="inference-api"),
+    pytest.param("/predict", {"inputs": [["a"], ["b"], ["c"]]}, id="tei"),
+    pytest.param("/v1/moderations", {"input": ["a", "b", "c"]}, id="moderations"),
+]
+"""A request of three texts for each route."""
+PATHS = pytest.mark.parametrize("headers", [{}, {"connection": "close"}], ids=["direct", "asgi"])
 
 
-@contextmanager
-def moderation_service(long_texts: str = "truncate", access: Access | None = None) -> Iterator[str]:
-    """Serve models that give `SCORES` to texts with "idiot", and that read 50 characters."""
-    plan = planned(is_text=True)
-    changes = {"label_outputs": OUTPUTS, "options": {"long_texts": long_texts}}
-    members = tuple(member.model_copy(update=changes) for member in plan.pool.members)
-    labels = OUTPUTS.names
-    pool = plan.pool.model_copy(update={"members": members, "labels": labels, "classes": set_classes(labels)})
-    plan = plan.model_copy(update={"pool": pool})
-
-    class Models(FakeRouter):
-        async def call(self, where: Placement, batch: np.ndarray) -> MemberReply:
-            texts = batch[:, 0].tolist()
-            scores = [list(SCORES.values()) if "idiot" in text else [0.01] * 3 for text in texts]
-            probs = SetCodec(pool.member(where.member), pool).encode(np.array(scores, dtype=np.float32))
-            return MemberReply(probs, 0.001, truncated=[row for row, text in enumerate(texts) if len(text) > 50])
-
-    router = Models(plan)
-    service = Service(plan, access or Access(), router.ask, router.is_alive, list)
-    with listening(application(service), lifespan="off") as address:
-        yield f"http://{address}"
+@pytest.fixture(scope="module")
+def moderation() -> Iterator[Served]:
+    with served(router=ModerationRouter()) as service:
+        yield service
 
 
-def test_every_client_gets_the_scores_of_all_labels() -> None:
-    with moderation_service() as url, openai.OpenAI(base_url=f"{url}/v1", api_key="none") as client:
-        ranked = InferenceClient(url).text_classification("you idiot", top_k=2)
+def post(service: Served, path: str, body: Any, headers: dict[str, str] | None = None) -> httpx.Response:
+    return httpx.post(service.url + path, json=body, headers=headers)
+
+
+# --- Replies ----------------------------------------------------------------------------------------------------------
+
+
+def test_the_inference_client_gets_ranked_labels(moderation: Served) -> None:
+    client = InferenceClient(moderation.url, provider="hf-inference")
+    top = client.text_classification("you idiot", top_k=2, function_to_apply="sigmoid")
+
+    assert [(one.label, one.score) for one in top] == [("toxic", 0.9), ("threat", 0.4)]
+    assert len(client.text_classification("hi")) == len(SCORES)
+    assert client.health_check()
+    assert list(client.get_endpoint_info()["model_type"]["classifier"]["label2id"]) == list(SCORES)
+
+
+def test_the_example_of_the_guide_runs(capsys: pytest.CaptureFixture[str]) -> None:
+    guide = (Path(__file__).parents[2] / "docs/http-grpc-apis.md").read_text(encoding="utf-8")
+    (code,) = re.findall(r"```python\n(from huggingface_hub.*?)```", guide, re.DOTALL)
+
+    with served(is_text=True) as service:
+        exec(code, {"URL": service.url})
+    assert code.endswith(f"# {capsys.readouterr().out}")
+
+
+def test_the_openai_client_gets_the_labels_as_categories(moderation: Served) -> None:
+    with openai.OpenAI(base_url=f"{moderation.url}/v1", api_key="none") as client:
         flagged, harmless = client.moderations.create(input=["you idiot", "hi"], model="omni-moderation-latest").results
-        single = httpx.post(f"{url}/predict", json={"inputs": "you idiot"}).json()
-        batch = httpx.post(f"{url}/predict", json={"inputs": [["hi"], ["you idiot"]]}).json()
-        (own,) = httpx.post(f"{url}/predict", json={"items": [{"input": "you idiot"}]}).json()["answers"]
+        (parts,) = client.moderations.create(input=[{"type": "text", "text": "idiot"}] * 2).results
+        with pytest.raises(openai.BadRequestError, match="reads no images"):
+            client.moderations.create(input=[{"type": "image_url", "image_url": {"url": "data:image/png;base64,"}}])
 
-    assert [(one.label, one.score) for one in ranked] == [("toxic", 0.9), ("threat", 0.4)]
-    assert (flagged.flagged, harmless.flagged) == (True, False)
+    assert (flagged.flagged, harmless.flagged, parts.flagged) == (True, False, True)
     assert flagged.categories.model_extra == {"toxic": True, "insult": False, "threat": True}
-    assert flagged.category_scores.model_extra == own["label_scores"] == SCORES
-    assert {one["label"]: one["score"] for one in single} == SCORES
-    assert batch[1] == single
-    assert own["labels"] == ["toxic", "threat"]
+    assert flagged.category_scores.model_extra == SCORES
 
 
-def test_pairs_and_images_get_the_answer_of_predict() -> None:
+@PATHS
+@pytest.mark.parametrize(
+    ("path", "body", "reply"),
+    [
+        ("/predict", {"inputs": "idiot"}, RANKED),
+        ("/predict", {"truncate": True, "raw_scores": False, "inputs": ["idiot"]}, RANKED),
+        ("/predict", {"inputs": [["hi"], ["idiot"]], "truncation_direction": "Right"}, [HARMLESS, RANKED]),
+        ("/", {"inputs": "idiot", "parameters": {"top_k": None}, "options": {"wait_for_model": True}}, [RANKED]),
+        ("/", {"inputs": ["hi", "idiot"]}, [HARMLESS, RANKED]),
+        ("/", {"inputs": "idiot", "parameters": {"return_all_scores": False}}, [RANKED[:1]]),
+    ],
+)
+def test_a_reply_has_the_shape_of_its_api(
+    moderation: Served, path: str, body: Any, reply: Any, headers: dict[str, str]
+) -> None:
+    assert post(moderation, path, body, headers).json() == reply
+
+
+def test_pairs_get_the_answer_of_predict() -> None:
     columns = (Column(name="question", type="str"), Column(name="passage", type="str"))
     with served(columns=columns) as service:
-        ranked = httpx.post(f"{service.url}/predict", json={"inputs": ["7", "b"]}).json()
-        as_object = httpx.post(service.url, json={"inputs": {"text": "7", "text_pair": "b"}}).json()
-        own = httpx.post(f"{service.url}/predict", json={"items": [{"input": {"question": "7", "passage": "b"}}]})
-    assert ranked == as_object
-    assert ranked[0]["label"] == own.json()["answers"][0]["answer"]
+        (own,) = post(service, "/predict", {"items": [{"input": {"question": "7", "passage": "b"}}]}).json()["answers"]
+        ranked = post(service, "/predict", {"inputs": ["7", "b"]}).json()
 
+        assert ranked[0]["label"] == own["answer"]
+        assert post(service, "/predict", {"inputs": [["7", "b"]] * 2}).json() == [ranked] * 2
+        assert post(service, "/", {"inputs": {"text": "7", "text_pair": "b"}}).json() == [ranked]
+        assert post(service, "/", {"inputs": "7"}).status_code == 422
+
+
+def test_images_come_as_bytes_or_in_base64() -> None:
     file = io.BytesIO()
     Image.new("RGB", (8, 8)).save(file, "PNG")
+    image = file.getvalue()
+
     with served(is_picture=True) as service:
         client = InferenceClient(service.url)
-        everything = client.image_classification(file.getvalue())
-        (top,) = client.image_classification(file.getvalue(), top_k=1)
-        own = httpx.post(f"{service.url}/predict", content=file.getvalue(), headers={"content-type": "image/png"})
-    assert everything[0].label == top.label == own.json()["answers"][0]["answer"]
+        from_bytes = client.image_classification(image)
+        (from_base64,) = client.image_classification(image, top_k=1)
+        batch = post(service, "/", {"inputs": [base64.b64encode(image).decode()] * 2}).json()
+        (own,) = httpx.post(f"{service.url}/predict", content=image).json()["answers"]
+
+        assert post(service, "/", {"inputs": "https://example.com/cat.png"}).status_code == 422
+        assert httpx.post(service.url, content=b"no image").json()["error_type"] == "Validation"
+    assert from_bytes[0].label == from_base64.label == batch[1][0]["label"] == own["answer"]
 
 
-@pytest.mark.parametrize(
-    "body", [{"inputs": ""}, {"inputs": []}, {"inputs": ["a", "b"]}, {"inputs": "a", "raw_scores": True}]
-)
-def test_errors_have_the_format_of_text_embeddings_inference(body: dict[str, Any]) -> None:
+@pytest.mark.parametrize(("scale", "threshold"), [("sigmoid", 0.8), ("raw", 1.5)])
+def test_a_single_score_is_one_label(scale: str, threshold: float) -> None:
+    plan = changed(planned(is_text=True), {"score": scale, "threshold": {"toxic": threshold}}, classes=("ok", "toxic"))
+    cut = score_cut(plan.pool.members[0], plan.pool)
+
+    class Scorers(FakeRouter):
+        async def call(self, where: Placement, batch: np.ndarray) -> MemberReply:
+            assert cut is not None
+            assert where.member
+            return MemberReply(cut.probabilities(batch.astype(np.float32)), 0.001)  # a text is its own logit
+
+    with served(router=Scorers(plan)) as service:
+        sigmoids = post(service, "/predict", {"inputs": [["2.0"], ["-1.0"]]}).json()
+        logits = post(service, "/predict", {"inputs": [["2.0"], ["-1.0"]], "raw_scores": True}).json()
+        (default,) = InferenceClient(service.url).text_classification("2.0")
+        results = post(service, "/v1/moderations", {"input": ["2.0", "-1.0"]}).json()["results"]
+
+    assert [one["score"] for (one,) in sigmoids] == pytest.approx(expit([2, -1]), abs=1e-5)
+    assert [one["score"] for (one,) in logits] == pytest.approx([2, -1], abs=1e-5)
+    assert (default.label, default.score) == ("toxic", pytest.approx(2 if scale == "raw" else expit(2), abs=1e-5))
+    assert [result["categories"] for result in results] == [{"toxic": True}, {"toxic": False}]
+
+
+def test_a_fallback_has_the_scores_of_its_own_tier() -> None:
+    rows = range(len(TABLE))
     with served(is_text=True) as service:
-        response = httpx.post(f"{service.url}/predict", json=body)
-    assert (response.status_code, response.json()["error_type"]) == (422, "Validation")
+        service.router.down = set(service.router.plan.cascade.tiers[-1].members)
+        own = post(service, "/predict", {"items": [{"input": str(row)} for row in rows]}).json()["answers"]
+        ranked = post(service, "/", {"inputs": list(map(str, rows))}).json()
+
+    assert any(answer["degraded"] for answer in own)
+    assert [labels[0]["label"] for labels in ranked] == [answer["answer"] for answer in own]
 
 
-def test_truncation_is_flagged_or_rejected() -> None:
-    body = {"items": [{"input": "hi"}, {"input": "long " * 20}]}
-    with moderation_service() as url:
-        response = httpx.post(f"{url}/predict", json=body)
-        assert httpx.post(f"{url}/predict", json={"inputs": "long " * 20, "truncate": False}).status_code == 413
-    assert [answer.get("truncated") for answer in response.json()["answers"]] == [None, True]
-    assert response.headers["x-coe-truncated"] == "1"
-
-    with moderation_service("reject") as url:
-        response = httpx.post(f"{url}/predict", json=body)
-        assert httpx.post(f"{url}/v1/moderations", json={"input": "long " * 20}).status_code == 413
-    assert response.status_code == 413
-    assert ["error" in answer for answer in response.json()["answers"]] == [False, True]
+# --- Errors -----------------------------------------------------------------------------------------------------------
 
 
-def test_the_root_needs_a_token_although_its_page_is_open(tmp_path: Path) -> None:
+@PATHS
+@pytest.mark.parametrize(
+    ("body", "status", "error_type"),
+    [
+        ({"inputs": ""}, 400, "Empty"),
+        ({"inputs": []}, 400, "Empty"),
+        ({"inputs": 3}, 422, "Validation"),
+        ({"inputs": ["a", "b"]}, 422, "Validation"),
+        ({"inputs": ["a", "b", "c"]}, 422, "Validation"),
+        ({"inputs": "a", "raw_scores": True}, 422, "Validation"),
+        ({"inputs": "a", "truncate": "no"}, 422, "Validation"),
+        ({"inputs": "a", "truncation_direction": "left"}, 422, "Validation"),
+        ({"inputs": "a", "parameters": {"function_to_apply": "softmax"}}, 422, "Validation"),
+        ({"inputs": "a", "parameters": {"top_k": 0}}, 422, "Validation"),
+        ({"inputs": "long " * 20, "truncate": False}, 413, "Validation"),
+    ],
+)
+def test_mistakes_get_the_errors_of_tei(
+    moderation: Served, body: Any, status: int, error_type: str, headers: dict[str, str]
+) -> None:
+    response = post(moderation, "/predict", body, headers)
+    assert (response.status_code, response.json()["error_type"]) == (status, error_type)
+
+
+@PATHS
+@pytest.mark.parametrize("path", ["/", "/predict"])
+def test_failures_get_the_errors_of_tei(path: str, headers: dict[str, str]) -> None:
+    def failure() -> tuple[int, str, bool]:
+        response = post(service, path, {"inputs": "1"}, headers)
+        return response.status_code, response.json()["error_type"], "retry-after" in response.headers
+
+    with served(is_text=True) as service:
+        service.router.abstaining = set(service.router.plan.cascade.members)
+        assert failure() == (424, "Backend", False)
+
+        service.router.fault = ColdStart("large", 5)
+        assert failure() == (503, "Unhealthy", True)
+
+        service.router.fault = Overloaded(2)
+        assert failure() == (429, "Overloaded", True)
+        assert post(service, "/predict", {"items": [{"input": "1"}]}, headers).status_code == 503
+
+
+def test_services_without_texts_or_categories_say_so() -> None:
+    with served() as service:
+        assert "errors" in post(service, "/predict", {"inputs": "a"}).json()
+        assert "must have the key 'items'" in post(service, "/", {"inputs": "a"}).json()["error"]
+    with served(is_text=True) as service:
+        assert "threshold" in post(service, "/v1/moderations", {"input": "a"}).json()["error"]["message"]
+
+
+# --- Tokens, limits and the ledger ------------------------------------------------------------------------------------
+
+
+@PATHS
+@pytest.mark.parametrize(("path", "body"), REQUESTS)
+def test_tokens_rate_limits_and_the_ledger_apply(tmp_path: Path, path: str, body: Any, headers: dict[str, str]) -> None:
     token = new_token()
     files.write(tmp_path / "tokens.yaml", BearerTokens(tokens=(token_entry("team", token),)))
-    with moderation_service(access=Access(tokens=str(tmp_path / "tokens.yaml"))) as url:
-        assert InferenceClient(url, token=token).text_classification("hi")
-        assert httpx.post(f"{url}/v1/moderations", json={"input": "hi"}).status_code == 401
+    access = Access(tokens=str(tmp_path / "tokens.yaml"), requests_per_s=0.001, burst=1)
+    authorized = headers | {"authorization": f"Bearer {token}"}
+
+    with served(access, router=ModerationRouter()) as service:
+        statuses = [post(service, path, body, own).status_code for own in (headers, authorized, authorized)]
+        assert httpx.get(f"{service.url}/info").status_code == 401
         with pytest.raises(HfHubHTTPError, match="401"):
-            InferenceClient(url, token="wrong").text_classification("hi")
+            InferenceClient(service.url, token="wrong").text_classification("hi")
+
+    assert statuses == [401, 200, 429]
+    assert sum(isinstance(record, Answer) for record in service.router.records) == 3
+
+
+@pytest.mark.parametrize("access", [Access(max_items=2), Access(max_body_bytes=20)], ids=["items", "bytes"])
+@pytest.mark.parametrize(("path", "body"), REQUESTS)
+def test_size_limits_apply(path: str, body: Any, access: Access) -> None:
+    with served(access, router=ModerationRouter()) as service:
+        assert post(service, path, body).status_code == 413
+        assert service.router.asked == 0
+
+
+@pytest.mark.parametrize(("path", "body"), REQUESTS)
+def test_a_web_page_cannot_call_a_local_service(moderation: Served, path: str, body: Any) -> None:
+    assert post(moderation, path, body, {"origin": "https://example.com"}).status_code == 403
+
+
+def test_a_large_body_is_parsed_in_the_other_process(moderation: Served) -> None:
+    texts = [["idiot " * 100_000]] * 2
+    assert post(moderation, "/predict", {"inputs": texts}).json() == [RANKED] * 2
+    assert post(moderation, "/predict", {"inputs": [*texts, 3]}).json()["error_type"] == "Validation"

@@ -7,7 +7,7 @@ import logging
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from typing import Any
 
@@ -18,10 +18,11 @@ from coe.router.core import RouterCore
 from coe.router.queries import AnswersCallback, CostTracker, MemberReply, Unanswered, holds_files
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
+from coe.serving.http.text_counts import TRUNCATED_TEXTS
 from coe.serving.http.web import application
 from coe.types import Access, Placement, Plan
 from coe.types.pool import Column
-from coe.types.records import Answer
+from coe.types.records import Answer, Record
 from coe.types.tables import PredictionTable
 from tests import factories
 from tests.core_case import recorded
@@ -61,7 +62,9 @@ class FakeRouter:
     """A stand-in for the router. An item's first number, even in a text, is its row in the table."""
 
     def __init__(self, found: Plan) -> None:
-        self._plan = found
+        self.plan = found
+        self.records: list[Record] = []
+        """The ledger."""
         self.asked = 0
         """Items that reached a member."""
         self.down: set[str] = set()
@@ -102,7 +105,7 @@ class FakeRouter:
         if self.fault is not None:
             raise self.fault
         if self._core is None:
-            found = self._plan
+            found = self.plan
             context = RouterContext(
                 found.pool.classes,
                 wait_s=0.001,
@@ -110,8 +113,8 @@ class FakeRouter:
                 scales=found.scales,
                 call=self.call,
                 clock=time.monotonic,
-                record=lambda _: None,
-                costs=CostTracker({p.deployment: 3.6 for p in found.placements}),
+                record=self.records.append,
+                costs=CostTracker({p.deployment: 3.6 for p in found.placements}, TRUNCATED_TEXTS),
             )
             self._core = RouterCore(found.cascade, found.placements, context)
             self._queues = asyncio.ensure_future(self._core.run())
@@ -142,7 +145,6 @@ class Served:
         self.router = router
 
 
-@contextmanager
 def served(
     access: Access | None = None,
     log: logging.Logger | None = None,
@@ -151,10 +153,19 @@ def served(
     columns: tuple[Column, ...] = (),
     is_picture: bool = False,
     run_loop: Callable[..., Any] = asyncio.run,
+    router: FakeRouter | None = None,
+) -> AbstractContextManager[Served]:
+    """The application behind uvicorn, in a thread, on a free port. A `router` brings its own plan."""
+    return _served(
+        router or FakeRouter(planned(is_text=is_text, columns=columns, is_picture=is_picture)), access, log, run_loop
+    )
+
+
+@contextmanager
+def _served(
+    router: FakeRouter, access: Access | None, log: logging.Logger | None, run_loop: Callable[..., Any]
 ) -> Iterator[Served]:
-    """The application behind uvicorn, in a thread, on a free port."""
-    found = planned(is_text=is_text, columns=columns, is_picture=is_picture)
-    router = FakeRouter(found)
+    found = router.plan
     service = Service(found, access or Access(), router.ask, router.is_alive, lambda: router.lacking)
     api = application(service, log=log, submit=router.submit)
 

@@ -19,7 +19,7 @@ from coe.members.hub.engines import Inputs
 from coe.members.hub.lengths import groups, padded_passes
 from coe.members.hub.source import Source
 from coe.members.hub.tasks import Task
-from coe.members.hub.tokenizing import Sequences, TextEncoder, TokenRow
+from coe.members.hub.tokenizing import Sequences, TextCapacity, TextEncoder, TokenRow
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.storage.proposed_keys import ModelKeys
@@ -32,10 +32,11 @@ GPU_CALL_TOKENS = 512
 BERT_WIDTH = 768
 MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
 SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
+_USE_REJECT = "write `long_texts: reject`"
 
 
 class Texts(Task):
-    """A classifier of texts or pairs of texts: an encoder, or a decoder with a head. See `long_texts` for long ones."""
+    """A classifier of texts or pairs of texts: an encoder, or a decoder with a head."""
 
     kind = "SequenceClassification"
     _prompt = ""
@@ -50,46 +51,76 @@ class Texts(Task):
         self._pad_id: int | None = getattr(inner, "pad_token_id", None)
         self._longest = checkpoint.NO_LIMIT
         self._may_pad = self._may_group = True
-
-        stated_limit = self._stated_limit()
-        self.counted_limit = min(stated_limit, source.options.max_length or stated_limit)
-        """The token limit, as far as it is known without the weights."""
+        self._loaded_encoder: TextEncoder | None = None
 
         self._uses_windows = source.options.long_texts == "windows"
-        if self._uses_windows and not pool.labels and self.thresholded_outputs is None:
+        if self._uses_windows:
+            self._check_windows()
+
+    def _check_windows(self) -> None:
+        if self.pool.is_record:
+            raise self.source.invalid("reads pairs of texts, which cannot be scored in windows", remedy=_USE_REJECT)
+        if not self.pool.labels and self.thresholded_outputs is None:
             rule = "must know which class to look for in the windows of a long text"
-            example = ModelKeys(threshold={pool.classes[-1]: 0.5})
-            raise source.invalid(rule, remedy=Remedy("name it in its entry, as in ", example))
+            example = ModelKeys(threshold={self.pool.classes[-1]: 0.5})
+            raise self.source.invalid(rule, remedy=Remedy("name it in its entry, as in ", example))
+
+    # --- Lengths ------------------------------------------------------------------------------------------------------
+
+    @property
+    def token_limit(self) -> int:
+        """The length of the longest sequence. Before `load`, it is the one that the model's files state."""
+        if self._loaded_encoder is not None:
+            return self._longest
+
+        stated_limit = self._stated_limit()
+        return min(stated_limit, self.source.options.max_length or stated_limit)
 
     def _stated_limit(self) -> int:
         return checkpoint.most_tokens(self.config, self._tokenizer, None)
+
+    @property
+    def _encoder(self) -> TextEncoder:
+        return self._loaded_encoder or self._stated_encoder
+
+    @cached_property
+    def _stated_encoder(self) -> TextEncoder:
+        return self._new_encoder(self.token_limit)
 
     def _new_encoder(self, max_tokens: int) -> TextEncoder:
         encoder = TextEncoder(
             self._tokenizer, max_tokens, self._prompt, self._hypotheses, uses_windows=self._uses_windows
         )
-        if self._uses_windows and (self.pool.is_record or self._prompt or not encoder.is_fast):
-            rule = "cannot be scored in windows, which need single texts, no prompt and a fast tokenizer"
-            raise self.source.invalid(rule, remedy="write `long_texts: reject`")
+
+        choice = self.source.options.long_texts
+        if choice != "truncate" and not encoder.is_fast:
+            rule = f"`long_texts: {choice}` needs a tokenizer that the library `tokenizers` can run alone"
+            raise self.source.invalid(rule, type(self._tokenizer).__name__, "write `long_texts: truncate`")
+        if self._uses_windows and self._prompt:
+            raise self.source.invalid("has a prompt, so it cannot be scored in windows", self._prompt, _USE_REJECT)
         return encoder
 
-    @cached_property
-    def _counter(self) -> TextEncoder:
-        """An encoder that needs no weights."""
-        return self._new_encoder(self.counted_limit)
+    def capacity(self) -> TextCapacity:
+        """Return the longest text that the model reads in full."""
+        return self._encoder.capacity(has_pairs=self.pool.is_record)
 
-    def count_truncated(self, items: Sequence[Any]) -> int:
-        """Return the number of items that exceed the model's stated limit."""
-        return sum(sequences.is_truncated for sequences in self._counter.encode(items))
+    def count_long(self, items: Sequence[Any]) -> int:
+        """Return the number of items that exceed `token_limit`."""
+        return sum(sequences.is_truncated or self._count_windows(sequences) > 1 for sequences in self.encode(items))
 
     def token_counts(self, texts: Sequence[Any]) -> IntArray:
-        """Return the tokens of each text, up to the stated limit or in all its windows. This needs no weights."""
+        """Return the tokens of each text, up to `token_limit` or in all its windows. This needs no weights."""
         if self._uses_windows:
-            windows = (sequences[:: len(self._hypotheses) or 1] for sequences in self._counter.encode(texts))
+            windows = (sequences[:: len(self._hypotheses) or 1] for sequences in self.encode(texts))
             return np.array([sum(len(row["input_ids"]) for row in rows) for rows in windows], dtype=np.int64)
 
-        token_ids = self._tokenizer(list(texts), truncation=True, max_length=self.counted_limit)["input_ids"]
+        token_ids = self._tokenizer(list(texts), truncation=True, max_length=self.token_limit)["input_ids"]
         return np.array([len(ids) for ids in token_ids], dtype=np.int64)
+
+    def _count_windows(self, sequences: Sequence[TokenRow]) -> int:
+        return len(sequences) // (len(self._hypotheses) or 1)
+
+    # --- Scores -------------------------------------------------------------------------------------------------------
 
     def made_up(self) -> list[Any]:
         """Return three texts of different lengths."""
@@ -116,7 +147,7 @@ class Texts(Task):
         if len(scores) == len(inputs):
             return scores
 
-        n_windows = [len(sequences) // (len(self._hypotheses) or 1) for sequences in inputs]
+        n_windows = [self._count_windows(sequences) for sequences in inputs]
         return np.stack([self._highest(windows) for windows in np.split(scores, np.cumsum(n_windows)[:-1])])
 
     def _highest(self, windows: Probabilities) -> Probabilities:
@@ -128,7 +159,7 @@ class Texts(Task):
     def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:
         """Compare with the pipeline, which has no windows. A synthetic text stands in for one that needs them."""
         if self._uses_windows:
-            fits = [len(sequences) <= max(1, len(self._hypotheses)) for sequences in self.encode(items)]
+            fits = [self._count_windows(sequences) == 1 for sequences in self.encode(items)]
             items = [item if is_short else self.made_up()[-1] for item, is_short in zip(items, fits, strict=True)]
         return super().compare(items)
 
@@ -172,7 +203,7 @@ class Texts(Task):
         """
         most = self.engine.width or checkpoint.most_tokens(self.config, self._tokenizer, model)
         self._longest = min(most, self.source.options.max_length or most)
-        self._encoder = self._new_encoder(self._longest)
+        self._loaded_encoder = self._new_encoder(self._longest)
         if model is not None and self._pad_id is None and hasattr(model, "score"):
             model.config.get_text_config().pad_token_id = -1  # else a decoder refuses even texts of equal length
 

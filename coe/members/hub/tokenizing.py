@@ -19,7 +19,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 from coe.members.preprocessing import Step
 
@@ -30,15 +30,27 @@ _SENTENCE = "My card has still not come"
 _TRIALS = ("", " ", " Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ")
 _MAX_TRIAL_TOKENS = 16_384
 
-
 WINDOW_OVERLAP = 0.25
 """The share of a window that the next one repeats, so that a phrase on the boundary is whole in one of them."""
+MAX_WINDOWS = 32
+"""The most windows of one text. This bounds the time and the memory that it takes."""
+
+
+class TextCapacity(NamedTuple):
+    """The longest text that an encoder keeps in full, with what is needed to measure a text."""
+
+    tokenizer: str
+    """The JSON of a `tokenizers.Tokenizer` that neither truncates nor pads."""
+    max_tokens: int
+    """The limit, without special tokens."""
+    prompt: str
 
 
 class Sequences(list[TokenRow]):
     """The sequences of one item: one per hypothesis, for each of its windows."""
 
     is_truncated = False
+    """Whether they lack a part of the text."""
 
 
 @dataclass(frozen=True)
@@ -95,6 +107,25 @@ class TextEncoder:
         """Whether single texts take the fast path."""
         return bool(self._templates)
 
+    @property
+    def _room(self) -> int:
+        """The tokens of a text that fit into each of its sequences."""
+        return min(template.max_text_tokens for template in self._templates)
+
+    def capacity(self, *, has_pairs: bool) -> TextCapacity:
+        """Return the length up to which nothing is truncated. This needs the fast path."""
+        max_tokens = self._room
+        if has_pairs:
+            max_tokens = self._max_tokens - self._tokenizer.num_special_tokens_to_add(pair=True)
+        elif self._uses_windows:
+            max_tokens = _windows_capacity(self._room)
+
+        backend = self._tokenizer.backend_tokenizer
+        with self._lock:
+            backend.no_truncation()
+            backend.no_padding()
+            return TextCapacity(backend.to_str(), max_tokens, self._prompt)
+
     def encode(self, items: Sequence[Any]) -> list[Sequences]:
         """Return the sequences of each text or pair of texts."""
         if self.is_fast and isinstance(items[0], str):
@@ -142,13 +173,14 @@ class TextEncoder:
         return [encoding.ids for encoding in encodings]
 
     def _fill(self, texts_ids: Sequence[list[int]]) -> list[Sequences]:
-        room = min(template.max_text_tokens for template in self._templates)
+        room = self._room
+        max_tokens = _windows_capacity(room) if self._uses_windows else room
 
         encoded = []
         for ids in texts_ids:
-            parts = _windows(ids, room) if self._uses_windows else [ids]
+            parts = _windows(ids[:max_tokens], room) if self._uses_windows else [ids]
             sequences = Sequences(template.fill(part) for part in parts for template in self._templates)
-            sequences.is_truncated = len(ids) > room and not self._uses_windows
+            sequences.is_truncated = len(ids) > max_tokens
             encoded.append(sequences)
         return encoded
 
@@ -223,3 +255,9 @@ def _windows(ids: list[int], size: int) -> list[list[int]]:
     """Return overlapping parts of at most `size` tokens that cover a text."""
     overlap = int(WINDOW_OVERLAP * size)
     return [ids[start : start + size] for start in range(0, max(1, len(ids) - overlap), size - overlap)]
+
+
+def _windows_capacity(size: int) -> int:
+    """Return the tokens that `MAX_WINDOWS` windows of this size cover."""
+    overlap = int(WINDOW_OVERLAP * size)
+    return MAX_WINDOWS * (size - overlap) + overlap

@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from coe.data.labels import softmax
 from coe.errors import Command, InvalidInput, Problem, Unavailable, model_location
-from coe.members.base import Batch, Runner
+from coe.members.base import Batch, BatchReply, Runner
 from coe.members.label_scores import sigmoid_scores
 from coe.members.remote import resolved
 from coe.members.runners.encoder_gated import GATED_HEAD, EncodedTexts, GatedHead
@@ -50,6 +50,10 @@ def unit_length(features: NDArray[np.float32]) -> NDArray[np.float32]:
     return np.asarray(features / np.maximum(np.linalg.norm(features, axis=1, keepdims=True), 1e-12))
 
 
+def _truncated_rows(encodings: Sequence[Any]) -> list[int]:
+    return [row for row, encoding in enumerate(encodings) if encoding.overflowing]
+
+
 class Encoder:
     """The tokenizer and the encoder of a folder.
 
@@ -70,18 +74,24 @@ class Encoder:
 
     def tokenize(self, texts: Sequence[str]) -> TokenIds:
         """Return the token ids of each text. There is at least one."""
-        return [self._tokenizer.encode(text).ids or [0] for text in texts]
+        return self.tokenize_with_truncation(texts)[0]
+
+    def tokenize_with_truncation(self, texts: Sequence[str]) -> tuple[TokenIds, list[int]]:
+        """Return the result of `tokenize`, and the positions of the texts that were truncated."""
+        encodings = [self._tokenizer.encode(text) for text in texts]
+        return [encoding.ids or [0] for encoding in encodings], _truncated_rows(encodings)
 
     def encode(self, texts: Sequence[str]) -> NDArray[np.float32]:
         """(texts, features): the mean over each text's tokens, or the graph's own vector."""
-        return self._encode_ids(self.tokenize(texts))
+        return self.encode_ids(self.tokenize(texts))
 
     def encode_with_ids(self, texts: Sequence[str]) -> EncodedTexts:
         """Return the input of a gated head."""
         ids = self.tokenize(texts)
-        return EncodedTexts(ids, unit_length(self._encode_ids(ids)))
+        return EncodedTexts(ids, unit_length(self.encode_ids(ids)))
 
-    def _encode_ids(self, texts: TokenIds) -> NDArray[np.float32]:
+    def encode_ids(self, texts: TokenIds) -> NDArray[np.float32]:
+        """Return the result of `encode` for tokenized texts."""
         if self.layers is not None:
             return self.layers.encode(texts)
         return np.stack([self._vectors(np.array(ids, dtype=np.int64)).mean(axis=0, dtype=np.float32) for ids in texts])
@@ -132,14 +142,27 @@ class EncoderRunner(Runner):
         return exits | {depth: Exit(self._head["weight"], self._head["bias"], min_lead=-np.inf)}
 
     def predict(self, batch: Batch) -> Probabilities:
-        assert self._encoder is not None, "call load() first"
-        texts = batch[:, 0].tolist()
-        if self._gated_head is not None:
-            return self._gated_head.predict(self._encoder.encode_with_ids(texts))
-        if self._encoder.layers is not None and self._exits:
-            return softmax(self._encoder.layers.classify(self._encoder.tokenize(texts), self._exits))
+        return self.classify(batch).probs
 
-        features = self._encoder.encode(texts)
+    def classify(self, batch: Batch) -> BatchReply:
+        """Predict a batch, and report the texts that exceed the token limit."""
+        assert self._encoder is not None, "call load() first"
+        ids, truncated = self._encoder.tokenize_with_truncation(batch[:, 0].tolist())
+        return BatchReply(self._probabilities(self._encoder, ids), truncated=truncated)
+
+    def count_long_texts(self, batch: Batch) -> tuple[int, int]:
+        """Count the texts that the stored tokenizer truncates."""
+        tokenizer = Tokenizer.from_file(str(self._folder / TOKENIZER))
+        encodings = [tokenizer.encode(text) for text in batch[:, 0].tolist()]
+        return len(_truncated_rows(encodings)), (tokenizer.truncation or {}).get("max_length", 0)
+
+    def _probabilities(self, encoder: Encoder, ids: TokenIds) -> Probabilities:
+        if self._gated_head is not None:
+            return self._gated_head.predict(EncodedTexts(ids, unit_length(encoder.encode_ids(ids))))
+        if encoder.layers is not None and self._exits:
+            return softmax(encoder.layers.classify(ids, self._exits))
+
+        features = encoder.encode_ids(ids)
         features = unit_length(features) if self._head["is_normalised"] else features
         logits = features @ self._head["weight"].T + self._head["bias"]
         return sigmoid_scores(logits, self._member) if self._pool.labels else softmax(logits)

@@ -28,7 +28,7 @@ from coe.errors import Remedy, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.devices.assignment import compute_threads, placed
 from coe.members.hub.source import Source
-from coe.members.hub.tokenizing import Sequences
+from coe.members.hub.tokenizing import Sequences, TextCapacity
 from coe.members.preprocessing import Step
 from coe.members.scores import not_a_score
 from coe.storage.proposed_keys import ModelKeys
@@ -127,7 +127,9 @@ class TransformersRunner(Runner):
     def _reply(self, task: Task, inputs: Sequence[Any]) -> BatchReply:
         probs = task.by_class(task.scores_preprocessed(inputs))
         truncated = [row for row, item in enumerate(inputs) if isinstance(item, Sequences) and item.is_truncated]
-        if self._source.options.long_texts == "reject":
+
+        # A `LengthGuard` has rejected such texts, unless the pool was made without a project.
+        if self._source.options.long_texts != "truncate":
             probs[truncated] = 0
         return BatchReply(probs, truncated=truncated)
 
@@ -205,7 +207,17 @@ class TransformersRunner(Runner):
     def count_long_texts(self, batch: Batch) -> tuple[int, int]:
         """Count the texts that exceed the stated token limit."""
         task = self._inspected()
-        return (task.count_truncated(self._items(batch)), task.counted_limit) if isinstance(task, Texts) else (0, 0)
+        return (task.count_long(self._items(batch)), task.token_limit) if isinstance(task, Texts) else (0, 0)
+
+    def text_capacity(self) -> TextCapacity:
+        """Return the longest text that a text model reads in full."""
+        task = self._inspected()
+        assert isinstance(task, Texts)
+
+        # A graph's fixed width and an encoder's prompt show only after loading.
+        if self._source.graph is not None or self._source.options.head:
+            self.load()
+        return task.capacity()
 
     def _items(self, batch: Batch) -> list[Any]:
         items = np.asarray(batch)

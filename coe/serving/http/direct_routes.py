@@ -18,11 +18,12 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from coe.errors import InvalidInput, Problem
-from coe.router.queries import Answers, Overloaded, Submit
+from coe.router.queries import Answers, AnswersCallback, Item, Overloaded, Submit
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, TooSlow
-from coe.serving.http.request_codecs import FAULT, Form, Forms, Reply, overloaded
-from coe.web.access import AccessMiddleware
+from coe.serving.http.request_codecs import FAULT, Form, Forms, Reply
+from coe.serving.http.truncation import MAX_CHARS_IN_EVENT_LOOP, reject_long_texts
+from coe.web.access import AccessMiddleware, guarded_path
 from coe.web.error_responses import error_response
 from coe.web.request_context import RequestContext
 from coe.web.web_server import BODY_S
@@ -71,7 +72,7 @@ class DirectRoutes:
     """
 
     def __init__(self, service: Service, submit: Submit, access: AccessMiddleware, forms: Forms) -> None:
-        self.submit = submit
+        self._submit = submit
         self.access = access
         self.parser = service.parser
         self._service = service
@@ -80,6 +81,12 @@ class DirectRoutes:
         self.prefix = ""
         self.loop: asyncio.AbstractEventLoop | None = None
         self.parse_head = lru_cache(MAX_CACHED_HEADS)(self._parse_head)
+
+    def submit(self, items: Mapping[str, Item], timeout_s: float, on_answers: AnswersCallback) -> None:
+        """Pass a request's items to the router, unless a text is too long."""
+        if (guard := self._service.length_guard) is not None:
+            reject_long_texts(guard, items)
+        self._submit(items, timeout_s, on_answers)
 
     def start_request(self, connection: Connection, raw_head: bytes) -> DirectRequest | None:
         """Start a request from its head, without the final blank line. Return None if it is not plain."""
@@ -114,7 +121,8 @@ class DirectRoutes:
 
     def _are_plain(self, headers: Mapping[str, str]) -> bool:
         length = headers.get("content-length", "")
-        max_length = min(LARGE_BYTES, self._service.max_body_bytes)
+        quick_bytes = LARGE_BYTES if self._service.length_guard is None else MAX_CHARS_IN_EVENT_LOOP
+        max_length = min(quick_bytes, self._service.max_body_bytes)
         return (
             _UNSUPPORTED_HEADERS.isdisjoint(headers)
             and headers.get("connection", "keep-alive").lower() == "keep-alive"
@@ -137,11 +145,12 @@ class DirectRequest:
         self._connection = connection
         self._routes = routes
         self._head = head
+        self._form = head.form
         self._chunks: list[bytes] = []
         self.remaining_bytes = head.body_bytes
         self.has_ended = False
 
-        self._context, rejection = routes.access.begin(head.path, head.headers, connection.client)
+        self._context, rejection = routes.access.begin(guarded_path("POST", head.path), head.headers, connection.client)
         if rejection is not None:
             self._reject(error_response(head.path, rejection.message, rejection.status, rejection.headers))
 
@@ -170,7 +179,8 @@ class DirectRequest:
         """Submit the items that `parse` returns, or reject the request."""
         try:
             self._parsed_body = parse(*args)
-            self._routes.submit(*self._head.form.asked(self._parsed_body), self._send_answers)
+            self._form = self._form.for_question(self._parsed_body)
+            self._routes.submit(*self._form.asked(self._parsed_body), self._send_answers)
         except Exception as error:
             self._send_error(error)
 
@@ -196,7 +206,7 @@ class DirectRequest:
                 raise answers
 
             self._context.answers = answers
-            reply = self._head.form.reply(self._parsed_body, answers)
+            reply = self._form.reply(self._parsed_body, answers)
             self._connection.send(reply, self._context.request_id)
             self.record_end(status=reply[0])
         except Exception as error:
@@ -206,9 +216,9 @@ class DirectRequest:
 
     def _send_error(self, error: Exception) -> None:
         if isinstance(error, InvalidInput):
-            self._reject(self._head.form.refusal(error))
+            self._reject(self._form.refusal(error))
         elif isinstance(error, Overloaded):
-            self._reject(overloaded(error))
+            self._reject(self._form.overloaded(error))
         else:
             log.error("POST %s failed", self._head.path, exc_info=error)
             self._reject(error_response(self._head.path, FAULT, 500))

@@ -24,6 +24,7 @@ from coe.serving.http.image_items import PictureReader
 from coe.serving.http.parsed_items import ParsedItems
 from coe.serving.http.protocol import Service, check_count, parsed_json, refused, status_of
 from coe.serving.http.top_classes import validate_top_k
+from coe.serving.http.truncation import ask_within_limits
 from coe.types import Pool
 from coe.web.access import AccessPolicy
 from coe.web.access_log import log_line
@@ -76,7 +77,7 @@ class HandleApi:
             top_k = validate_top_k("top_k", top_k)
             queries = await self._parse(items, is_partial=partial)
 
-            answers = context.answers = await self._service.ask(queries, limit_s)
+            answers = context.answers = await ask_within_limits(self._service, queries, limit_s)
             body = predict_api.response_body(
                 queries, answers, pool, details=details, probabilities=probabilities, top_k=top_k
             )

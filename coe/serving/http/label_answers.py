@@ -5,14 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import numpy as np
 from pydantic import Field
+from scipy.special import expit, logit
 
-from coe.members.label_scores import SetCodec
+from coe.members.label_scores import MIN_SCORE, SetCodec
+from coe.members.scores import ScoreCut, score_cut
+from coe.members.threshold import class_and_threshold
 from coe.router.queries import Answers, Unanswered, VoteRow
 from coe.serving.http.protocol import JsonObject, class_name
-from coe.types import Pool
+from coe.types import Member, Pool, Probabilities
 from coe.types.label_sets import set_name
 from coe.types.records import Answer
+
+_MIN_LEADING_PROBABILITY = 0.5000001
 
 
 class LabelAnswer(NamedTuple):
@@ -30,13 +36,33 @@ class LabelFields(JsonObject):
     label_scores: dict[str, float] | None = Field(None, description="Each label's score from the answering model.")
 
 
-def label_answers(answers: Sequence[Answer | Unanswered], pool: Pool) -> list[LabelAnswer | None]:
-    """Return each item's labels and scores, from the first model that voted for the answer; None if there is none."""
+def scoring_member(pool: Pool) -> Member | None:
+    """Return the last model that has one output instead of classes, or None. Its scale is the service's."""
+    return next((member for member in reversed(pool.members) if member.score is not None), None)
+
+
+def scored_labels(pool: Pool) -> tuple[str, ...]:
+    """Return the keys of `LabelAnswer.label_scores`. A single score belongs to the class of the high scores."""
+    scorer = scoring_member(pool)
+    if scorer is None:
+        return pool.labels or pool.classes
+
+    positive, _ = class_and_threshold(scorer, pool)
+    return (pool.classes[positive],)
+
+
+def label_answers(
+    answers: Sequence[Answer | Unanswered], pool: Pool, *, as_logit: bool = False
+) -> list[LabelAnswer | None]:
+    """Return each item's labels and scores, from the first model that voted for the answer; None if there is none.
+
+    A model with one output gives the sigmoid of that output, or with `as_logit` the output itself.
+    """
     votes = answers.deciding_votes if isinstance(answers, Answers) else [None] * len(answers)
-    return [_label_answer(answer, row, pool) for answer, row in zip(answers, votes, strict=True)]
+    return [_label_answer(answer, row, pool, as_logit) for answer, row in zip(answers, votes, strict=True)]
 
 
-def _label_answer(answer: Answer | Unanswered, votes: VoteRow | None, pool: Pool) -> LabelAnswer | None:
+def _label_answer(answer: Answer | Unanswered, votes: VoteRow | None, pool: Pool, as_logit: bool) -> LabelAnswer | None:
     if isinstance(answer, Unanswered) or answer.answer < 0 or votes is None:
         return None
 
@@ -47,7 +73,7 @@ def _label_answer(answer: Answer | Unanswered, votes: VoteRow | None, pool: Pool
     column = cast.index(answer.answer)
     model = votes.voters[column]
     if not pool.labels:
-        scores = dict(zip(pool.classes, votes.probs[votes.row, column].tolist(), strict=True))
+        scores = _class_scores(votes.probs[votes.row, column], answer.answer, pool, as_logit)
         return LabelAnswer([pool.classes[answer.answer]], scores, model)
 
     row = slice(votes.row, votes.row + 1)
@@ -55,6 +81,25 @@ def _label_answer(answer: Answer | Unanswered, votes: VoteRow | None, pool: Pool
     (values,), (is_present,) = codec.decode(votes.probs[row, column], votes.answers[row, column])
     labels = [label for label, present in zip(pool.labels, is_present, strict=True) if present]
     return LabelAnswer(labels, dict(zip(pool.labels, values.tolist(), strict=True)), model)
+
+
+def _class_scores(probs: Probabilities, answer: int, pool: Pool, as_logit: bool) -> dict[str, float]:
+    scorer = scoring_member(pool)
+    cut = None if scorer is None else score_cut(scorer, pool)
+    if cut is None:
+        return dict(zip(pool.classes, probs.tolist(), strict=True))
+    return {pool.classes[cut.positive]: _single_score(probs, answer, cut, as_logit)}
+
+
+def _single_score(probs: Probabilities, answer: int, cut: ScoreCut, as_logit: bool) -> float:
+    """Return any model's vote as a score on the scale of `cut`, and on the answer's side of its threshold."""
+    own = np.clip(probs[answer], _MIN_LEADING_PROBABILITY, 1)
+    other = np.clip(probs[1 - answer], MIN_SCORE, 1 - _MIN_LEADING_PROBABILITY)
+    (score,) = cut.scores(np.array([[own, other] if answer == 0 else [other, own]]))
+
+    if cut.is_sigmoid and as_logit:
+        return float(np.log(own / other) * (1 if answer == cut.positive else -1) + logit(cut.threshold))
+    return float(score if cut.is_sigmoid or as_logit else expit(score))
 
 
 def answer_names(answers: Sequence[Answer | Unanswered], pool: Pool) -> list[str | None]:

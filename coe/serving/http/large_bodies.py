@@ -28,6 +28,7 @@ class BodyParser:
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="large-bodies")
         self._image_thread = ThreadPoolExecutor(1, thread_name_prefix="many-images")
+        self._token_thread = ThreadPoolExecutor(1, thread_name_prefix="long-texts")
         self._process: subprocess.Popen[bytes] | None = None
 
     async def parsed(
@@ -49,6 +50,10 @@ class BodyParser:
     def in_thread(self, parse: Callable[[bytes], T], body: bytes) -> asyncio.Future[T]:
         """Parse a small body whose images take long. One thread does so, which bounds the memory of their pixels."""
         return asyncio.get_running_loop().run_in_executor(self._image_thread, parse, body)
+
+    def count_tokens_in_thread(self, count: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+        """Run a function that tokenizes long texts. One thread does so, which bounds the cores that clients can use."""
+        return asyncio.get_running_loop().run_in_executor(self._token_thread, count, *args)
 
     def _ask(self, request: bytes, body: bytes) -> tuple[Any, Exception | None]:
         """The reply of the process, which is started if need be."""

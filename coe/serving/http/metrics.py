@@ -19,14 +19,12 @@ from prometheus_client.core import HistogramMetricFamily, Metric
 from coe.ledger import LedgerState
 from coe.report.live.types import LiveView, ObservedStartup
 from coe.report.sums.running_totals import RunningTotals
+from coe.serving.http.text_counts import REJECTED_TEXTS, TRUNCATED_TEXTS
 from coe.serving.pending_alerts import OverdueReplicas
 from coe.web.prometheus import Readings, as_text, counter, families, gauge
 
 PROC = Path("/proc/self")
 OF_CALLS = ("tier", "member", "node_type")
-
-TRUNCATED_TEXTS: Counter[str] = Counter()
-"""The texts that exceeded a token limit since this process started, by model."""
 
 METRICS = {
     # Requests
@@ -62,8 +60,9 @@ METRICS = {
         " excluded from all cost metrics.",
         *OF_CALLS,
     ),
-    "coe_truncated_texts_total": counter(
-        "Texts that exceeded a model's token limit, and were truncated or rejected.", "member"
+    "coe_truncated_texts_total": counter("Texts that a model read only in part, because of its token limit.", "member"),
+    "coe_rejected_texts_total": counter(
+        "Texts that `long_texts` rejected, by the model whose limit they exceed.", "member"
     ),
     "coe_busy_seconds_total": counter("Time that replicas were busy, in seconds.", *OF_CALLS),
     "coe_member_cost_usd_total": counter("Usage cost in USD by model: busy time and API fees.", *OF_CALLS),
@@ -312,6 +311,7 @@ def _process(tasks: int, calls: Mapping[str, int], proc: Path) -> Readings:
         yield "coe_router_open_files", len(list((proc / "fd").iterdir()))
     yield "coe_router_calls_total", calls
     yield "coe_truncated_texts_total", TRUNCATED_TEXTS
+    yield "coe_rejected_texts_total", REJECTED_TEXTS
     yield "coe_router_cpu_seconds_total", time.process_time()
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from pydantic import Field
+
 from coe.members.threshold import class_and_threshold
 from coe.serving.http import protocol
-from coe.serving.http.label_answers import LabelAnswer
+from coe.serving.http.label_answers import LabelAnswer, scored_labels, scoring_member
 from coe.serving.http.protocol import ObjectKeys, checked_text, refused, shown
 from coe.types import Pool
 
@@ -17,12 +19,16 @@ SCHEMA = BODY.schema(
         "model": {"type": "string", "description": "Has no effect."},
     }
 )
+NO_CATEGORIES = (
+    "has no moderation categories: it must read single texts, and have `multi_label` or a model that names the class "
+    "to flag, as in `threshold: {toxic: 0.5}`"
+)
 
 
 def categories_of(pool: Pool) -> tuple[str, ...]:
     """Return the labels that flag a text: all of a multi-label model, or else the class that has a threshold."""
-    if pool.labels or any(member.score is not None for member in pool.members):
-        return pool.labels
+    if pool.labels or scoring_member(pool) is not None:
+        return scored_labels(pool)
 
     with_threshold = (member for member in pool.members if member.threshold is not None)
     return tuple(dict.fromkeys(pool.classes[class_and_threshold(member, pool)[0]] for member in with_threshold))
@@ -67,6 +73,7 @@ class ModerationResult(protocol.JsonObject):
     categories: dict[str, bool]
     category_scores: dict[str, float]
     category_applied_input_types: dict[str, list[str]]
+    truncated: bool | None = Field(None, description="Present if a model read only a part of the text.")
 
 
 class Moderation(protocol.JsonObject):

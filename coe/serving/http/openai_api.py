@@ -28,7 +28,7 @@ from coe.serving.http.protocol import (
     status_of,
     wants_details,
 )
-from coe.serving.http.truncation import TOO_LONG, rejected_items
+from coe.serving.http.truncation import ask_within_limits, truncated_items
 from coe.serving.http.v2 import tensors
 from coe.types.records import Answer
 from coe.web.error_responses import openai_error
@@ -75,14 +75,14 @@ class OpenAIApi:
             return _mistake(error)
         item = np.array([chat_request.text])
         try:
-            answers = await self._service.ask({context.request_id: item}, timeout_s)
+            answers = await ask_within_limits(self._service, {context.request_id: item}, timeout_s)
+        except InvalidInput as error:
+            return _mistake(error)
         except Overloaded as refusal:
             return _refused(str(refusal), 503, code="overloaded", headers=retry_after(refusal.retry_after_s))
         context.answers = answers
         (answer,) = answers
         headers = answer_headers(answers)
-        if rejected_items(answers, plan.pool):
-            return _refused(TOO_LONG, 413, "messages", "too_large", headers)
         if not isinstance(answer, Answer):
             return _refused("no model answered", 503, code="unanswered", headers=headers)
         content = chat.completion(
@@ -101,6 +101,8 @@ class OpenAIApi:
         if plan.pool.labels and (result := label_answers(answers, plan.pool)[0]) is not None:
             content["coe"] |= result._asdict()
             content["choices"][0]["message"]["content"] = answer_names(answers, plan.pool)[0]
+        if truncated_items(answers):
+            content["coe"]["truncated"] = True
         return JSONResponse(content, headers=headers)
 
     async def moderate(self, request: Request) -> Response:
@@ -109,7 +111,7 @@ class OpenAIApi:
         context = context_of(request)
         categories = moderations.categories_of(plan.pool)
         if not categories or not plan.pool.is_text:
-            message = f"{plan.name} has no categories: it needs texts, and `multi_label` or a class with a `threshold`"
+            message = f"{plan.name} {moderations.NO_CATEGORIES}"
             return _refused(message, 404, code="not_a_moderation_model")
 
         try:
@@ -117,7 +119,7 @@ class OpenAIApi:
             body = await body_of(request, self._service)
             texts = await self._service.parser.parsed(moderations.parse_texts, body, self._service.access.max_items)
             items = {f"{context.request_id}-{number}": np.array([text]) for number, text in enumerate(texts)}
-            answers = await self._service.ask(items, timeout_s)
+            answers = await ask_within_limits(self._service, items, timeout_s)
         except InvalidInput as error:
             return _mistake(error)
         except Overloaded as error:
@@ -125,14 +127,13 @@ class OpenAIApi:
 
         context.answers = answers
         headers = answer_headers(answers)
-        if too_long := rejected_items(answers, plan.pool):
-            return _refused(TOO_LONG, 413, f"input[{too_long[0]}]", "too_large", headers)
-
         results = [result for result in label_answers(answers, plan.pool) if result is not None]
         if len(results) < len(texts):
             return _refused("no model answered", 503, code="unanswered", headers=headers)
 
         entries = [moderations.moderation_result(result, categories) for result in results]
+        for position in truncated_items(answers):
+            entries[position]["truncated"] = True
         return JSONResponse({"id": f"modr-{context.request_id}", "model": plan.name, "results": entries}, 200, headers)
 
     def _no_texts(self) -> JSONResponse | None:
@@ -232,6 +233,7 @@ class Extension(protocol.Cost, ScoreFields, LabelFields):
     agreed: int = Field(ge=0, description="Number of models that voted for the answer.")
     voted: int = Field(ge=0, description="Number of models that had voted when the answer was returned.")
     degraded: bool = Field(description="A vote was missing.")
+    truncated: bool | None = Field(None, description="Present if a model read only a part of the text.")
     ignored: list[str] = Field(description="Request parameters that had no effect.")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from operator import itemgetter
 from typing import Any
 
 import numpy as np
@@ -22,12 +23,14 @@ class ParsedItems(dict[str, np.ndarray]):
 
     Args:
         results: Each item's input or error by id, in the order of the request.
+        is_partial: Whether the client has asked that items fail alone.
 
     Raises:
         InvalidInput: No item is valid. It is the first item's error.
     """
 
-    def __init__(self, results: Mapping[str, np.ndarray | InvalidInput]) -> None:
+    def __init__(self, results: Mapping[str, np.ndarray | InvalidInput], *, is_partial: bool = False) -> None:
+        self.is_partial = is_partial
         self._errors: list[tuple[int, str, InvalidInput]] = []
         for position, (name, result) in enumerate(results.items()):
             if isinstance(result, InvalidInput):
@@ -35,6 +38,22 @@ class ParsedItems(dict[str, np.ndarray]):
             else:
                 self[name] = result
 
+        self._check_not_empty()
+
+    def fail(self, errors: Mapping[str, InvalidInput]) -> None:
+        """Replace some inputs with errors, by id. If no input is left, raise the first item's error."""
+        failed = {position for position, _, _ in self._errors}
+        positions = [position for position in range(len(self) + len(failed)) if position not in failed]
+
+        for position, name in zip(positions, list(self), strict=True):
+            if name in errors:
+                del self[name]
+                self._errors.append((position, name, errors[name]))
+
+        self._errors.sort(key=itemgetter(0))
+        self._check_not_empty()
+
+    def _check_not_empty(self) -> None:
         if not self:
             _, _, first_error = self._errors[0]
             raise first_error

@@ -14,6 +14,7 @@ members that replied abstained, `answer` is null and `class` is -2, as in tables
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import repeat
@@ -28,9 +29,11 @@ from pydantic import Field
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput
 from coe.members.scores import has_scores
-from coe.router.queries import Unanswered
+from coe.router.queries import Overloaded, Unanswered
 from coe.serving.http import number_arrays, protocol
-from coe.serving.http.hugging_face_api import InferenceForm, Inputs, InputsReader, InvalidInputs, inputs_reply
+from coe.serving.http.hugging_face_api import InputsForm
+from coe.serving.http.hugging_face_requests import BODY as TEI_BODY
+from coe.serving.http.hugging_face_requests import Inputs, InputsReader, InvalidInputs, takes_inputs
 from coe.serving.http.image_items import PictureReader, with_pictures
 from coe.serving.http.label_answers import LabelFields, label_answers
 from coe.serving.http.model_scores import ScoreFields, scores_of
@@ -57,9 +60,9 @@ from coe.serving.http.protocol import (
     text_item,
     wants_details,
 )
-from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered
+from coe.serving.http.request_codecs import JSON, Form, Reply, answer_lines, answered, overloaded
 from coe.serving.http.top_classes import TOP_K, TopClass, requested_top_k, with_top_classes
-from coe.serving.http.truncation import TOO_LONG, rejected_items, truncated_items
+from coe.serving.http.truncation import truncated_items
 from coe.serving.http.uploads import form_boundary
 from coe.types import Pool
 from coe.types.label_sets import set_name
@@ -70,6 +73,9 @@ from coe.web.request_context import UniqueIds
 BODY = ObjectKeys(required=frozenset({"items"}))
 ITEM = ObjectKeys(required=frozenset({"input"}), optional=frozenset({"id"}))
 MAX_ITEMS = 1000
+
+_BEGINS_AS_TEI = re.compile(rb'\s*+\{\s*+"(%s)"' % "|".join(sorted(TEI_BODY.known)).encode())
+"""The two kinds of bodies have no key in common, so the first key tells them apart before any parsing."""
 
 
 class PredictForm:
@@ -85,10 +91,10 @@ class PredictForm:
         self._pool = pool
         self._pictures = PictureReader.of(pool)
         self._boundary = form_boundary(headers.get("content-type", ""))
-        self._is_partial = wants_details(request, "partial")
+        self._tei_form = InputsForm(service, fresh_ids, request, "tei") if takes_inputs(pool) else None
         self.read = partial(
             _parse_request,
-            tei=InputsReader(pool, service.records, fresh_ids, service.access.max_items, nests_single_text=False),
+            tei=None if self._tei_form is None else self._tei_form.reader,
             input_shape=pool.input_shape,
             fresh_ids=fresh_ids,
             max_items=service.access.max_items,
@@ -96,7 +102,7 @@ class PredictForm:
             records=service.records,
             pictures=self._pictures,
             boundary=self._boundary,
-            is_partial=self._is_partial,
+            is_partial=wants_details(request, "partial"),
         )
 
     def is_upload(self, body: bytes) -> bool:
@@ -107,15 +113,16 @@ class PredictForm:
         """Return whether checking or decoding a body's images would hold up other requests."""
         return self._pictures is not None and self._pictures.are_many(body, self._boundary)
 
-    def asked(self, question: ParsedItems | Inputs) -> tuple[Mapping[str, np.ndarray], float]:
+    def for_question(self, question: ParsedItems | Inputs) -> Form[Any]:
+        """Return the form of Text Embeddings Inference for a body with `inputs`, and otherwise this one."""
+        return self._tei_form if self._tei_form is not None and isinstance(question, Inputs) else self
+
+    def asked(self, question: ParsedItems) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
-        return question.items if isinstance(question, Inputs) else question, self._timeout_s
+        return question, self._timeout_s
 
-    def reply(self, question: ParsedItems | Inputs, answers: Sequence[Answer | Unanswered]) -> Reply:
+    def reply(self, question: ParsedItems, answers: Sequence[Answer | Unanswered]) -> Reply:
         """The answers in the order of the items; 503 where one of them has none."""
-        if isinstance(question, Inputs):
-            return inputs_reply(question, answers, self._pool)
-
         content = response_body(
             question,
             answers,
@@ -124,17 +131,19 @@ class PredictForm:
             probabilities=self._has_probabilities,
             top_k=self._top_k,
         )
-        status = 503 if Unanswered in map(type, answers) else 200
-        if not self._is_partial and rejected_items(answers, self._pool):
-            status = 413
-        return status, JSON + answer_lines(answers), orjson.dumps(content)
+        return 503 if Unanswered in map(type, answers) else 200, JSON + answer_lines(answers), orjson.dumps(content)
 
     @staticmethod
     def refusal(error: InvalidInput) -> Response:
         """The response to a mistake."""
         if isinstance(error, InvalidInputs):
-            return InferenceForm.refusal(error)
+            return InputsForm.refusal(error)
         return JSONResponse(error_body(error), status_code=status_of(error, 422))
+
+    @staticmethod
+    def overloaded(error: Overloaded) -> Response:
+        """Return the response if the queues are full."""
+        return overloaded(error)
 
 
 class PredictApi:
@@ -173,16 +182,11 @@ class PredictApi:
         return Response(content, media_type="application/json")
 
 
-def _parse_request(body: bytes, tei: InputsReader, **options: Any) -> ParsedItems | Inputs:
-    """Parse a body with `items`, or else with `inputs`. The options are those of `parsed_items`."""
-    try:
-        return parsed_items(body, **options)
-    except InvalidInput:
-        takes_numbers = tei.pool.input_dtype == "float32" and not tei.pool.is_pixels
-        content = parsed_json(body) if not takes_numbers and b'"inputs"' in body else None
-        if not isinstance(content, dict) or "inputs" not in content or "items" in content:
-            raise
-    return tei.validate(content)
+def _parse_request(body: bytes, tei: InputsReader | None, **options: Any) -> Any:
+    """Return the `ParsedItems` of a body with `items`, or else its `Inputs`. The options are those of `parsed_items`."""
+    if tei is not None and _BEGINS_AS_TEI.match(body):
+        return tei.validate(parsed_json(body))
+    return parsed_items(body, **options)
 
 
 def parsed_items(
@@ -249,7 +253,7 @@ def validate_items(
             if not is_partial:
                 raise
             results[name] = InvalidInput(error.problems)  # without the traceback, which holds the body
-    return ParsedItems(results)
+    return ParsedItems(results, is_partial=is_partial)
 
 
 def _validate_keys(where: str, item: Any) -> str | None:
@@ -332,8 +336,6 @@ def response_body(
     entries = content["answers"]
     for position in truncated_items(answers):
         entries[position]["truncated"] = True
-    for position in rejected_items(answers, pool):
-        entries[position] = {"id": entries[position]["id"], "error": TOO_LONG}
     content["answers"] = items.with_errors(content["answers"])
     return content
 
@@ -451,10 +453,7 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
         response_model=Predictions,
         responses={
             408: {"model": protocol.Refusal, "description": "Timed out reading the request body"},
-            413: {
-                "model": protocol.Refusal | Predictions,
-                "description": "Too large a body or text, or too many items",
-            },
+            413: {"model": protocol.Refusal, "description": "Request body too large, or too many items"},
             415: {"model": protocol.Refusal, "description": "Compressed bodies are not supported"},
             422: {"model": protocol.Refusal, "description": "Invalid request"},
             503: {

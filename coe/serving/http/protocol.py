@@ -26,6 +26,7 @@ from starlette.types import Receive
 from coe.data.images import MAX_FILE_BYTES
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
+from coe.members.token_limits import LengthGuard
 from coe.router.queries import Answers, QueryCost, TooMuchWork, Unanswered
 from coe.serving.http import number_arrays
 from coe.serving.http.large_bodies import BodyParser
@@ -65,6 +66,10 @@ class Service:
     parser: BodyParser = field(default_factory=BodyParser)
     _limit: tuple[Plan | None, int] = (None, 0)
     _records: tuple[Plan | None, RecordReader | None] = (None, None)
+    _length_guard: tuple[Plan | None, LengthGuard | None] = (None, None)
+
+    def __post_init__(self) -> None:
+        _ = self.length_guard  # a missing tokenizer must stop the start, not the first request
 
     @property
     def max_body_bytes(self) -> int:
@@ -81,6 +86,14 @@ class Service:
             pool = self.plan.pool
             self._records = self.plan, RecordReader(pool.columns, pool.ignored_columns) if pool.columns else None
         return self._records[1]
+
+    @property
+    def length_guard(self) -> LengthGuard | None:
+        """The check for texts that `long_texts` rejects; None if it rejects none."""
+        if self._length_guard[0] is not self.plan:
+            limits = self.plan.pool.token_limits
+            self._length_guard = self.plan, LengthGuard(limits) if limits else None
+        return self._length_guard[1]
 
 
 # --- The body ---------------------------------------------------------------------------------------------------------

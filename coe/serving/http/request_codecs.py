@@ -14,6 +14,7 @@ from coe.errors import InvalidInput
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, answer_headers, body_of, context_of, retry_after
+from coe.serving.http.truncation import ask_within_limits
 from coe.types.records import Answer
 
 FAULT = "internal error; see the service log"
@@ -37,6 +38,9 @@ class Form(Protocol[Q]):
     def has_many_images(self, body: bytes) -> bool:
         """Return whether checking or decoding a body's images would hold up other requests, however small it is."""
 
+    def for_question(self, question: Q) -> Form[Any]:
+        """Return the form that answers a question. A route may take the bodies of several protocols."""
+
     def asked(self, question: Q) -> tuple[Mapping[str, np.ndarray], float]:
         """The items by their ids, and the seconds that the client waits."""
 
@@ -46,6 +50,10 @@ class Form(Protocol[Q]):
     @staticmethod
     def refusal(error: InvalidInput) -> Response:
         """The response to a mistake."""
+
+    @staticmethod
+    def overloaded(error: Overloaded) -> Response:
+        """Return the response if the queues are full."""
 
 
 Forms = Callable[[str, Request], Form[Any] | None]
@@ -62,11 +70,17 @@ async def answered(
     try:
         form = form_of(request)
         question = await _parse_body(form, await body_of(request, service), service)
-        answers = context_of(request).answers = await service.ask(*form.asked(question))
     except InvalidInput as error:
         return refusal(error)
+
+    form = form.for_question(question)
+    try:
+        answers = context_of(request).answers = await ask_within_limits(service, *form.asked(question))
+    except InvalidInput as error:
+        return form.refusal(error)
     except Overloaded as error:
-        return overloaded(error)
+        return form.overloaded(error)
+
     status, lines, body = form.reply(question, answers)
     return Response(body, status, dict(line.split(": ", 1) for line in lines.splitlines()))
 

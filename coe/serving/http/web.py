@@ -17,7 +17,7 @@ from coe.router.queries import Submit
 from coe.serving.http import hugging_face_api, live_page, openai_api, predict_api
 from coe.serving.http.direct_routes import DirectRoutes
 from coe.serving.http.image_items import PictureReader
-from coe.serving.http.protocol import FastRoutes, Service
+from coe.serving.http.protocol import FastRoutes, Handler, Service
 from coe.serving.http.request_codecs import FAULT, Form
 from coe.serving.http.v2 import api as v2_api
 from coe.serving.live_totals import LiveTotals
@@ -52,13 +52,21 @@ def application(
     )
     predict, infer = predict_api.mount(api, service), v2_api.mount(api, service)
     openai_api.mount(api, service)
-    hugging_face_api.mount(api, service)
+    classify = hugging_face_api.mount(api, service)
     if service.totals is not None:
         live_page.mount(api, lambda: _totals_of(service), service.calls, all_metrics)
     api.add_exception_handler(HTTPException, _framework_error)
     api.add_exception_handler(Exception, _server_error)
     sink = (log or access_logger()) if access.access_log else None
-    api.fast_routes = lambda path: predict.fast_route(path) or infer.fast_route(path)
+    fast_apis = (predict, infer, classify)
+
+    def fast_route(path: str) -> Handler | None:
+        return next(filter(None, (own.fast_route(path) for own in fast_apis)), None)
+
+    def form(path: str, request: Request) -> Form[Any] | None:
+        return next((own.form(request) for own in fast_apis if own.fast_route(path)), None)
+
+    api.fast_routes = fast_route
     api.entry = guard = AccessMiddleware(
         api.answer,
         policy=policy or AccessPolicy(access, clock),
@@ -66,12 +74,6 @@ def application(
         clock=clock,
         accepts_uploads=PictureReader.of(service.plan.pool) is not None,
     )
-
-    def form(path: str, request: Request) -> Form[Any] | None:
-        if predict.fast_route(path):
-            return predict.form(request)
-        return infer.form(request) if infer.fast_route(path) else None
-
     api.direct_routes = None if submit is None else DirectRoutes(service, submit, guard, form)
     if access.tokens is not None:
         _demand_tokens(api)

@@ -9,11 +9,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from coe.cost.capacity import items_per_query
+from coe.cost.capacity import TOKENIZE_S_PER_CHAR, items_per_query
 from coe.cost.machines import bandwidth_gbit_per_s
 from coe.cost.network import BYTES_PER_GBIT, router_traffic
 from coe.errors import CoeError
 from coe.project.classifiers.notes import Note, Remark
+from coe.project.classifiers.stages.payloads import SMALL_BYTES
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import peak_plan
 from coe.types import Plan, Profile
@@ -33,6 +34,12 @@ def bottleneck_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
     payload = plan.workload.payload
     if payload is None:
         return
+
+    if payload.tokenized_chars:
+        router_ms = significant(1e3 * TOKENIZE_S_PER_CHAR * payload.tokenized_chars, 2)
+        yield Remark(f"For `long_texts`, routers count tokens. The plan allows {router_ms} ms per query for that.")
+        if payload.request_bytes <= SMALL_BYTES:
+            return
 
     yield Remark(f"Planned for {_describe_requests(plan, payload)}. See `service.request_format`.")
     yield from _unknown_bandwidth_warnings(plan)

@@ -114,6 +114,7 @@ def _notes(
     yield from stages.requirements.load.warnings
     yield from stages.inputs.notes()
     yield from stages.students.notes()
+    yield from stages.inputs.long_row_notes([member for member in plan.pool.members if member.runner == "encoder"])
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)
     yield from size_notes(plan)

@@ -136,7 +136,7 @@ class ScoringProject(ProjectFolder):
         sample.check_columns(features)
 
         pool = self._inputs.pool
-        item_format = pool.model_dump_json(include={"classes", "input_shape", "input_dtype", "columns"})
+        item_format = pool.model_dump_json(include={"classes", "input_shape", "input_dtype", "columns", "token_limits"})
         if self._infers_format:
             pool = pool.model_copy(update={"columns": self.sample.allow_fractions(pool.columns)})
 

@@ -5,12 +5,13 @@ Every step reads what is stored and does only the rest, so the same call resumes
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 
 from coe.errors import TooManyFailures
 from coe.profiling.timing_sample import SAMPLE_ROWS
+from coe.project.cache import digest
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.scoring import records
 from coe.project.classifiers.scoring.abandoned_batches import collect_abandoned_batches
@@ -24,6 +25,7 @@ from coe.project.classifiers.scoring.population import Population
 from coe.project.classifiers.scoring.reuse import TierSupply
 from coe.project.classifiers.scoring.state import JobState
 from coe.project.classifiers.scoring.table_notes import TableNotes, describe_id_types
+from coe.project.classifiers.stages.long_texts import long_row_notes
 from coe.report.jobs import Estimate, JobBill
 from coe.scoring.passes import PassRunner
 from coe.scoring.result_file import ResultFile
@@ -59,9 +61,10 @@ def run_job(
     sample = PilotRows.read(scoring, options.seed)
     output.check_schema(scoring.sample.copied)
     notes = TableNotes.collect(source, scoring.sample, sample.layout, output)
-    notes = replace(notes, warnings=(*notes.warnings, *scoring.model_notes()))
     reference = scoring.differs.of if plan is None else plan.workload.reference
     pool = _job_pool(project, sample.layout.pool, plan, reference, source.rows)
+    long_rows = _long_row_notes(scoring, pool, sample)
+    notes = replace(notes, warnings=(*notes.warnings, *scoring.model_notes(), *long_rows))
 
     with ExitStack() as stack:
         state = JobState(project, source, sample.layout, options.max_failed, stack)
@@ -130,6 +133,14 @@ def _run_steps(
     executor.write_result(output, scales, prefers_reference=plan is None)
     backends.state.clean_up()
     return estimate
+
+
+def _long_row_notes(scoring: ScoringProject, pool: Pool, sample: PilotRows) -> Iterator[str]:
+    """Yield the notes on the texts of the pilot sample that exceed a model's token limit."""
+    if pool.is_text or pool.is_record:
+        items = sample.shared.x
+        name = "rows" if len(sample.shared) == scoring.source.rows else "random rows"
+        yield from long_row_notes(scoring, pool, pool.members, items, digest(*items.flat), name)
 
 
 def _job_pool(project: ClassifierProject, pool: Pool, plan: Plan | None, reference: str, n_rows: int) -> Pool:

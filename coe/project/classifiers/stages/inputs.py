@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -31,6 +31,7 @@ from coe.project.folder import ProjectFolder, location
 from coe.storage import files
 from coe.storage.proposed_keys import DataKeys
 from coe.types import BEST, Member, Pool
+from coe.types.token_limits import TokenLimit
 
 REFERENCE_CLASSES_FILE = "reference-classes.json"
 TRIAL_ROWS = 64
@@ -63,10 +64,13 @@ class Inputs:
 
     @cached_property
     def rows(self) -> DataSet:
-        """All rows with their splits, except duplicates and rows that a model was trained on."""
+        """All rows with their splits, except duplicates, rows that a model was trained on, and rejected texts."""
+        rows = self._file_rows
         if self._project.file.is_multi_label:
-            return multi_label.in_sets(self._project, self._configured_pool, self._file_rows)
-        return self._file_rows
+            rows = multi_label.in_sets(self._project, self._configured_pool, rows)
+        if self.token_limits:
+            rows = long_texts.without_long_rows(self._project, rows, self.token_limits)
+        return rows
 
     @cached_property
     def _file_rows(self) -> DataSet:
@@ -75,7 +79,15 @@ class Inputs:
     @cached_property
     def pool(self) -> Pool:
         """The models of `coe.yaml`, with the data's classes and input format. It has no students."""
-        return with_input_options(self._configured_pool, self._input_options)
+        pool = with_input_options(self._configured_pool, self._input_options)
+        return pool.model_copy(update={"token_limits": self.token_limits})
+
+    @cached_property
+    def token_limits(self) -> tuple[TokenLimit, ...]:
+        """The lengths above which `long_texts` rejects a text."""
+        if not long_texts.is_configured(self._project.file):
+            return ()  # so that the rows can be read without the models
+        return long_texts.token_limits(self._project, self._configured_pool)
 
     @cached_property
     def _input_options(self) -> dict[str, InferredOptions]:
@@ -145,6 +157,7 @@ class Inputs:
                 parts.append("image files")  # images of one size are otherwise pixels, which have other splits
         if project.file.is_multi_label:
             parts += self.rows.classes or ()
+        parts += [limit.model_dump_json() for limit in self.token_limits]
         return digest(*parts)
 
     def notes(self) -> list[str]:
@@ -163,8 +176,12 @@ class Inputs:
                 notes.append(score_scale_note(member, project.folder))
         if self.pool.labels:
             notes += multi_label.label_notes(project, self.pool, self._file_rows)
-        notes += long_texts.truncation_notes(project, self.pool, self.rows, self.rows_fingerprint)
+        notes += self.long_row_notes(self.pool.members)
         return [note for note in notes if note] + self.input_option_notes()
+
+    def long_row_notes(self, members: Sequence[Member]) -> Iterator[str]:
+        """Yield the notes on the rows that exceed these models' token limits."""
+        return long_texts.long_row_notes(self._project, self.pool, members, self.rows.x, self.rows_fingerprint)
 
     def input_option_notes(self) -> list[str]:
         """Return the notes about input options that were inferred, or that remain a guess."""
@@ -179,7 +196,7 @@ class Inputs:
         scale = self._project.cache.get(
             f"score-scales/{digest(member.name)[:16]}.json",
             {"model": fingerprint(member, folder)},
-            compute=lambda: infer_score_scale(member, pool, folder, self.rows.x[:TRIAL_ROWS]),
+            compute=lambda: infer_score_scale(member, pool, folder, self._file_rows.x[:TRIAL_ROWS]),
             read=lambda path: json.loads(files.read_text(path)),
             write=lambda path, scale: files.write_text(path, json.dumps(scale)),
         )
@@ -196,7 +213,7 @@ class Inputs:
         classes = self._classes_of(reference, pool)
 
         # If the model only numbers its classes, the labels that some rows have may name them.
-        labels = self.rows.classes or ()
+        labels = self._file_rows.classes or ()
         if all(name.isdecimal() for name in classes) and len(labels) >= max(2, len(classes)):
             classes = labels
 
@@ -210,7 +227,7 @@ class Inputs:
         names = self._project.cache.get(
             REFERENCE_CLASSES_FILE,
             {"model": fingerprint(member, folder)},
-            compute=lambda: list(own_classes(member, pool, folder, self.rows.x[:2])),
+            compute=lambda: list(own_classes(member, pool, folder, self._file_rows.x[:2])),
             read=lambda path: list(json.loads(files.read_text(path))),
             write=lambda path, names: files.write_text(path, json.dumps(names)),
         )

@@ -1,25 +1,44 @@
-"""The key `long_texts`, and the warning about rows that exceed a transformer's token limit."""
+"""The key `long_texts`: the models' token limits, the rows that these exclude, and the notes about long rows."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
 
 from coe.data.dataset import DataSet
+from coe.errors import InvalidInput, Problem
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
+from coe.members.inputs import own_columns
+from coe.members.token_limits import LengthGuard
 from coe.project.cache import digest
 from coe.project.classifiers.stages.hub_models import RUNNER
-from coe.project.folder import ProjectFolder
+from coe.project.file import ProjectFile
+from coe.project.folder import ProjectFolder, location
 from coe.storage import files
 from coe.types import Member, Pool
+from coe.types.pool import STUDENTS
+from coe.types.token_limits import TokenLimit
 
+TOKENIZERS = f"{STUDENTS}/tokenizers"
+"""The folder of the copies that routers read. Like a learned gate, they are deployed with the project."""
+
+_RUNNERS_WITH_LIMITS = (RUNNER, "encoder")
 _BATCH_ROWS = 256
-_CONSEQUENCES = {
-    "truncate": "are truncated. To change that, set `long_texts: windows` or `long_texts: reject`",
-    "reject": "are rejected",
-}
+
+
+def is_configured(file: ProjectFile) -> bool:
+    """Return whether the project or one of its models' entries chooses `long_texts`."""
+    entries = [entry for entry in file.models.values() if isinstance(entry, dict)]
+    options = [entry["options"] for entry in entries if isinstance(entry.get("options"), dict)]
+    return file.long_texts != "truncate" or any("long_texts" in keys for keys in (*entries, *options))
 
 
 def with_long_texts(member: Member, choice: str) -> Member:
@@ -29,31 +48,153 @@ def with_long_texts(member: Member, choice: str) -> Member:
     return member.model_copy(update={"options": {"long_texts": choice} | member.options})
 
 
-def truncation_notes(project: ProjectFolder, pool: Pool, rows: DataSet, rows_fingerprint: str) -> Iterator[str]:
-    """Yield a warning for each transformer that does not read some rows in full."""
-    for member in pool.members:
-        consequence = _CONSEQUENCES.get(member.options.get("long_texts", "truncate"))
-        if member.runner != RUNNER or consequence is None or not (pool.is_text or pool.is_record):
+def _choice_of(member: Member) -> str:
+    return str(member.options.get("long_texts") or "truncate") if member.runner == RUNNER else "truncate"
+
+
+def _has_texts(pool: Pool) -> bool:
+    return pool.is_text or pool.is_record
+
+
+# --- Limits -----------------------------------------------------------------------------------------------------------
+
+
+def token_limits(project: ProjectFolder, pool: Pool) -> tuple[TokenLimit, ...]:
+    """Return the limits of the models that do not truncate, and write their tokenizers to the project's folder.
+
+    Of models that split texts alike, only the strictest is listed.
+
+    Raises:
+        InvalidInput: The project has `long_texts`, but no transformer that reads texts.
+    """
+    choice = project.file.long_texts
+    transformers = [member for member in pool.members if member.runner == RUNNER and _has_texts(pool)]
+    if choice != "truncate" and not transformers:
+        rule = "applies only to transformers that read texts, and the project has none"
+        raise InvalidInput(Problem(location(project, "long_texts"), rule, choice, "remove it"))
+
+    limits = [_token_limit(project, member, pool) for member in transformers if _choice_of(member) != "truncate"]
+    strictest: dict[object, TokenLimit] = {}
+    for limit in sorted(limits, key=lambda limit: limit.max_tokens):
+        strictest.setdefault((limit.tokenizer, limit.prompt, limit.columns), limit)
+    return tuple(strictest.values())
+
+
+def _token_limit(project: ProjectFolder, member: Member, pool: Pool) -> TokenLimit:
+    stored = project.cache.get(
+        f"token-limits/{digest(member.name)[:16]}.json",
+        {"model": fingerprint(member, project.folder), "classes": digest(*pool.classes, *pool.labels)},
+        compute=partial(_read_limit, project.folder, member, pool),
+        read=_read_json,
+        write=_write_json,
+    )
+
+    path = f"{TOKENIZERS}/{digest(stored['tokenizer'])[:16]}.json"
+    if not (project.folder / path).is_file():
+        (project.folder / TOKENIZERS).mkdir(parents=True, exist_ok=True)
+        files.write_text(project.folder / path, stored["tokenizer"])
+
+    columns = own_columns(member, pool) or tuple(column.name for column in pool.columns)
+    return TokenLimit(
+        model=member.name, tokenizer=path, max_tokens=stored["max_tokens"], prompt=stored["prompt"], columns=columns
+    )
+
+
+def _read_limit(folder: Path, member: Member, pool: Pool) -> dict[str, Any]:
+    from coe.members.runners.transformers_runner import TransformersRunner  # imports torch
+
+    runner = make_runner(member, pool, folder).inner
+    assert isinstance(runner, TransformersRunner)
+    return runner.text_capacity()._asdict()
+
+
+def without_long_rows(project: ProjectFolder, rows: DataSet, limits: Sequence[TokenLimit]) -> DataSet:
+    """Return the rows that a service would accept, with a warning about the others in their summary.
+
+    Raises:
+        InvalidInput: All rows are too long.
+    """
+    too_long = LengthGuard(limits, project.folder).too_long(list(rows.x))
+    if not too_long:
+        return rows
+
+    exceeded = dict.fromkeys(f"the {limit.max_tokens:,} tokens that {limit.model} reads" for limit in too_long.values())
+    if len(too_long) == len(rows):
+        rule = f"rejects every row, because all exceed {' or '.join(exceeded)}"
+        remedy = "write `long_texts: truncate`, or use shorter texts"
+        raise InvalidInput(Problem(location(project, "long_texts"), rule, remedy=remedy))
+
+    accepted = rows.rows(np.delete(np.arange(len(rows)), list(too_long)))
+    if rows.found is None:
+        return accepted
+
+    note = (
+        f"{len(too_long):,} of {len(rows):,} rows exceed {' or '.join(exceeded)}. The service rejects such texts, so "
+        "the certificate and the plan leave them out."
+    )
+    splits = {name: int((accepted.splits == name).sum()) for name in rows.found.splits}
+    return replace(accepted, found=replace(rows.found, splits=splits, notes=(*rows.found.notes, note)))
+
+
+# --- Notes ------------------------------------------------------------------------------------------------------------
+
+
+def long_row_notes(
+    project: ProjectFolder,
+    pool: Pool,
+    members: Sequence[Member],
+    rows: NDArray[Any],
+    rows_fingerprint: str,
+    rows_name: str = "rows",
+) -> Iterator[str]:
+    """Yield a note for each model that truncates some rows, or scores them in windows.
+
+    Args:
+        project: The project.
+        pool: Its classes and input format.
+        members: The models to count for.
+        rows: The inputs.
+        rows_fingerprint: Their fingerprint.
+        rows_name: What the note calls them.
+    """
+    for member in members:
+        if member.runner not in _RUNNERS_WITH_LIMITS or not _has_texts(pool) or _choice_of(member) == "reject":
             continue
 
         count, limit = project.cache.get(
             f"long-texts/{digest(member.name)[:16]}.json",
             {"data": rows_fingerprint, "model": fingerprint(member, project.folder)},
-            compute=partial(_count_long_rows, project, member, pool, rows),
-            read=lambda path: json.loads(files.read_text(path)),
-            write=lambda path, counts: files.write_text(path, json.dumps(counts)),
+            compute=partial(_count_long_rows, project.folder, member, pool, rows),
+            read=_read_json,
+            write=_write_json,
         )
         if count:
-            share = f"{count:,} of {len(rows):,} rows"
-            yield f"{share} exceed the {limit:,} tokens that {member.name} reads, and {consequence}."
+            finding = f"{count:,} of {len(rows):,} {rows_name} exceed the {limit:,} tokens that {member.name} reads"
+            yield finding + _consequence(project, member)
 
 
-def _count_long_rows(project: ProjectFolder, member: Member, pool: Pool, rows: DataSet) -> list[int]:
+def _consequence(project: ProjectFolder, member: Member) -> str:
+    if _choice_of(member) == "windows":
+        return " at once, and are scored in windows."
+    if member.name not in project.file.models or "long_texts" in member.options:
+        return ", and are truncated."
+    return ", and are truncated. To change that, set `long_texts: reject` or `long_texts: windows`."
+
+
+def _count_long_rows(folder: Path, member: Member, pool: Pool, rows: NDArray[Any]) -> list[int]:
     """Return the number of rows above a model's token limit, and that limit."""
-    runner = make_runner(member, pool, project.folder)
+    runner = make_runner(member, pool, folder)
 
     count = limit = 0
     for start in range(0, len(rows), _BATCH_ROWS):
-        batch_count, limit = runner.inner.count_long_texts(runner.inputs(rows.x[start : start + _BATCH_ROWS]))
+        batch_count, limit = runner.inner.count_long_texts(runner.inputs(rows[start : start + _BATCH_ROWS]))
         count += batch_count
     return [count, limit]
+
+
+def _read_json(path: Path) -> Any:
+    return json.loads(files.read_text(path))
+
+
+def _write_json(path: Path, content: Any) -> None:
+    files.write_text(path, json.dumps(content))

@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from statistics import fmean
 
 import numpy as np
 import orjson
 
 from coe.data.dataset import DataSet
+from coe.members.token_limits import tokenized_chars
+from coe.types.token_limits import TokenLimit
 from coe.types.workloads import Payload, RequestFormat
 
 SMALL_BYTES = 4096
 """Up to this size, a request's bytes are negligible beside the router's fixed time for it."""
+SMALL_TOKENIZED_CHARS = 20
+"""The same for the characters that the router tokenizes."""
 _SAMPLED_ARRAYS = 16
 
 
-def payload_of(data: DataSet, request_format: RequestFormat | None) -> Payload | None:
+def payload_of(
+    data: DataSet, request_format: RequestFormat | None, token_limits: Sequence[TokenLimit] = ()
+) -> Payload | None:
     """Return the mean size of a query, or None if queries are small.
 
     By default, images are assumed to arrive in binary form, and everything else as JSON. If the models take pixels,
@@ -32,7 +39,13 @@ def payload_of(data: DataSet, request_format: RequestFormat | None) -> Payload |
         payload = _text_payload(data)
     else:
         payload = _array_payload(data, request_format)
-    return payload if payload.request_bytes > SMALL_BYTES else None
+
+    if token_limits:
+        mean_chars = fmean(tokenized_chars(item, token_limits) for item in data.x)
+        payload = payload.model_copy(update={"tokenized_chars": round(mean_chars)})
+
+    is_small = payload.request_bytes <= SMALL_BYTES and payload.tokenized_chars <= SMALL_TOKENIZED_CHARS
+    return None if is_small else payload
 
 
 def _file_payload(data: DataSet, request_format: RequestFormat) -> Payload:

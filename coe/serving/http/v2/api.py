@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from typing import Self
 
 import numpy as np
 import orjson
@@ -13,7 +14,7 @@ from pydantic import Field
 
 import coe
 from coe.errors import InvalidInput
-from coe.router.queries import Unanswered
+from coe.router.queries import Overloaded, Unanswered
 from coe.serving.http import protocol
 from coe.serving.http.protocol import (
     Handler,
@@ -22,7 +23,7 @@ from coe.serving.http.protocol import (
     context_of,
     status_of,
 )
-from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered
+from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered, overloaded
 from coe.serving.http.v2 import binary, tensors
 from coe.types.records import Answer
 from coe.web.request_context import UniqueIds
@@ -51,6 +52,11 @@ class V2Form:
         del body
         return False
 
+    def for_question(self, question: tensors.Inference) -> Self:
+        """Return this form, which answers all of its questions."""
+        del question
+        return self
+
     def asked(self, question: tensors.Inference) -> tuple[Mapping[str, np.ndarray], float]:
         """The items, and the seconds that the client waits."""
         return question.items, min(question.timeout_s, self._timeout_s)
@@ -69,6 +75,11 @@ class V2Form:
     def refusal(error: InvalidInput) -> Response:
         """The response to a mistake."""
         return JSONResponse(tensors.v2_error_body(error), status_code=status_of(error, 400))
+
+    @staticmethod
+    def overloaded(error: Overloaded) -> Response:
+        """Return the response if the queues are full."""
+        return overloaded(error)
 
 
 class V2Api:
@@ -208,6 +219,7 @@ class V2Response(protocol.JsonObject):
     model_name: str
     model_version: str
     id: str | None = None
+    parameters: dict[str, int] | None = Field(None, description="`truncated` counts the texts that a model has cut.")
     outputs: list[V2Output]
 
 

@@ -89,6 +89,7 @@ MESSAGES: dict[str, tuple[Field, ...]] = {
         Field("model_name", 1, "string"),
         Field("model_version", 2, "string"),
         Field("id", 3, "string"),
+        Field("parameters", 4, "InferParameter", "map"),
         Field("outputs", 5, "InferOutputTensor", "many"),
         Field("raw_output_contents", 6, "bytes", "many"),
     ),

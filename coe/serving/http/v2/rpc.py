@@ -26,6 +26,7 @@ from coe.serving.http.protocol import (
     refused,
     retry_after,
 )
+from coe.serving.http.truncation import ask_within_limits, truncated_items
 from coe.serving.http.v2 import binary, tensors
 from coe.serving.http.v2.messages import CLASSES, SERVICE, Message, read
 from coe.types.records import Answer
@@ -163,7 +164,7 @@ class V2Rpc:
             parsed, body, model, self._fresh_ids, self._service.access.max_items
         )
         try:
-            answers = await self._service.ask(request.items, min(request.timeout_s, header_s))
+            answers = await ask_within_limits(self._service, request.items, min(request.timeout_s, header_s))
         except Overloaded as refusal:
             raise Failed(503, str(refusal), retry_after(refusal.retry_after_s)) from None
         context.answers = answers
@@ -279,6 +280,8 @@ def response(request: tensors.Inference, answers: Sequence[Answer | Unanswered],
     message = CLASSES["ModelInferResponse"](
         model_name=model.name, model_version=model.version, id=request.request_id or ""
     )
+    if truncated := truncated_items(answers):
+        message.parameters["truncated"].int64_param = len(truncated)
     for name in request.outputs:
         datatype, shape, values = tensors.output(name, answers, model)
         message.outputs.add(name=name, datatype=datatype, shape=shape)

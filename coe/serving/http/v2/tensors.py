@@ -49,6 +49,7 @@ from coe.serving.http.protocol import (
     shown,
     text_item,
 )
+from coe.serving.http.truncation import truncated_items
 from coe.serving.http.v2 import binary as v2_binary
 from coe.serving.http.v2.columns import column_tensors, rows_of
 from coe.types import Plan, Pool
@@ -458,9 +459,11 @@ def inference_body(
         else:
             tensor["data"] = values
         tensors.append(tensor)
-    content = {"model_name": model.name, "model_version": model.version, "outputs": tensors}
+    content: dict[str, Any] = {"model_name": model.name, "model_version": model.version, "outputs": tensors}
     if inference.request_id is not None:
         content["id"] = inference.request_id
+    if truncated := truncated_items(answers):
+        content["parameters"] = {"truncated": len(truncated)}
     text = orjson.dumps(content)
     return b"".join([text, *binary]), len(text) if binary else None
 
