@@ -26,7 +26,7 @@ _CUT_WORD_TOKENS = 100
 
 def too_long_problem(where: str, limit: TokenLimit) -> Problem:
     """Return the error for an item that exceeds a limit."""
-    rule = f"must have at most {limit.max_tokens:,} tokens, which is the most that {limit.model} reads"
+    rule = f"must have at most {limit.max_tokens:,} tokens, the limit for {limit.model}"
     return Problem(where, rule, remedy="shorten it, or split it into parts")
 
 
@@ -56,6 +56,12 @@ class LengthGuard:
         return exceeded
 
 
+def count_tokens(items: Sequence[Any], limit: TokenLimit, folder: Path) -> list[int]:
+    """Return the tokens of each item, as they are compared with a limit."""
+    tokenizer = _read_tokenizer(_locate(limit, folder))
+    return [_count_tokens(_texts(item[0], limit), tokenizer) for item in items]
+
+
 def tokenized_chars(item: Any, limits: Sequence[TokenLimit]) -> int:
     """Return the characters of an item that a `LengthGuard` has to tokenize."""
     texts_by_limit = ((_texts(item[0], limit), limit.max_tokens) for limit in limits)
@@ -82,14 +88,15 @@ def _exceeds(texts: list[str], max_tokens: int, tokenizer: Any) -> bool:
     if _surely_fits(texts, max_tokens):
         return False
 
-    def count_tokens(parts: list[str]) -> int:
-        return sum(map(len, tokenizer.encode_batch_fast(parts, add_special_tokens=False)))
-
     sure_excess = max_tokens + _CUT_WORD_TOKENS * len(texts)
     beginnings = [text[: _PREFIX_CHARS_PER_TOKEN * sure_excess] for text in texts]
-    if beginnings != texts and count_tokens(beginnings) > sure_excess:
+    if beginnings != texts and _count_tokens(beginnings, tokenizer) > sure_excess:
         return True
-    return count_tokens(texts) > max_tokens
+    return _count_tokens(texts, tokenizer) > max_tokens
+
+
+def _count_tokens(texts: list[str], tokenizer: Any) -> int:
+    return sum(map(len, tokenizer.encode_batch_fast(texts, add_special_tokens=False)))
 
 
 def _locate(limit: TokenLimit, folder: Path | None) -> Path:

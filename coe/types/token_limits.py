@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coe.types.base import FrozenModel, PositiveCount
+from coe.types.base import Count, FrozenModel, PositiveCount
 
 
 class TokenLimit(FrozenModel):
@@ -12,6 +12,7 @@ class TokenLimit(FrozenModel):
         model: The model's name.
         tokenizer: The path of a copy of its tokenizer, relative to the project's folder.
         max_tokens: The most tokens of a text, or of both texts of a pair, without special tokens.
+        window_tokens: Those of one window, or 0 if the model has no windows.
         prompt: The text that the model puts before every item.
         columns: The columns that it reads, if items are rows of a table.
     """
@@ -19,5 +20,6 @@ class TokenLimit(FrozenModel):
     model: str
     tokenizer: str
     max_tokens: PositiveCount
+    window_tokens: Count = 0
     prompt: str = ""
     columns: tuple[str, ...] = ()

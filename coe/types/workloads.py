@@ -83,14 +83,18 @@ class Payload(ExtendedModel):
         request_bytes: Its size in a client's request.
         item_bytes: Its size between a router and a replica.
         tokenized_chars: The characters that a router tokenizes, to reject texts that are too long.
+        mean_tokens: The tokens of a text, if a model scores it in windows; otherwise 0.
+        p99_tokens: Their 99th percentile.
     """
 
     encoding: Literal["binary", "base64", "json"] = "binary"
     request_bytes: Count
     item_bytes: Count
     tokenized_chars: Count = 0
+    mean_tokens: Count = 0
+    p99_tokens: Count = 0
 
-    added: ClassVar[tuple[str, ...]] = ("tokenized_chars",)
+    added: ClassVar[tuple[str, ...]] = ("tokenized_chars", "mean_tokens", "p99_tokens")
 
 
 class Budget(FrozenModel):

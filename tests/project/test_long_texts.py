@@ -11,6 +11,7 @@ import pytest
 import transformers
 
 import coe
+from coe.cost.window_limits import served_token_limits
 from coe.deploy.deployment_packages import file_references
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
@@ -18,6 +19,7 @@ from coe.members.hub.tokenizing import MAX_WINDOWS
 from coe.members.label_scores import SetCodec
 from coe.members.runners.encoder_runner import HEAD, TABLE, save_tokenizer
 from coe.members.token_limits import LengthGuard
+from coe.project.classifiers.stages.long_texts import window_limit_notes
 from coe.router.balancing import ROUTER
 from coe.types import Member, Pool
 from tests.text_case import save_bert, sentences
@@ -129,6 +131,20 @@ def test_a_class_with_a_threshold_takes_its_highest_window_and_all_are_priced(fo
     assert ask(project, [text]).probs[0, 1] == pytest.approx(expected, abs=1e-5)
     assert runner.inner.token_counts(np.array([["good film"], [text]])).tolist() == [4, 32 + 32 + 26]  # type: ignore[union-attr]
     assert "3 of 63 rows exceed the 32 tokens that large reads at once" in project.stages.inputs.notes()[0]
+
+
+def test_a_service_accepts_only_the_windows_that_finish_in_time(folder: Path) -> None:
+    plan = open_project(folder, "long_texts: windows").plan()
+
+    def limit(item_s: float) -> int:
+        placements = tuple(one.model_copy(update={"full_batch_s": item_s * one.batch_size}) for one in plan.placements)
+        return served_token_limits(plan.model_copy(update={"placements": placements}))[0].max_tokens
+
+    # A text has (60 * 8 + 3 * 300) / 63 = 22 tokens on average, and may take a third of 2 s.
+    assert limit(item_s=0.001) == plan.pool.token_limits[0].max_tokens
+    assert limit(item_s=1 / 30) == pytest.approx(20 * 22, abs=1)
+    assert limit(item_s=1) == 300  # the plan covers the 99th percentile
+    assert "The service rejects texts above" in next(window_limit_notes(plan))
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,12 @@ REQUESTS = [
 PATHS = pytest.mark.parametrize("headers", [{}, {"connection": "close"}], ids=["direct", "asgi"])
 
 
+@pytest.fixture(autouse=True)
+def _online(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In offline mode, the client refuses even the tests' own server."""
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
+
+
 @pytest.fixture(scope="module")
 def moderation() -> Iterator[Served]:
     with served(router=ModerationRouter()) as service:

@@ -43,6 +43,8 @@ class TextCapacity(NamedTuple):
     """The JSON of a `tokenizers.Tokenizer` that neither truncates nor pads."""
     max_tokens: int
     """The limit, without special tokens."""
+    window_tokens: int
+    """The tokens of one window, or 0 without windows."""
     prompt: str
 
 
@@ -124,7 +126,7 @@ class TextEncoder:
         with self._lock:
             backend.no_truncation()
             backend.no_padding()
-            return TextCapacity(backend.to_str(), max_tokens, self._prompt)
+            return TextCapacity(backend.to_str(), max_tokens, self._room if self._uses_windows else 0, self._prompt)
 
     def encode(self, items: Sequence[Any]) -> list[Sequences]:
         """Return the sequences of each text or pair of texts."""

@@ -23,6 +23,7 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.types import Receive
 
+from coe.cost.window_limits import served_token_limits
 from coe.data.images import MAX_FILE_BYTES
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
@@ -91,7 +92,7 @@ class Service:
     def length_guard(self) -> LengthGuard | None:
         """The check for texts that `long_texts` rejects; None if it rejects none."""
         if self._length_guard[0] is not self.plan:
-            limits = self.plan.pool.token_limits
+            limits = served_token_limits(self.plan)
             self._length_guard = self.plan, LengthGuard(limits) if limits else None
         return self._length_guard[1]
 

@@ -38,8 +38,8 @@ def bottleneck_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
     if payload.tokenized_chars:
         router_ms = significant(1e3 * TOKENIZE_S_PER_CHAR * payload.tokenized_chars, 2)
         yield Remark(f"For `long_texts`, routers count tokens. The plan allows {router_ms} ms per query for that.")
-        if payload.request_bytes <= SMALL_BYTES:
-            return
+    if plan.pool.token_limits and payload.request_bytes <= SMALL_BYTES:
+        return
 
     yield Remark(f"Planned for {_describe_requests(plan, payload)}. See `service.request_format`.")
     yield from _unknown_bandwidth_warnings(plan)

@@ -29,6 +29,7 @@ from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, m
 from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.project.classifiers.stages import hub_models
+from coe.project.classifiers.stages.long_texts import window_limit_notes
 from coe.project.classifiers.stages.not_certified import NotCertified
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.folder import ProjectFolder
@@ -115,6 +116,7 @@ def _notes(
     yield from stages.inputs.notes()
     yield from stages.students.notes()
     yield from stages.inputs.long_row_notes([member for member in plan.pool.members if member.runner == "encoder"])
+    yield from window_limit_notes(plan)
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)
     yield from size_notes(plan)

@@ -12,10 +12,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cost.window_limits import served_token_limits
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput, Problem
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
+from coe.members.hub.tokenizing import MAX_WINDOWS
 from coe.members.inputs import own_columns
 from coe.members.token_limits import LengthGuard
 from coe.project.cache import digest
@@ -23,7 +25,7 @@ from coe.project.classifiers.stages.hub_models import RUNNER
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder, location
 from coe.storage import files
-from coe.types import Member, Pool
+from coe.types import Member, Plan, Pool
 from coe.types.pool import STUDENTS
 from coe.types.token_limits import TokenLimit
 
@@ -95,9 +97,7 @@ def _token_limit(project: ProjectFolder, member: Member, pool: Pool) -> TokenLim
         files.write_text(project.folder / path, stored["tokenizer"])
 
     columns = own_columns(member, pool) or tuple(column.name for column in pool.columns)
-    return TokenLimit(
-        model=member.name, tokenizer=path, max_tokens=stored["max_tokens"], prompt=stored["prompt"], columns=columns
-    )
+    return TokenLimit(**stored | {"tokenizer": path}, model=member.name, columns=columns)
 
 
 def _read_limit(folder: Path, member: Member, pool: Pool) -> dict[str, Any]:
@@ -171,6 +171,19 @@ def long_row_notes(
         if count:
             finding = f"{count:,} of {len(rows):,} {rows_name} exceed the {limit:,} tokens that {member.name} reads"
             yield finding + _consequence(project, member)
+
+
+def window_limit_notes(plan: Plan) -> Iterator[str]:
+    """Yield a note on the longest text that the service scores in windows."""
+    for stated, served in zip(plan.pool.token_limits, served_token_limits(plan), strict=True):
+        note = f"The service rejects texts above {served.max_tokens:,} tokens"
+        if served.max_tokens < stated.max_tokens:
+            yield (
+                f"{note}, because their windows may not finish in time. A higher `promise.p99` or faster machines "
+                f"allow up to {stated.max_tokens:,}."
+            )
+        elif served.window_tokens:
+            yield f"{note}, which need more than {MAX_WINDOWS} windows."
 
 
 def _consequence(project: ProjectFolder, member: Member) -> str:

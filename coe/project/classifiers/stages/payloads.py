@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from pathlib import Path
 from statistics import fmean
 
 import numpy as np
 import orjson
 
 from coe.data.dataset import DataSet
-from coe.members.token_limits import tokenized_chars
+from coe.members.token_limits import count_tokens, tokenized_chars
 from coe.types.token_limits import TokenLimit
 from coe.types.workloads import Payload, RequestFormat
 
@@ -19,10 +20,11 @@ SMALL_BYTES = 4096
 SMALL_TOKENIZED_CHARS = 20
 """The same for the characters that the router tokenizes."""
 _SAMPLED_ARRAYS = 16
+_SAMPLED_TEXTS = 5000
 
 
 def payload_of(
-    data: DataSet, request_format: RequestFormat | None, token_limits: Sequence[TokenLimit] = ()
+    data: DataSet, request_format: RequestFormat | None, token_limits: Sequence[TokenLimit] = (), folder: Path = Path()
 ) -> Payload | None:
     """Return the mean size of a query, or None if queries are small.
 
@@ -41,11 +43,22 @@ def payload_of(
         payload = _array_payload(data, request_format)
 
     if token_limits:
-        mean_chars = fmean(tokenized_chars(item, token_limits) for item in data.x)
-        payload = payload.model_copy(update={"tokenized_chars": round(mean_chars)})
+        payload = payload.model_copy(update=_token_sizes(data, token_limits, folder))
 
     is_small = payload.request_bytes <= SMALL_BYTES and payload.tokenized_chars <= SMALL_TOKENIZED_CHARS
-    return None if is_small else payload
+    return None if is_small and not payload.mean_tokens else payload
+
+
+def _token_sizes(data: DataSet, limits: Sequence[TokenLimit], folder: Path) -> dict[str, int]:
+    """Return the fields of a payload that `long_texts` needs. The limits' tokenizers are in `folder`."""
+    sizes = {"tokenized_chars": round(fmean(tokenized_chars(item, limits) for item in data.x))}
+
+    windows = next((limit for limit in limits if limit.window_tokens), None)
+    if windows is not None:
+        sample = data.x[:: math.ceil(len(data) / _SAMPLED_TEXTS)]
+        tokens = count_tokens(list(sample), windows, folder)
+        sizes |= {"mean_tokens": math.ceil(fmean(tokens)), "p99_tokens": math.ceil(np.quantile(tokens, 0.99))}
+    return sizes
 
 
 def _file_payload(data: DataSet, request_format: RequestFormat) -> Payload:

@@ -42,7 +42,8 @@ class Requirements:
     @cached_property
     def payload(self) -> Payload | None:
         """The size of a query. It needs the data, so `workload` leaves it out, but it runs no model."""
-        return payload_of(self._inputs.rows, self._project.file.service.request_format, self._inputs.token_limits)
+        request_format = self._project.file.service.request_format
+        return payload_of(self._inputs.rows, request_format, self._inputs.token_limits, self._project.folder)
 
     def workload(self, load: Load = None) -> Workload:
         """Return the requirements, with the reference model resolved to its name and optionally another load."""
