@@ -35,6 +35,7 @@ def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tup
         if source.options.hypothesis:  # Its labels, such as entailment, are not topics.
             return ()
         source.check_pinned()
+        source.check_task()
         if source.has_one_output:
             raise source.missing_threshold()
         labels = source.settings("config.json").get("id2label") or {}

@@ -77,13 +77,12 @@ def read_config(source: Source) -> Any:
 
 def check_classifier(source: Source, config: Any, kind: str) -> None:
     """Raise `InvalidInput` unless the model picks a class, or has a cut. kind: as in ``AutoModelFor…``."""
+    source.check_task()
     if "sampling_rate" in source.settings("preprocessor_config.json") or config.model_type in AUDIO_MODELS:
         raise source.invalid(f"{source.name} classifies audio, which is not supported", remedy=FOR_AUDIO)
     if config.architectures and not any(f"For{kind}" in name for name in config.architectures):
         rule = f"{source.name} must be a For{kind} model, fine-tuned with a classification head"
         remedy = ""
-        if any(re.search("TokenClassification|QuestionAnswering", name) for name in config.architectures):
-            remedy = "models that tag entities or spans are not supported"
         if source.settings("modules.json"):
             remedy = f"a sentence encoder needs a head: {{embeddings: {source.name}, head: head.skops}}"
         raise source.invalid(rule, ", ".join(config.architectures), remedy)

@@ -32,6 +32,12 @@ GRAPHS = ("model.onnx", "onnx/model.onnx")
 _SMALL = (".json", ".txt", ".model", ".codes", ".spm", ".tiktoken", ".jinja")
 _COMMIT = re.compile("[0-9a-f]{7,40}")
 _NAME = re.compile(r"\w[\w.-]*(/\w[\w.-]*)?")
+_UNSUPPORTED_TASKS = {
+    "ForTokenClassification": "entity recognition",
+    "ForQuestionAnswering": "extracting answers",
+    "ForCTC|Speech.*(Seq2Seq|Generation)|WhisperForConditionalGeneration": "speech recognition",
+}
+"""The tasks without one answer per input, by a pattern for their architectures."""
 
 
 class HubOptions(FrozenModel):
@@ -160,6 +166,14 @@ class Source:
         config = self.settings(CONFIG)
         return bool(config.get("num_labels", len(config.get("id2label") or ())) == 1)
 
+    def check_task(self) -> None:
+        """Raise `InvalidInput` for a model whose output is not one answer per input."""
+        architectures = ", ".join(self.settings(CONFIG).get("architectures") or ())
+        for pattern, task in _UNSUPPORTED_TASKS.items():
+            if re.search(pattern, architectures):
+                rule = f"{self.name} is a model for {task}, which is not supported"
+                raise self.invalid(rule, architectures, "use a model that classifies whole inputs")
+
     def missing_threshold(self) -> InvalidInput:
         """Return the error for a model with one output whose entry does not say how that gives a class."""
         rule = f"{self.name} returns a single score, so it needs a threshold to give an answer"
@@ -168,7 +182,7 @@ class Source:
             ModelKeys(threshold=0.5, score="sigmoid"),
             " for a score after the sigmoid, or ",
             ModelKeys(threshold=0, score="raw"),
-            " for the logit; ranking documents by that score is not supported",
+            " for the logit; reranking documents by that score is not supported",
         )
         return InvalidInput(Problem(self.where, rule, "num_labels: 1", remedy))
 
