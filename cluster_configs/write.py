@@ -1,4 +1,4 @@
-"""Write the cluster files in this folder again, from the networks of `deployments/digits`.
+"""Write the cluster files in this folder again, from the models of `deployments/digits`.
 
 python cluster_configs/write.py [FOLDER]
 """
@@ -21,7 +21,7 @@ EXAMPLE = HERE.parent / "deployments" / "digits"
 CLOUDS = {
     "aws": {
         "machines": ["aws/g4dn.xlarge", "aws/g6.xlarge"],
-        "placement": {"conv": "T4", "recurrent": "T4", "dense": "T4", "large": "L4"},
+        "placement": {"conv": "T4", "recurrent": "T4", "large": "L4"},
     },
     "gcp": {"machines": ["gcp/g2-standard-4"]},
 }

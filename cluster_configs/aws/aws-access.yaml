@@ -1,4 +1,4 @@
-# Written by coe from plan e9e74e726be9 (digits): network and permissions for the cluster's nodes
+# Written by coe from plan 00e3b25fb520 (digits): network and permissions for the cluster's nodes
 Parameters:
   From:
     Type: String

@@ -1,4 +1,4 @@
-# Written by coe from plan e9e74e726be9 (digits): entry point for kubectl apply -k .
+# Written by coe from plan 00e3b25fb520 (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

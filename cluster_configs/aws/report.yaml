@@ -1,7 +1,7 @@
-# Written by coe from plan e9e74e726be9 (digits): settings for coe report in this folder
+# Written by coe from plan 00e3b25fb520 (digits): settings for coe report in this folder
 name: digits
 models:
-  dense: deployed
+  logistic: deployed
   conv: deployed
   recurrent: deployed
   large: deployed

@@ -1,7 +1,7 @@
-# Written by coe from plan e9e74e726be9 (digits): Ray Serve config for serve run and serve deploy
-# conv + recurrent + dense, then large: $1.331 per hour at 50 queries/s.
+# Written by coe from plan 00e3b25fb520 (digits): Ray Serve config for serve run and serve deploy
+# logistic + conv + recurrent, then large: $1.331 per hour at 60 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: e9e74e726be9bd201f73659c5ecfede7f376c347df89d99cf6304e39a97fd2b2
+# Plan: 00e3b25fb5208c2969a72747a3d265eaeb457b42730a1d7ddfc013de515464d1
 # Run it with: serve run serve.yaml
 # This stops all applications deployed from another config file, including other users'. `coe up` does not.
 # The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
@@ -41,7 +41,7 @@ applications:
         kind: cascade
         version: 1
         tiers:
-        - members: [conv, recurrent, dense]
+        - members: [logistic, conv, recurrent]
           rule: vote
           quorum: 3
           carry: 0
@@ -58,30 +58,30 @@ applications:
           delta: 0.05
           level: 0.034999999999999996
           items: 640
-          losses: 6
+          losses: 5
           gains: 1
-          upper_bound: 0.01754902892063508
+          upper_bound: 0.015414208184992405
           method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
           split: certification
-          data_fingerprint: cdca7ccccb41908de8a198923619c90cbe594266b52f85d844a3202fedced009
-          cascade_fingerprint: b5a2f33b15db4e22486d815a39deac699a3e19998b99c0be1239a441ab315b8b
+          data_fingerprint: 0a61c8901902a6bb260847d5a89c0adafe4116316b0b053e5b0cebcee94dc28d
+          cascade_fingerprint: 564f66b787a56a436f5f5d7c1fdfe0469aaa8ca577cc6d455281d3783c5be10f
           looks:
             kind: looks
             version: 1
-            questions: [a5b41a967654fa78]
+            questions: [43a923ece1cd16f9]
         compared:
           reference: large
-          accuracy: 0.984375
+          accuracy: 0.9859375
           reference_accuracy: 0.9921875
-          answered_early: 0.8625
-          cost_per_1k: 1.074444094215969e-05
+          answered_early: 0.8546875
+          cost_per_1k: 1.0865630937349687e-05
           reference_cost_per_1k: 4.665814814814814e-05
           cost_unit: usd
         chosen_on: []
       workload:
         kind: workload
         version: 1
-        rate_per_s: 50.0
+        rate_per_s: 60.0
         latency_s: 0.7000000000000001
         latency_quantile: 0.99
         reference: large
@@ -96,22 +96,22 @@ applications:
         tokens: []
       stats:
         items: 640
-        accuracy: 0.984375
-        accuracy_low: 0.9714532817076498
-        accuracy_high: 0.9924824370129265
-        reach: [1.0, 0.1375]
-        accepted: [0.8625, 0.1375]
-        accuracy_accepted: [0.9873188405797102, 0.9659090909090909]
+        accuracy: 0.9859375
+        accuracy_low: 0.9734734426082206
+        accuracy_high: 0.9935501027763797
+        reach: [1.0, 0.1453125]
+        accepted: [0.8546875, 0.1453125]
+        accuracy_accepted: [0.9890310786106032, 0.967741935483871]
         calls:
+          logistic: 1.0
           conv: 1.0
           recurrent: 1.0
-          dense: 1.0
-          large: 0.1375
+          large: 0.1453125
       scales:
-      - slope: 2.430449797500156
-        shifts: [0.5547951538562242, 0.8454820168154448, 0.15568194979030853, -0.27421617750357224, -0.5496169422859417,
-          0.62727413570273, -0.3652621995246001, -0.14451895895535827, -0.5104294112430953, -0.33918956665214034]
-      - slope: 2.148464301262666
+      - slope: 2.378087483653748
+        shifts: [0.4721207181516707, 0.501782751493994, 0.13878629048514685, -0.28092384014303706, -0.4315020121129122,
+          0.4903829269437497, -0.3109834432379984, -0.05062290462077181, -0.6876515965605915, 0.15861110960075445]
+      - slope: 2.1681667618944247
         shifts: []
       pool:
         kind: pool
@@ -121,67 +121,69 @@ applications:
         input_shape: [64]
         input_dtype: float32
         members:
+        - name: logistic
+          runner: sklearn
+          model: ''
+          weights: logistic.skops
+          options: {}
+          description: ''
+          sha256: 55377d09e4b28d7a7539d917c349ccbcf71253bcc1c316df4e32de1b092375e2
         - name: conv
           runner: torch
           model: models:conv
           weights: conv.safetensors
           options: {}
           description: ''
-          sha256: 168ab02bd85413329cbaa0cb27d5bad2e1e19d1cf584857b0a8a28601d3e3fe8
+          sha256: 333437f28613e11fed6043aa228dafcedd0a110bee5d67f8ce8fff675f93f9e2
         - name: recurrent
           runner: torch
           model: models:recurrent
           weights: recurrent.safetensors
           options: {}
           description: ''
-          sha256: 4486b8da716f7ea589e70538a61b00babcc0c9d054c08e78fc5ce902852d9685
-        - name: dense
-          runner: torch
-          model: models:dense
-          weights: dense.safetensors
-          options: {}
-          description: ''
-          sha256: 2dc09655aed5e5e43746ff4cfa57d7eb7223c9a0e7a5cfa6b17b258e2ebf2a37
+          sha256: 1ed6b60c10a8e117fdecc21793e3d27f4d48f228a5177ee46d21f6596c2236e2
         - name: large
           runner: torch
           model: models:large
           weights: large.safetensors
           options: {}
           description: ''
-          sha256: 13fedf2376c2a7ba8375bc3f1a370a18fdea7b79e907e5213833b6e487ddb844
+          sha256: 1ca10b1d455ffaeeac3309f4df5a52085c89f0cdb5a9566bad4b368896a026e2
       placements:
+      - member: logistic
+        node_type: g6.xlarge
+        replicas: 1
+        share: 1.0
+        batch_size: 1
+        traffic: 1.0
+        expected_batch: 1.0
+        expected_busy_s: 0.00015000000000000001
+        full_batch_s: 0.00015000000000000001
+        utilisation: 0.009000000000000001
+        on_vcpus: true
+        price_factor: 0.08333333333333333
+        memory_gib: 0.30001098215579985
       - member: conv
         node_type: g4dn.xlarge
         replicas: 1
-        share: 0.25
-        batch_size: 64
+        share: 0.5
+        batch_size: 1
         traffic: 1.0
-        expected_batch: 1.25
-        expected_busy_s: 0.006419504761904763
-        full_batch_s: 0.00812
-        utilisation: 0.00634375
+        expected_batch: 1.0
+        expected_busy_s: 0.004012
+        full_batch_s: 0.004012
+        utilisation: 0.24072
         memory_gib: 1.5
       - member: recurrent
         node_type: g4dn.xlarge
         replicas: 1
         share: 0.5
-        batch_size: 64
+        batch_size: 1
         traffic: 1.0
-        expected_batch: 1.25
-        expected_busy_s: 0.0032226920634920637
-        full_batch_s: 0.00412
-        utilisation: 0.0032187500000000003
-        memory_gib: 1.5
-      - member: dense
-        node_type: g4dn.xlarge
-        replicas: 1
-        share: 0.25
-        batch_size: 64
-        traffic: 1.0
-        expected_batch: 1.25
-        expected_busy_s: 0.006406425396825397
-        full_batch_s: 0.008016
-        utilisation: 0.0062625
+        expected_batch: 1.0
+        expected_busy_s: 0.004028
+        full_batch_s: 0.004028
+        utilisation: 0.24168
         memory_gib: 1.5
       - member: large
         node_type: g6.xlarge
@@ -189,17 +191,18 @@ applications:
         share: 1.0
         batch_size: 64
         traffic: 1.0
-        expected_batch: 1.034375
-        expected_busy_s: 0.001986224202715201
+        expected_batch: 1.04359375
+        expected_busy_s: 0.0019689616046061
         full_batch_s: 0.00434956916210712
-        utilisation: 0.0004672388748357258
+        utilisation: 0.0005925438458143976
+        price_factor: 0.75
         memory_gib: 1.5
       router:
         node_type: g4dn.xlarge
         replicas: 1
-        utilisation: 0.030329305135951664
-        proxy_cores: 0.004
-        capacity_per_s: 8486.159034073353
+        utilisation: 0.04367090881868543
+        proxy_cores: 0.0048000000000000004
+        capacity_per_s: 1399.759016931057
         vcpus: 1.0
       nodes:
       - node_type: g4dn.xlarge
@@ -242,36 +245,36 @@ applications:
         source: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go)
         date: '2026-07-20'
       apis: []
-      latency_bound_s: 0.09081741497264272
-      tier_latency_s: [0.05672, 0.034097414972642716]
+      latency_bound_s: 0.06626541497264271
+      tier_latency_s: [0.032168, 0.034097414972642716]
       cost:
-        usd_per_hour_usage: 0.13769866994219465
+        usd_per_hour_usage: 0.13783673117646025
         usd_per_hour_allocation: 1.3308
-        usd_per_1k_usage: 0.0007649926107899703
-        usd_per_1k_allocation: 0.007393333333333333
-        usd_per_1k_correct_usage: 0.0007771353506437793
-        usd_per_1k_correct_allocation: 0.00751068783068783
+        usd_per_1k_usage: 0.0006381330147058345
+        usd_per_1k_allocation: 0.00616111111111111
+        usd_per_1k_correct_usage: 0.0006472347534258859
+        usd_per_1k_correct_allocation: 0.006248987497798907
       usage_lines:
+      - name: 'tier 1: logistic on g6.xlarge'
+        quantity: 0.009000000000000001
+        unit: busy device-h
+        unit_price_usd: 0.06706666666666666
+        usd: 0.0006036
       - name: 'tier 1: conv on g4dn.xlarge'
-        quantity: 0.08024380952380954
+        quantity: 0.12036
         unit: busy device-h
         unit_price_usd: 0.526
-        usd: 0.042208243809523815
+        usd: 0.06330936
       - name: 'tier 1: recurrent on g4dn.xlarge'
-        quantity: 0.08056730158730159
+        quantity: 0.12084
         unit: busy device-h
         unit_price_usd: 0.526
-        usd: 0.04237840063492064
-      - name: 'tier 1: dense on g4dn.xlarge'
-        quantity: 0.08008031746031746
-        unit: busy device-h
-        unit_price_usd: 0.526
-        usd: 0.04212224698412699
+        usd: 0.06356184000000001
       - name: 'tier 2: large on g6.xlarge'
-        quantity: 0.013655291393667009
+        quantity: 0.017166883990159434
         unit: busy device-h
-        unit_price_usd: 0.8048
-        usd: 0.010989778513623209
+        unit_price_usd: 0.6035999999999999
+        usd: 0.010361931176460233
       allocation_lines:
       - name: 'nodes: g4dn.xlarge'
         quantity: 1.0
@@ -289,60 +292,60 @@ applications:
         bound_usd_per_hour: 1.3308
         candidates: 1
         message: 'Only what `placement` allows was considered. A SINGLE MODEL IS CHEAPER at this load: large, $0.526
-          per hour (usage cost $0.044).'
+          per hour (usage cost $0.051).'
       baseline:
         member: large
         node_type: g4dn.xlarge
         nodes: 1
         accuracy: 0.9921875
         cost:
-          usd_per_hour_usage: 0.04449959999999999
+          usd_per_hour_usage: 0.05141852307692309
           usd_per_hour_allocation: 0.526
-          usd_per_1k_usage: 0.00024722
-          usd_per_1k_allocation: 0.0029222222222222223
-          usd_per_1k_correct_usage: 0.0002491666141732283
-          usd_per_1k_correct_allocation: 0.0029452318460192477
-        note: large alone costs $0.526 per hour (usage cost $0.044). By allocation cost, the cascade costs 153.0%
-          MORE; by usage cost, it costs 209.4% MORE.
+          usd_per_1k_usage: 0.00023804871794871798
+          usd_per_1k_allocation: 0.002435185185185185
+          usd_per_1k_correct_usage: 0.0002399231173026449
+          usd_per_1k_correct_allocation: 0.002454359871682706
+        note: large alone costs $0.526 per hour (usage cost $0.051). By allocation cost, the cascade costs 153.0%
+          MORE; by usage cost, it costs 168.1% MORE.
       saving_steps:
       - source: cascade
-        change: conv + recurrent + dense, then large
-        models: [conv, recurrent, dense, large]
+        change: logistic + conv + recurrent, then large
+        models: [logistic, conv, recurrent, large]
         usd_per_hour: 0.526
         variable_usd_per_hour: 0.0
       - source: placement
         change: as in coe.yaml
-        models: [conv, recurrent, dense, large]
+        models: [logistic, conv, recurrent, large]
         usd_per_hour: 1.3308
         variable_usd_per_hour: 0.0
       python_path: ''
       rejected: []
       sensitivities: []
       loads:
-      - rate_per_s: 0.5
+      - rate_per_s: 0.6
         cascade_usd_per_hour: 1.3308
         single_usd_per_hour: 0.526
-      - rate_per_s: 1.5625
+      - rate_per_s: 1.875
         cascade_usd_per_hour: 1.3308
         single_usd_per_hour: 0.526
-      - rate_per_s: 5.0
+      - rate_per_s: 6.0
         cascade_usd_per_hour: 1.3308
         single_usd_per_hour: 0.526
-      - rate_per_s: 15.625
+      - rate_per_s: 18.75
         cascade_usd_per_hour: 1.3308
         single_usd_per_hour: 0.526
-      - rate_per_s: 50.0
+      - rate_per_s: 60.0
         cascade_usd_per_hour: 1.3308
         single_usd_per_hour: 0.526
-      - rate_per_s: 160.0
+      - rate_per_s: 192.0
         cascade_usd_per_hour: 1.3308
         single_usd_per_hour: 0.526
-      - rate_per_s: 500.0
+      - rate_per_s: 600.0
         cascade_usd_per_hour: 1.3308
         single_usd_per_hour: 0.526
       tried:
-      - name: dense
-        accuracy: 0.8987012987012987
+      - name: logistic
+        accuracy: 0.8935064935064935
         usd_per_1k: 2.213541666666666e-07
         is_single: true
         is_chosen: false
@@ -356,9 +359,9 @@ applications:
         usd_per_1k: 1.903645833333333e-06
         is_single: true
         is_chosen: false
-      - name: conv + recurrent + dense, then large
-        accuracy: 0.987012987012987
-        usd_per_1k: 1.074444094215969e-05
+      - name: logistic + conv + recurrent, then large
+        accuracy: 0.9818181818181818
+        usd_per_1k: 1.0865630937349687e-05
         is_single: false
         is_chosen: true
       - name: large
@@ -367,24 +370,24 @@ applications:
         is_single: true
         is_chosen: false
       profile_origins:
+        logistic@g6.xlarge: estimated within a factor of 1.5, timed on one core of coe.yaml's machine; one CPU-g6.xlarge
+          counts as 0.667 such cores
         conv@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
           as 50 such cores and 2 ms per call
         recurrent@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
           as 50 such cores and 2 ms per call
-        dense@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
-          as 50 such cores and 2 ms per call
         large@g6.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one L4 counts
           as 93.6 such cores and 2 ms per call
-      simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0402 s at worst, with the busiest deployment
-        at 34% utilization'
+      simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0252 s at worst, with the busiest deployment
+        at 27% utilization'
       inputs:
-        models: a5f5ed64d0437039b0cbca9fa078ae91d175282264593d74633b2fdc6cee0bf0
-        cascades: cfa62163db899db7bbc10116c27958ff539018cbc0a1fa49446c670044b523b4
-        profiles.yaml: cbf4071ad31d6b67a0a598f238fd7c31579c7a5f5acf63b7e888df1be6514e15
-        predictions.npz: 7abc7a25161ffe55d3cea2af1f94c3045276ebe6e2ecf412d2cb1e8f34b2f9c1
+        models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
+        cascades: e187726894a030bda27bbc7dbeda2eb12102f8310e4e42795e5a9799308a3f6e
+        profiles.yaml: 4ab33b680c417b2a893869cc6dfbb14efa7987c59057d972bb5712c4ee1528b2
+        predictions.npz: bde67306cb637a0a1a990d905163ad660215fa6a4186e7dd5fdaa5447a5276a7
         prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
-        promise: 9fe9dd1beb098acf2c6206007017dfee4b61f0912eae79d7661b8864807240da
-        placement: 2ac9de6a857f4e550356978f0e7562c7de331a94defd116a99c4aa5a30d790f5
+        promise: 069fa60a1046ae3b3e174684a7352c28d0d4189209f6ce33549291c7bc7bb17e
+        placement: 0d336121fb61fa3203642de9c2c1f2b2ac67ad9e90c639d6d210a4145b3a9a3a
     ledger_dir: ~/.coe/digits/ledger
     ledger:
       kind: ledger_limits

@@ -1,7 +1,7 @@
-# Written by coe from plan 267699826c4a (digits): settings for coe report in this folder
+# Written by coe from plan 8491b99453d9 (digits): settings for coe report in this folder
 name: digits
 models:
-  dense: deployed
+  logistic: deployed
   conv: deployed
   recurrent: deployed
   large: deployed

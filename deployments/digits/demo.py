@@ -49,11 +49,11 @@ def main() -> int:
     keep = parser.parse_args().keep
     started_s = time.monotonic()
 
-    say("training four networks on 500 handwritten digits")
+    say("training four models on 500 handwritten digits")
     import models
 
     models.write_all()
-    say("certifying the cascade and placing its networks on GPUs")
+    say("certifying the cascade and placing its models on CPUs and GPUs")
     project = coe.open(HERE)
     with quiet_solver():
         by_hand = placed_by_hand(project)
@@ -105,13 +105,14 @@ def on_own_gpu(project: coe.Project, card: str) -> str:
     )
 
 
-def rent_by_gpu(plan: coe.Plan, report: Report) -> list[str]:
-    """Return a line for each GPU type, with its models and the monthly rent at the rate that the report billed."""
+def rent_by_node_type(plan: coe.Plan, report: Report) -> list[str]:
+    """Return a line for each node type, with its models and the monthly rent at the rate that the report billed."""
     lines = []
-    for row in report.nodes:
+    for row in sorted(report.nodes, key=lambda row: row.usd_per_hour):
         usd_per_month = HOURS_PER_MONTH * SECONDS_PER_HOUR * row.usd / report.window.seconds
         models = ", ".join(placement.label for placement in plan.placements if placement.node_type == row.node_type)
-        lines.append(f"{row.planned} x {row.accelerator:<4} {dollars(usd_per_month):>6} a month  {models}")
+        device = row.accelerator if plan.offer(row.node_type).accelerators_per_node else "CPU"
+        lines.append(f"{row.planned} x {device:<4} {dollars(usd_per_month):>6} a month  {models}")
     return lines
 
 
@@ -127,13 +128,13 @@ def screen(
     paragraphs = [
         f"{report.month.sentence} {report.month.basis}",
         check.tiers(cards=True),
-        rent_by_gpu(check.plan, report),
+        rent_by_node_type(check.plan, report),
         check.accuracy(),
         f"Served over HTTP: {served.answered:,} of {served.requests:,} held-out digits, accuracy {right:.1%}; "
         f"{latency.quantile:.0%} within {formatting.seconds(latency.observed_s)} (SLO: "
         f"{formatting.seconds(latency.promised_s)}). {verdict}",
         *own,
-        f"With a GPU for each model (placement.yaml): {by_hand}",
+        f"With a GPU for each network (placement.yaml): {by_hand}",
         [
             f"Dashboard   {url}/" + ("" if kept_up else "   (make serve keeps it running)"),
             f"Report      {os.path.relpath(page)}",

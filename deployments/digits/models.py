@@ -1,6 +1,6 @@
-"""Networks that classify handwritten digits, and their held-out data.
+"""Models that classify handwritten digits, and their held-out data.
 
-    python models.py            # train the networks; write their weights and digits.csv to this directory
+    python models.py            # train the models; write their weights and digits.csv to this directory
 
 scikit-learn's digits set has 1,797 images of 8 x 8 pixels. The models train on 500; the rest is the `data` of `coe.yaml`.
 """
@@ -19,15 +19,12 @@ from torch import nn
 HERE = Path(__file__).parent
 TRAINED_ON = 500
 BATCH = 50
-
-
-def dense() -> nn.Module:
-    """A small fully connected network, untrained: pixels (n, 64) to logits (n, 10)."""
-    return nn.Sequential(nn.Linear(64, 64), nn.ReLU(), nn.Linear(64, 10))
+LOGISTIC_ROWS = slice(0, 150)
+"""The training rows of the logistic regression."""
 
 
 def conv() -> nn.Module:
-    """A small convolutional network."""
+    """A small convolutional network, untrained: pixels (n, 64) to logits (n, 10)."""
     layers = [nn.Unflatten(1, (1, 8, 8)), nn.Conv2d(1, 8, 3, padding=1), nn.ReLU(), nn.Conv2d(8, 16, 3), nn.ReLU()]
     return nn.Sequential(*layers, nn.MaxPool2d(2), nn.Flatten(), nn.Linear(9 * 16, 10))
 
@@ -53,7 +50,6 @@ def large() -> nn.Module:
 
 
 RECIPES = {
-    dense: (slice(0, 150), 60),
     conv: (slice(150, 300), 60),
     recurrent: (slice(300, 500), 40),
     large: (slice(0, 500), 18),
@@ -122,12 +118,15 @@ def trained(build: Callable[[], nn.Module], epochs: int, x: torch.Tensor, y: tor
 
 
 def write_all(folder: Path = HERE) -> None:
-    """Train the networks and write their weights and the data, unless these are there and newer than this file."""
-    made = [*(folder / f"{build.__name__}.safetensors" for build in RECIPES), folder / "digits.csv"]
+    """Train the models and write their weights and the data, unless these are there and newer than this file."""
+    made = [folder / f"{build.__name__}.safetensors" for build in RECIPES]
+    made += [folder / "logistic.skops", folder / "digits.csv"]
     if all(path.exists() and path.stat().st_mtime > Path(__file__).stat().st_mtime for path in made):
         return
+    import skops.io
     from safetensors.torch import save_file
     from sklearn.datasets import load_digits
+    from sklearn.linear_model import LogisticRegression
 
     digits = load_digits()
     order = np.random.default_rng(20).permutation(len(digits.target))
@@ -136,6 +135,9 @@ def write_all(folder: Path = HERE) -> None:
     for build, (rows, epochs) in RECIPES.items():
         network = trained(build, epochs, torch.from_numpy(x[rows]), torch.from_numpy(y[rows]))
         save_file(network.state_dict(), folder / f"{build.__name__}.safetensors")
+
+    logistic = LogisticRegression(C=10, max_iter=1000).fit(x[LOGISTIC_ROWS], y[LOGISTIC_ROWS])
+    skops.io.dump(logistic, folder / "logistic.skops")
     write_rows(folder / "digits.csv", x[TRAINED_ON:], y[TRAINED_ON:])
 
 

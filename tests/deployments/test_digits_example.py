@@ -1,4 +1,4 @@
-"""The digits example is what it says: an ensemble of networks in front of an accurate one, on different GPUs."""
+"""The digits example is what it says: an ensemble in front of an accurate network, on CPUs and different GPUs."""
 
 from __future__ import annotations
 
@@ -11,15 +11,23 @@ from pathlib import Path
 import pytest
 
 import coe
+from benchmarks.diagram.overview import overview
 from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.project.classifiers.serve.deployment import _planned_nodes
 from coe.project.rollout import _lacks
+from docs import front_page
+from docs.examples import is_current, run_command
 
 pytestmark = pytest.mark.serving
 
 EXAMPLE = Path(__file__).parents[2] / "deployments" / "digits"
 MISSED = 4
 """How the demo ends where a promise was missed."""
+RENEW = "run: python -m docs.front_page"
+
+
+def amounts(text: str) -> set[str]:
+    return set(re.findall(r"\$\d[\d,.]*\d", text))
 
 
 @pytest.fixture(scope="module")
@@ -48,21 +56,53 @@ def test_the_demo_prints_one_screen_and_keeps_its_promises(demo: subprocess.Comp
     lines = demo.stdout.splitlines()
     assert "a month saved" in demo.stdout
     assert "if they agree" in demo.stdout
-    assert re.search(r"Your placement: \$1,739 a month\. Cheapest: \$971, with", text)
-    assert re.search(r"1 x L4 \$\d+ a month dense, large 1 x T4 \$\d+ a month conv, recurrent", text), text
+    assert re.search(r"Your placement: \$1,426 a month\. Cheapest: \$1,042, with", text)
+    assert re.search(r"1 x CPU \S+ a month logistic 1 x T4 \S+ a month recurrent 1 x L4 \S+ a month conv, large", text)
     assert len(lines) <= 25
     assert max(map(len, lines)) <= 80
     assert "<svg" in (EXAMPLE / ".coe/report.html").read_text()
 
 
+def test_the_readme_shows_the_output_of_the_demo(demo: subprocess.CompletedProcess[str]) -> None:
+    """Percentages depend on the machine that trained the models. Dollars do not."""
+    shown = front_page.shown_output(front_page.README, front_page.DEMO_COMMAND)
+
+    assert is_current(shown, demo.stdout, varies=True), RENEW
+    assert amounts(shown) <= amounts(demo.stdout), RENEW
+
+
+def test_the_readmes_picture_shows_the_demo(demo: subprocess.CompletedProcess[str], project: coe.Project) -> None:
+    def labels(svg: str) -> list[str]:
+        return [re.sub(r"\d+%", "N%", label) for label in re.findall(r">([^<]+)</text>", svg)]
+
+    plan = project.plan()
+    shown = front_page.PICTURE.read_text(encoding="utf-8")
+
+    assert labels(shown) == labels(overview(plan, coe.monthly(plan))), RENEW
+    assert amounts(shown) <= amounts(demo.stdout), RENEW
+
+
+@pytest.mark.usefixtures("project")
+def test_the_guide_shows_the_report_of_the_demo(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(front_page.ROOT)
+    shown = front_page.shown_output(front_page.COST_REPORTS, front_page.REPORT_COMMAND)
+    printed = run_command(front_page.REPORT_COMMAND)
+
+    # A busy machine can miss the latency SLO, which changes that part of the report.
+    for excerpt in shown.split("...\n"):
+        if "Guarantees and SLOs" not in excerpt:
+            assert is_current(f"...\n{excerpt}...\n", printed, varies=True), RENEW
+
+
 def test_three_small_models_answer_where_they_agree_and_the_large_one_elsewhere(project: coe.Project) -> None:
     plan = project.plan()
     first, last = plan.cascade.tiers
-    assert set(first.members) == {"dense", "conv", "recurrent"}
-    assert {project.pool.member(name).runner for name in first.members} == {"torch"}
+    assert set(first.members) == {"logistic", "conv", "recurrent"}
+    assert {project.pool.member(name).runner for name in first.members} == {"sklearn", "torch"}
     assert (first.rule, first.quorum) == ("vote", 3)
     assert last.members == ("large",)
-    assert {p.node_type for p in plan.placements if p.member in first.members} == {"g4dn.xlarge", "g6.xlarge"}
+    node_types = {p.node_type for p in plan.placements if p.member in first.members}
+    assert node_types == {"m6i.large", "g4dn.xlarge", "g6.xlarge"}
     assert plan.solver.status == "proved"
     assert plan.cascade.certificate is not None
     assert plan.cascade.certificate.reference == "large"

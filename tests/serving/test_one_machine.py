@@ -53,7 +53,7 @@ print(json.dumps(ray.cluster_resources()["GPU"] - ray.available_resources().get(
 
 
 def write_readme_project(folder):
-    """Write the README's coe.yaml, with the digits example's networks as its four ONNX files."""
+    """Write the models of the README's coe.yaml, with its networks as ONNX files. Return the file for real GPUs."""
     torch = pytest.importorskip("torch", reason="needs torch for the example's networks")
     safetensors = pytest.importorskip("safetensors.torch", reason="needs torch for the example's networks")
     example = ROOT / "deployments" / "digits"
@@ -61,19 +61,22 @@ def write_readme_project(folder):
     networks["write_all"]()
 
     folder.mkdir()
-    for name, network in {"a": "conv", "b": "recurrent", "c": "dense", "large": "large"}.items():
-        model = networks[network]()
-        model.load_state_dict(safetensors.load_file(example / f"{network}.safetensors"))
-        if network == "large":  # ONNX gets one view of a digit, and an equivalent of the adaptive pooling layer
+    file = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[0])
+    for name in ("conv", "recurrent", "large"):
+        file["models"][name] = f"{name}.onnx"
+        model = networks[name]()
+        model.load_state_dict(safetensors.load_file(example / f"{name}.safetensors"))
+        if name == "large":  # ONNX gets one view of a digit, and an equivalent of the adaptive pooling layer
             model.network[3] = torch.nn.AvgPool2d(4)
             model = torch.nn.Sequential(torch.nn.Unflatten(1, (1, 8, 8)), model.network)
         options = {"input_names": ["x"], "output_names": ["y"], "dynamic_axes": {"x": [0], "y": [0]}}
         torch.onnx.export(model.eval(), torch.zeros(1, 64), folder / f"{name}.onnx", dynamo=False, **options)
-    shutil.copy(example / "digits.csv", folder / "held-out.csv")
+    for name in ("logistic.skops", "digits.csv"):
+        shutil.copy(example / name, folder)
 
-    file = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[0])
-    # 1 point cannot be certified on so few rows, and a busy machine must not make the router give up on a vote.
-    file["promise"] |= {"accuracy": "within 2.5% of large", "p99": "10 s"}
+    file["machines"] = yaml.safe_load(re.search(r"# .*(\[aws/.*\])", README)[1])
+    file["placement"] = {"conv": "T4"}
+    file["promise"]["p99"] = "10 s"  # a busy machine must not make the router give up on a vote
     return file
 
 
@@ -148,7 +151,7 @@ def test_the_readme_is_served_on_one_gpu_machine_beside_another_application(tmp_
     file = write_readme_project(folder)
     (folder / "coe.yaml").write_text(yaml.safe_dump(file | {"service": {"port": port}}))
     project = coe.open(folder)
-    planned_gpus = sum(p.share * p.replicas for p in project.plan().placements)
+    planned_gpus = sum(p.share * p.replicas for p in project.plan().placements if not p.on_vcpus)
 
     (tmp_path / "neighbor.py").write_text(NEIGHBOR)
     neighbor = {"name": "hello", "route_prefix": "/hello", "import_path": "neighbor:app"}

@@ -27,7 +27,7 @@ EXAMPLE = Path(__file__).parents[2] / "deployments" / "digits"
 PORT = free_port()
 PLACEMENT = {
     "conv": "T4",
-    "dense": "T4",
+    "logistic": "aws/g4dn.xlarge",
     "recurrent": "L4",
     "large": {"machine": "aws/g6.xlarge", "replicas": 1, "share": 0.5},
 }
@@ -99,7 +99,7 @@ def test_serve_run_of_a_short_file_answers_as_offline_and_is_billed(cluster: Sto
     places = {(line["model"], line["node_type"]) for line in job["lines"] if line["tier"]}
     assert places == {
         ("conv", "g4dn.xlarge"),
-        ("dense", "g4dn.xlarge"),
+        ("logistic", "g4dn.xlarge"),
         ("recurrent", "g6.xlarge"),
         ("large", "g6.xlarge"),
     }
@@ -150,18 +150,16 @@ def test_coe_up_and_measuring_work_without_node_labels(cluster: StockCluster, fo
     file = yaml.safe_load((project / "coe.yaml").read_text())
     file["machines"] = {"cluster": ["aws/m6i.large", {"aws/g4dn.xlarge": 0.2}, "aws/g6.xlarge"]}
     file |= {
-        "models": {"dense": file["models"]["dense"]},
-        "cascade": "dense",
-        "placement": {"dense": "T4"},
+        "models": {"conv": file["models"]["conv"]},
+        "cascade": "conv",
+        "placement": {"conv": "T4"},
         "timings": {},
     }
-    file["promise"]["accuracy"] = "within 1% of dense"
+    file["promise"]["accuracy"] = "within 1% of conv"
     (project / "coe.yaml").write_text(yaml.safe_dump(file))
     plan = json.loads(cluster.output("coe", "plan", "--json", "--measure", cluster.address, cwd=project))
     assert {node["node_type"]: node["usd_per_hour"] for node in plan["nodes"]} == {"g4dn.xlarge": 0.2}
-    assert "estimated" in plan["profile_origins"]["dense@g4dn.xlarge"], (
-        "times of a simulated GPU are not kept as a T4's"
-    )
+    assert "estimated" in plan["profile_origins"]["conv@g4dn.xlarge"], "times of a simulated GPU are not kept as a T4's"
     assert f":{PORT} is ready" in cluster.output("coe", "up", "--address", cluster.address, cwd=project)
     served = coe.read(project / ".coe" / "served-plan.yaml")
     assert {node.node_type for node in served.nodes} == {"g4dn.xlarge", "m6i.large"}, "the router's head is billed"
