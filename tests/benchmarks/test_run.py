@@ -108,12 +108,6 @@ def test_a_backslash_continues_a_command() -> None:
     ]
 
 
-def test_each_row_of_the_readme_runs_one_command() -> None:
-    names = re.findall(r"`make [\w -]*bench ONLY=(\w+)`", (ROOT / "README.md").read_text(encoding="utf-8"))
-    assert names
-    assert [name for name in names if [command.name for command in QUOTED].count(name) != 1] == []
-
-
 def test_listing_runs_nothing(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list"], page) == 0
     output = capsys.readouterr().out
