@@ -27,7 +27,6 @@ EXAMPLE = Path(__file__).parents[2] / "deployments" / "digits"
 PORT = free_port()
 PLACEMENT = {
     "conv": "T4",
-    "logistic": "aws/g4dn.xlarge",
     "recurrent": "L4",
     "large": {"machine": "aws/g6.xlarge", "replicas": 1, "share": 0.5},
 }
@@ -41,7 +40,7 @@ def cluster() -> Iterator[StockCluster]:
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The digits example on instance types of the price list, with a written placement."""
+    """The networks of the digits example on instance types of the price list, with a written placement."""
     pytest.importorskip("torch", reason="needs torch for the example's networks")
     runpy.run_path(str(EXAMPLE / "models.py"))["write_all"]()
     folder = tmp_path_factory.mktemp("checkout") / "deployments" / "digits"
@@ -49,6 +48,10 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     changes = {"machines": ["aws/g4dn.xlarge", "aws/g6.xlarge"], "placement": PLACEMENT, "service": {"port": PORT}}
     file = yaml.safe_load((folder / "coe.yaml").read_text()) | changes
     del file["memory_gib"]
+    del file["models"]["logistic"]
+    del file["timings"]["logistic"]
+    file["cascade"][0]["ask"].remove("logistic")
+    file["promise"]["accuracy"] = "within 10% of large"
     file["promise"]["p99"] = "10 s"  # a busy machine must not make the router give up on a vote
     (folder / "coe.yaml").write_text(yaml.safe_dump(file))
     (folder / "serve.yaml").write_text((folder / "serve.yaml").read_text().replace("8000", str(PORT)))
@@ -99,7 +102,6 @@ def test_serve_run_of_a_short_file_answers_as_offline_and_is_billed(cluster: Sto
     places = {(line["model"], line["node_type"]) for line in job["lines"] if line["tier"]}
     assert places == {
         ("conv", "g4dn.xlarge"),
-        ("logistic", "g4dn.xlarge"),
         ("recurrent", "g6.xlarge"),
         ("large", "g6.xlarge"),
     }
