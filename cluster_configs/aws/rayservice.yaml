@@ -1,4 +1,4 @@
-# Written by coe from plan 00e3b25fb520 (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan 3c58bfc9156f (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Deploy it with this command, which also creates the Secret digits-tokens and a disruption budget:
@@ -131,7 +131,7 @@ spec:
               weights: logistic.skops
               options: {}
               description: ''
-              sha256: 55377d09e4b28d7a7539d917c349ccbcf71253bcc1c316df4e32de1b092375e2
+              sha256: f8ff50e89e1ad21353e425c3c36a2693356cd6734f321d849ddd70da033e0cb2
             - name: conv
               runner: torch
               model: models:conv
@@ -387,8 +387,8 @@ spec:
           inputs:
             models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
             cascades: e187726894a030bda27bbc7dbeda2eb12102f8310e4e42795e5a9799308a3f6e
-            profiles.yaml: 4ab33b680c417b2a893869cc6dfbb14efa7987c59057d972bb5712c4ee1528b2
-            predictions.npz: bde67306cb637a0a1a990d905163ad660215fa6a4186e7dd5fdaa5447a5276a7
+            profiles.yaml: c9c97538cb5ef4eab5f2c86db12eb3c40aae8fba47bba518fe8dcfdb44ca0a99
+            predictions.npz: 236812e3afcca2ee1f80c1a255fe0b84ffb91c6044726dcde07307edf0c61921
             prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
             promise: 069fa60a1046ae3b3e174684a7352c28d0d4189209f6ce33549291c7bc7bb17e
             placement: 0d336121fb61fa3203642de9c2c1f2b2ac67ad9e90c639d6d210a4145b3a9a3a
@@ -431,11 +431,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: r6e33099c0abd
+            coe.dev/revision: r0867e0fa55bf
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:a7b3874ac93c
+            image: coe-digits:b190141cf3de
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -470,15 +470,6 @@ spec:
               limits:
                 memory: 14162Mi
                 nvidia.com/gpu: '1'
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -527,7 +518,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:a7b3874ac93c
+            image: coe-digits:b190141cf3de
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -558,15 +549,6 @@ spec:
               limits:
                 memory: 14162Mi
                 nvidia.com/gpu: '1'
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access

@@ -1,7 +1,7 @@
-# Written by coe from plan 00e3b25fb520 (digits): Ray Serve config for serve run and serve deploy
+# Written by coe from plan 3c58bfc9156f (digits): Ray Serve config for serve run and serve deploy
 # logistic + conv + recurrent, then large: $1.331 per hour at 60 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: 00e3b25fb5208c2969a72747a3d265eaeb457b42730a1d7ddfc013de515464d1
+# Plan: 3c58bfc9156fef4ebb12fa2f3e9813daa774c556da94b7783e8cb30ef8f7fbb3
 # Run it with: serve run serve.yaml
 # This stops all applications deployed from another config file, including other users'. `coe up` does not.
 # The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
@@ -127,7 +127,7 @@ applications:
           weights: logistic.skops
           options: {}
           description: ''
-          sha256: 55377d09e4b28d7a7539d917c349ccbcf71253bcc1c316df4e32de1b092375e2
+          sha256: f8ff50e89e1ad21353e425c3c36a2693356cd6734f321d849ddd70da033e0cb2
         - name: conv
           runner: torch
           model: models:conv
@@ -383,8 +383,8 @@ applications:
       inputs:
         models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
         cascades: e187726894a030bda27bbc7dbeda2eb12102f8310e4e42795e5a9799308a3f6e
-        profiles.yaml: 4ab33b680c417b2a893869cc6dfbb14efa7987c59057d972bb5712c4ee1528b2
-        predictions.npz: bde67306cb637a0a1a990d905163ad660215fa6a4186e7dd5fdaa5447a5276a7
+        profiles.yaml: c9c97538cb5ef4eab5f2c86db12eb3c40aae8fba47bba518fe8dcfdb44ca0a99
+        predictions.npz: 236812e3afcca2ee1f80c1a255fe0b84ffb91c6044726dcde07307edf0c61921
         prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
         promise: 069fa60a1046ae3b3e174684a7352c28d0d4189209f6ce33549291c7bc7bb17e
         placement: 0d336121fb61fa3203642de9c2c1f2b2ac67ad9e90c639d6d210a4145b3a9a3a

@@ -1,4 +1,4 @@
-# Written by coe from plan 8491b99453d9 (digits): the fields of a RayService that overlays must change
+# Written by coe from plan 1ddd0c9dfa60 (digits): the fields of a RayService that overlays must change
 nameReference:
 - kind: Secret
   fieldSpecs:

@@ -1,4 +1,4 @@
-# Written by coe from plan 8491b99453d9 (digits): settings for coe report in this folder
+# Written by coe from plan 1ddd0c9dfa60 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

@@ -40,8 +40,8 @@ class KubernetesSettings(FrozenModel):
     ledger_volume: LedgerVolume | None = None
     """A volume on which a classifier service's ledger outlives its pods."""
     restricted: bool | None = None
-    """Run as user 1000 without privileges, as the Pod Security Standard `restricted` requires. On by default, unless
-    `service.image` is set. Turn it off for an image that must run as root.
+    """Run as user 1000 without privileges, as the Pod Security Standard `restricted` requires. Leave it off for an
+    image that must run as root.
     """
     ephemeral_storage_gib: PositiveCount = 8
     """Local disk that each pod requests, for logs, downloads and the ledger."""

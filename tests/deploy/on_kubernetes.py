@@ -47,7 +47,7 @@ def kubectl(tmp_path_factory):
 def write(folder, plan=None, scaling=None, setup=SETUP, **settings):
     plan = plan or aws_plan()
     config = serve_config(plan, ledger_dir="~/.coe/ledger", access=Access(tokens=TOKENS_THERE), scaling=scaling)
-    setup = replace(setup, kubernetes=KubernetesSettings(**settings))
+    setup = replace(setup, kubernetes=KubernetesSettings(**{"restricted": True, **settings}))
     write_folder(plan, config, folder, setup, clients=BearerTokens(tokens=()))
     return folder
 

@@ -105,14 +105,13 @@ def test_azure_spot_pods_tolerate_the_taint_and_drain_within_the_notice(instance
     assert pod["terminationGracePeriodSeconds"] < 30
 
 
-@pytest.mark.parametrize(
-    ("setup", "restricted"),
-    [(replace(SETUP, image="mine:1"), None), (replace(SETUP, built_image="mine"), None), (SETUP, False)],
-)
-def test_an_image_that_may_run_as_root_keeps_its_user_and_capabilities(setup, restricted):
-    assert (
-        "securityContext" not in generate(setup=setup, kubernetes={"restricted": restricted}).texts["rayservice.yaml"]
-    )
+@pytest.mark.parametrize("setup", [SETUP, replace(SETUP, image="mine:1"), replace(SETUP, built_image="mine")])
+@pytest.mark.parametrize("restricted", [None, False, True])
+def test_an_image_keeps_its_user_and_capabilities_unless_pods_are_restricted(setup, restricted):
+    files = generate(setup=setup, kubernetes={"restricted": restricted})
+
+    assert ("securityContext" in files.texts["rayservice.yaml"]) is bool(restricted)
+    assert any("restricted: true" in note for note in files.notes) is (restricted is None)
 
 
 def test_the_port_of_the_service_must_not_be_one_of_the_fixed_ports():

@@ -16,7 +16,7 @@ from coe.deploy.manifests.kuberay import (
     service_ports,
     tokens_secret,
 )
-from coe.deploy.manifests.pod_settings import ROLE_LABEL, SERVICE_LABEL, hub_secret, is_restricted
+from coe.deploy.manifests.pod_settings import ROLE_LABEL, SERVICE_LABEL, hub_secret
 from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_name, gate_files, node_groups
 from coe.types import Plan
 from coe.types.billing import DISK_GB
@@ -96,7 +96,7 @@ def _image_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
 
     if setup.built_image == own_image(plan, setup):
         yield "the image contains the models, so change the tag in service.image whenever they change"
-    if setup.built_image and setup.kubernetes.restricted is None and not is_restricted(setup):
+    if setup.kubernetes.restricted is None:
         yield (
             "a namespace with Pod Security `restricted` rejects these pods; unless your image must run as root, "
             "set `service: {kubernetes: {restricted: true}}`"

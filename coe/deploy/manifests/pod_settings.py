@@ -34,16 +34,9 @@ def pod_selector(plan: AnyPlan, role: str | None = None) -> dict[str, str]:
     return {SERVICE_LABEL: name, OWNER_LABEL: name, **({} if role is None else {ROLE_LABEL: role})}
 
 
-def is_restricted(setup: ClusterSetup) -> bool:
-    """Return whether pods run without privileges. By default, an image that the user names may need them."""
-    if setup.kubernetes.restricted is None:
-        return setup.image is None and setup.built_image is None
-    return setup.kubernetes.restricted
-
-
 def security_context(setup: ClusterSetup) -> Fields | None:
     """Return a container's settings for the Pod Security Standard `restricted`, or None if it need not meet that."""
-    if not is_restricted(setup):
+    if not setup.kubernetes.restricted:
         return None
 
     return {

@@ -310,15 +310,6 @@ spec:
                 ephemeral-storage: 8Gi
               limits:
                 memory: 14162Mi
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -394,15 +385,6 @@ spec:
               limits:
                 memory: 14162Mi
                 nvidia.com/gpu: '1'
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -481,15 +463,6 @@ spec:
               limits:
                 memory: 14162Mi
                 nvidia.com/gpu: '1'
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access

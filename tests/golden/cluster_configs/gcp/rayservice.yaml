@@ -311,15 +311,6 @@ spec:
                 ephemeral-storage: 8Gi
               limits:
                 memory: 13130Mi
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -393,15 +384,6 @@ spec:
               limits:
                 memory: 13130Mi
                 nvidia.com/gpu: '1'
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -482,15 +464,6 @@ spec:
               limits:
                 memory: 77427Mi
                 nvidia.com/gpu: '1'
-            securityContext:
-              runAsNonRoot: true
-              runAsUser: 1000
-              allowPrivilegeEscalation: false
-              capabilities:
-                drop:
-                - ALL
-              seccompProfile:
-                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
