@@ -156,8 +156,9 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
         "# Monthly statements charge each client's token for the work that it caused.",
         "# On Kubernetes, drains spare the head pod and take one worker at a time. To keep the ledger when pods go, add",
         "# `ledger: {parquet: s3://BUCKET/FOLDER}`, or `ledger_volume: {storage_class: efs-sc}` under `kubernetes`.",
+        "# Pods run without privileges; remove `restricted` if your image must run as root.",
         "service: {scaling: {max_cost: 3x}, degraded: reject, billing: {split: work}, "
-        "kubernetes: {protect_head: true, budget_controller: true}}",
+        "kubernetes: {protect_head: true, budget_controller: true, restricted: true}}",
     ]
 
 
