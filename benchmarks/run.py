@@ -53,9 +53,11 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
 }
 """The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""
 PACKAGES: Mapping[str, tuple[str, ...]] = {
+    "all_labels": ("sentence_transformers",),
     "llm_placement": ("pulp",),
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),
+    "several_labels": ("sentence_transformers",),
     "students": ("lightgbm",),
     "text_costs": ("sentence_transformers",),
 }
