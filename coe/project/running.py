@@ -49,7 +49,9 @@ class RunningService(FrozenModel):
             then = f"Costs: {Command('report')}      Stop: {Command('down')}"
         else:
             lines = [f"{self.url} is ready. Dashboard: {self.url}/"]
-            then = f"Try: {Command('bench')} && {Command('report', '--bench')}      Stop: {Command('down')}"
+            # One machine seldom has the capacity for the planned load.
+            bench = Command("bench", "--load", "5/s", "--seconds", "20") if self.where == "local" else Command("bench")
+            then = f"Try: {bench} && {Command('report', '--bench')}      Stop: {Command('down')}"
         if self.where == "local":
             lines.append("All models run on this machine; costs are estimates for the planned instance types.")
         if self.where == "simulated":

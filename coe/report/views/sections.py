@@ -242,9 +242,10 @@ def _classes(report: Report) -> Section:
     if not report.classes:
         if len(report.tiers) == 1:  # nothing to lose against the one model
             return Section("classes", title)
+        alternative = "set `monitoring: audits`" if report.audits is None else "wait for audits"
         says = (
             "Unknown: these queries have no labels, and none were audited. "
-            f"Run {Command('bench')}, or set `monitoring: audits`."
+            f"Run {Command('bench')} and {Command('report', '--bench')}, or {alternative}."
         )
         return Section("classes", title, sentences=(says,))
     is_labelled, shown = report.classes[0].known_by == "labels", report.classes[:MAX_CLASSES]
