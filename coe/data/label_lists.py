@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ast
+import json
 import re
+import warnings
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -20,6 +22,7 @@ from coe.types.label_sets import set_name
 
 LIST_COLUMNS = ("labels", "label", "target", "targets", "tags", "cats", "categories")
 _SEPARATOR = re.compile(r"[,;|]")
+_ELEMENT = re.compile(r"""("(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|\d+)(\s+(?=['"\d]))?""")
 _TRUTHS = {"0": False, "0.0": False, "0,0": False, "false": False, "1": True, "1.0": True, "1,0": True, "true": True}
 _UNLABELED = ("", "-1", "-1.0", "nan", "none")
 
@@ -102,11 +105,8 @@ def labels_in(cell: Any, where: str) -> set[str]:
     Raises:
         InvalidInput: The cell holds something other than names or integers.
     """
-    if isinstance(cell, str) and cell.strip().startswith(("[", "(", "{")):
-        with suppress(ValueError, SyntaxError, TypeError):  # NumPy prints its arrays without commas
-            cell = ast.literal_eval(re.sub(r"(?<=['\"])\s+(?=['\"])|(?<=\d)\s+(?=\d)", ", ", cell.strip()))
-        if isinstance(cell, str):
-            cell = cell.strip()[1:-1]
+    if isinstance(cell, str) and cell.strip()[:1] + cell.strip()[-1:] in ("[]", "()", "{}"):
+        cell = _parse_printed(cell.strip())
 
     if isinstance(cell, str):
         cell = _SEPARATOR.split(cell)
@@ -115,9 +115,22 @@ def labels_in(cell: Any, where: str) -> set[str]:
     elif not isinstance(cell, list | tuple | set | np.ndarray):
         cell = [] if cell is None else [cell]
 
-    if any(isinstance(name, list | dict) for name in cell):
+    if any(isinstance(name, list | tuple | set | dict) for name in cell):
         raise InvalidInput(Problem(where, "labels must be names or integers", f"{cell!r:.80}"))
     return {spelled(name) for name in cell} - {"", "nan"}
+
+
+def _parse_printed(text: str) -> object:
+    """Parse a collection as JSON, Python or NumPy prints it. Otherwise return the text in its brackets."""
+    with suppress(ValueError, RecursionError):
+        return json.loads(text)
+
+    # NumPy separates the elements with spaces.
+    with_commas = _ELEMENT.sub(lambda match: match[1] + ("," if match[2] else ""), text)
+    errors = (ValueError, SyntaxError, TypeError, RecursionError, MemoryError)  # the last two are for deep nesting
+    with suppress(*errors), warnings.catch_warnings(action="ignore"):
+        return ast.literal_eval(with_commas)
+    return text[1:-1]
 
 
 def indicator_columns(
