@@ -74,7 +74,7 @@ def predict(
     _check_fit(pool, data)
     data = data.in_classes(pool.classes).distinct()
     n, m, c = len(data), len(pool.members), len(pool.classes)
-    _check_size(n, m, c)
+    _check_size(n, m, c, are_sets=bool(pool.labels))
     content = content_hashes(data.x)
     answers = np.empty((n, m), dtype=np.int64)
     probs = np.empty((n, m, c), dtype=np.float32)
@@ -241,12 +241,14 @@ def answered(probs: Probabilities, own: IntArray | None = None) -> IntArray:
     return np.where(np.isnan(probs).any(axis=-1), MISSING_VOTE, best).astype(np.int64)
 
 
-def _check_size(items: int, members: int, classes: int) -> None:
+def _check_size(items: int, members: int, classes: int, *, are_sets: bool) -> None:
     """Refuse a table of probabilities that would fill the memory, before anybody is asked."""
     gib = 4 * items * members * classes / 2**30
     if gib > MAX_GIB:
         rule = f"the probabilities of {classes:,} classes in {items:,} rows must fit in {MAX_GIB} GiB"
         remedy = "check that `label` names the label column; otherwise use fewer rows, or merge rare classes"
+        if are_sets:
+            remedy = "each distinct set of labels is a class, so use fewer rows, or name fewer labels in `multi_label`"
         raise InvalidInput(Problem("data", rule, f"{gib:,.1f} GiB for {members} models", remedy))
 
 
