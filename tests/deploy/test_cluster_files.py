@@ -49,6 +49,7 @@ from coe.deploy.node_groups import (
 )
 from coe.errors import InvalidInput
 from coe.types import Access, Cascade, Link, Offer, Plan, RouterPlacement, Sites, Tier
+from coe.types.kubernetes import KubernetesSettings
 from tests import factories
 from tests.deploy.manifests_case import SERVE
 from tests.fleet_case import SETUP, aws_plan, gcp_plan, prices, shared_router_plan, small_plan, snapshot, torch_pool
@@ -457,7 +458,7 @@ def test_what_was_not_given_is_said() -> None:
     full = ClusterSetup(
         "2.60.0", "py311", image="repo/coe:1", zone="us-central1-a", project="mine", machine_image="image"
     )
-    told = cluster_files(gcp_plan(), SERVE, full)
+    told = cluster_files(gcp_plan(), SERVE, replace(full, kubernetes=KubernetesSettings(restricted=True)))
     assert told.notes == (
         "gcp.yaml: service.machine_image must have NVIDIA's container toolkit and driver 580 or newer",
     )
