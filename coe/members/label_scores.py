@@ -10,7 +10,6 @@ from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.special import expit, logit
 
 from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.storage.proposed_keys import ModelKeys
@@ -53,7 +52,7 @@ def checked_scores(values: Any, member: Member) -> Probabilities:
 
 def sigmoid_scores(logits: NDArray[Any], member: Member) -> Probabilities:
     """Return `checked_scores` for logits."""
-    return checked_scores(expit(np.asarray(logits, dtype=np.float64)), member)
+    return checked_scores(_sigmoid(np.asarray(logits, dtype=np.float64)), member)
 
 
 def single_label_error(member: Member, found: str) -> InvalidInput:
@@ -89,7 +88,7 @@ class SetCodec:
         """
         scores = outputs[:, self._columns]
         is_present = scores >= self._thresholds.astype(np.float32)  # so that 7 trees of 10 reach 0.7
-        probs = self._sets.encode(logit(scores.astype(np.float64)) - logit(self._thresholds), is_present)
+        probs = self._sets.encode(_logit(scores.astype(np.float64)) - _logit(self._thresholds), is_present)
 
         abstains = ~outputs.any(axis=1) | (is_present.sum(axis=1) > self._max_size)
         probs[abstains] = 0
@@ -97,13 +96,23 @@ class SetCodec:
 
     def logits(self, probs: Probabilities, answers: IntArray) -> FloatArray:
         """Return the logits of the scores of answered rows, of shape (items, labels)."""
-        return np.asarray(label_margins(probs, answers, len(self._columns)) + logit(self._thresholds))
+        return np.asarray(label_margins(probs, answers, len(self._columns)) + _logit(self._thresholds))
 
     def decode(self, probs: Probabilities, answers: IntArray) -> tuple[FloatArray, BoolArray]:
         """Return the scores of answered rows, and whether each reaches its threshold; both of shape (items, labels)."""
-        exact = expit(self.logits(probs, answers))
+        exact = _sigmoid(self.logits(probs, answers))
         is_present = exact >= self._thresholds
 
         rounded = np.round(exact, DECIMALS)
         keeps_side = (rounded >= self._thresholds) == is_present
         return np.where(keeps_side, rounded, exact), is_present
+
+
+# The gateway's distribution imports this module, and has no SciPy.
+def _sigmoid(logits: FloatArray) -> FloatArray:
+    return np.asarray(np.exp(-np.logaddexp(0, -logits)))
+
+
+def _logit(scores: FloatArray) -> FloatArray:
+    with np.errstate(divide="ignore"):
+        return np.asarray(np.log(scores) - np.log1p(-scores))
