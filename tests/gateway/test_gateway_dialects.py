@@ -151,7 +151,7 @@ def test_azure_endpoint_gets_its_api_version_and_key_header(monkeypatch: pytest.
         "b": ("sk-azure", None),
         "gpt-4o": (None, "Bearer sk-client"),
     }
-    assert sorted(queries) == [b"", b"api-version=2024-10-21", b"api-version=2024-10-21"]
+    assert sorted(queries) == [b""] * provider.models().count("gpt-4o") + [b"api-version=2024-10-21"] * 2
     assert SUM["messages"] == by_model["a"].json["messages"]
 
 
