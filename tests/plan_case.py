@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import coe
+from coe.planner.pins import Pins
 from coe.scheduler.request import SPLIT, PlanRequest
 from coe.types import Cascade, Plan, Pool, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
@@ -31,6 +32,7 @@ def planned(
     workload: Workload | None = None,
     reasons: bool = False,
     any_dispatch: bool = False,
+    pins: Pins = (),
     **work: object,
 ) -> Plan:
     """The plan of one cascade, everything else being the usual. work: keys of the usual workload.
@@ -49,4 +51,5 @@ def planned(
         uncertified=cascade.certificate is None,
         any_dispatch=any_dispatch,
         reasons=reasons,
+        pins=pins,
     )

@@ -12,8 +12,8 @@ from typing import TypeVar
 
 import numpy as np
 
-from coe.cost.capacity import MEMORY_SHARES, SHARES
-from coe.types import FloatArray, IntArray, Offer
+from coe.cost.capacity import MEMORY_SHARES, SHARES, fits
+from coe.types import FloatArray, IntArray, Offer, Profile
 
 HEAD_GIB = 2.0
 """The least memory reserved on the head node for Ray, Serve, one router and the system."""
@@ -68,6 +68,23 @@ def usable_gib(offer: Offer) -> float:
 def without_system_reserve(offer: Offer) -> Offer:
     """Return the offer with only its usable memory, to ask whether a model fits."""
     return offer.model_copy(update={"memory_gib": usable_gib(offer)})
+
+
+def fits_as_written(profile: Profile, device: Offer, share: float, batch_size: int = 1) -> bool:
+    """Return whether a replica can run with a share that the user wrote.
+
+    Such a replica may use more than its share of the node's memory. The planner then constrains the node's total.
+    """
+    if device.accelerators_per_node:
+        return fits(profile, device, share, batch_size)
+    return fits(profile, without_system_reserve(device), device.devices_per_node, batch_size)
+
+
+def replicas_in_memory(offer: Offer, replica_gib: float | None, replicas: int) -> int:
+    """Return how many of these replicas the memory of a worker node holds."""
+    if not replica_gib:
+        return replicas
+    return min(replicas, max(1, int(usable_gib(offer) / replica_gib + 1e-9)))
 
 
 def head_gib(offer: Offer) -> float:

@@ -220,20 +220,20 @@ def out_of_memory(problem: PlacementProblem, solution: Solution) -> list[str]:
         needed_gib = sum(count * problem.columns[c].memory_gib for c, count in replicas.items())
         nodes = solution.nodes.get(offer.node_type, 0)
 
-        needs_head = False
-        if offer.node_type == solution.router:
+        has_head = offer.node_type == solution.router
+        if has_head:
             needed_gib += head_gib(offer)
-            needs_head = any(_overflows_head(problem.columns[c], count, nodes) for c, count in replicas.items())
 
-        if nodes and (needs_head or needed_gib > (nodes + TOLERANCE) * usable_gib(offer)):
+        overflows = any(_overflows(problem.columns[c], n, nodes, has_head=has_head) for c, n in replicas.items())
+        if nodes and (overflows or needed_gib > (nodes + TOLERANCE) * usable_gib(offer)):
             node_types.append(offer.node_type)
     return node_types
 
 
-def _overflows_head(column: Column, replicas: int, nodes: int) -> bool:
-    """Return whether the other nodes leave more of a column's replicas to the head node than its memory holds."""
-    lost = column.replicas_lost_to_head
-    return lost > 0 and replicas > nodes * column.replicas_per_node - lost
+def _overflows(column: Column, replicas: int, nodes: int, *, has_head: bool) -> bool:
+    """Return whether some node gets more of a column's replicas than its memory holds."""
+    lost = column.replicas_lost_to_head if has_head else 0
+    return (lost > 0 or column.is_limited_by_memory) and replicas > nodes * column.replicas_per_node - lost
 
 
 def check_without_memory(problem: PlacementProblem, solution: Solution) -> list[str]:

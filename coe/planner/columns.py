@@ -23,7 +23,14 @@ from coe.cost.capacity import (
 )
 from coe.cost.model import priced_vcpus, usd_per_busy_s, usd_per_item
 from coe.cost.network import within_bandwidth
-from coe.cost.node_room import model_vcpus, replicas_in, replicas_lost_to_head, without_system_reserve
+from coe.cost.node_room import (
+    fits_as_written,
+    model_vcpus,
+    replicas_in,
+    replicas_in_memory,
+    replicas_lost_to_head,
+    without_system_reserve,
+)
 from coe.errors import InvalidInput, Problem
 from coe.types import Link, Offer, Placement, Plan, Profile, Sites, TokenLengths, TokenRate, Workload
 
@@ -120,7 +127,14 @@ class Column:
     @property
     def replicas_per_node(self) -> int:
         """The number of these replicas that fit on one node."""
-        return replicas_in(self.devices_per_node, self.share) if self.share else 0
+        if not self.share:
+            return 0
+        return replicas_in_memory(self.offer, self.memory_gib, replicas_in(self.devices_per_node, self.share))
+
+    @property
+    def is_limited_by_memory(self) -> bool:
+        """Whether these replicas fill a worker's memory before its devices, which only a written share allows."""
+        return bool(self.share) and self.replicas_per_node < replicas_in(self.devices_per_node, self.share)
 
     @property
     def replicas_lost_to_head(self) -> int:
@@ -165,6 +179,7 @@ def node_columns(
     workload: Workload,
     *,
     on_vcpus: bool = False,
+    written_share: float | None = None,
 ) -> list[Column]:
     """Return a column for each batch size and share with which the member fits on the offer.
 
@@ -177,6 +192,7 @@ def node_columns(
         demand_per_s: The member's load.
         workload: The load and the SLO of the cascade.
         on_vcpus: Whether to use the vCPUs of a GPU node. `profile` is then that of its CPU side.
+        written_share: The share that `placement` fixes, if any.
     """
     sites = workload.sites
     link = None if sites is None else sites.link(offer.site)
@@ -186,7 +202,8 @@ def node_columns(
     device = priced_vcpus(offer) if on_vcpus else offer
     has_gpu = device.accelerators_per_node > 0
     usable = without_system_reserve(device)
-    shares = [share for share in replica_shares(profile, usable) if has_gpu or share <= model_vcpus(offer)]
+    candidates = writable_shares(profile, device) & {written_share} or replica_shares(profile, usable)
+    shares = [share for share in candidates if has_gpu or share <= model_vcpus(offer)]
     profile_by_share = {
         share: within_bandwidth(as_served(profile, device, share), device, workload.payload) for share in shares
     }
@@ -200,7 +217,8 @@ def node_columns(
         delay_s = link_delay_s(sites, link, batch_size)
 
         for share, node_profile in profile_by_share.items():
-            if not fits(profile, usable, share, batch_size):
+            is_accepted = share == written_share and fits_as_written(profile, device, share, batch_size)
+            if not is_accepted and not fits(profile, usable, share, batch_size):
                 continue
 
             if is_language_model:
@@ -229,6 +247,11 @@ def node_columns(
             )
             columns.append(column)
     return columns
+
+
+def writable_shares(profile: Profile, device: Offer) -> set[float]:
+    """Return the shares that `placement` may fix: the planner's own, with and without the system reserve."""
+    return {*replica_shares(profile, device), *replica_shares(profile, without_system_reserve(device))}
 
 
 def _node_memory_gib(profile: Profile, device: Offer, share: float) -> float:

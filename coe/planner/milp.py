@@ -531,7 +531,8 @@ class Program:
         self._add_node_resource(offer, replicas, head_gib(offer), per_node=usable_gib(offer))
 
         for x, column in columns.items():
-            if lost := column.replicas_lost_to_head:
+            lost = column.replicas_lost_to_head
+            if lost or column.is_limited_by_memory:
                 self._add_node_resource(offer, [(x, 1.0)], lost, per_node=column.replicas_per_node)
 
     def _add_router_placement(self) -> None:

@@ -90,7 +90,8 @@ def _nodes_of(
         lower_bounds.append((replicas_gib + (head_gib(offer) if routers else 0.0)) / usable_gib(offer))
 
         for c, column in columns.items():
-            if routers and (lost := column.replicas_lost_to_head):
+            lost = column.replicas_lost_to_head if routers else 0
+            if lost or column.is_limited_by_memory:
                 lower_bounds.append((replicas[c] + lost) / column.replicas_per_node)
 
     return math.ceil(max(lower_bounds) - _SOLVER_TOLERANCE)

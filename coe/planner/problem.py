@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 
 from coe.cost.model import without_profile
 from coe.cost.node_room import model_vcpus
@@ -370,12 +370,15 @@ def _all_columns(
 
         for member in tier.members:
             by_accelerator = {profile.accelerator: profile for profile in profiles.profiles if profile.member == member}
-            pinned_types = {node_type for pin in pins if pin.member == member for node_type in pin.node_types}
+            pinned_types = {
+                node_type: pin.share for pin in pins if pin.member == member for node_type in pin.node_types
+            }
             for offer in offers:
                 is_allowed = offer.node_type in pinned_types or not pinned_types
                 if is_allowed and offer.accelerator != HOSTED and not offer.for_routers:
+                    written_share = pinned_types.get(offer.node_type)
                     yield from _offer_columns(
-                        member, number, stages, offer, by_accelerator, demand_per_s[member], workload
+                        member, number, stages, offer, by_accelerator, demand_per_s[member], workload, written_share
                     )
 
             if member in hosted:
@@ -391,13 +394,16 @@ def _offer_columns(
     profiles: Mapping[str, Profile],
     demand_per_s: float,
     workload: Workload,
+    written_share: float | None,
 ) -> Iterator[Column]:
     """Yield a member's columns on an offer's devices, and then on the vCPUs beside its GPUs."""
+    columns_of = partial(node_columns, member, tier, stages, offer, written_share=written_share)
+
     profile = profiles.get(offer.accelerator)
     if profile is not None:
-        yield from node_columns(member, tier, stages, offer, profile, demand_per_s, workload)
+        yield from columns_of(profile, demand_per_s, workload)
 
     cpu_profile = profiles.get(offer.cpu_side.accelerator) if offer.accelerators_per_node else None
     if cpu_profile is not None and not cpu_profile.token_rates:
-        for column in node_columns(member, tier, stages, offer, cpu_profile, demand_per_s, workload, on_vcpus=True):
+        for column in columns_of(cpu_profile, demand_per_s, workload, on_vcpus=True):
             yield column if profile is None else replace(column, is_fallback=True)

@@ -21,7 +21,16 @@ from typing import NamedTuple, TypeVar
 
 import numpy as np
 
-from coe.cost.node_room import gpus_for, model_vcpus, nodes_for_vcpus, replicas_in
+from coe.cost.node_room import (
+    gpus_for,
+    head_gib,
+    model_vcpus,
+    nodes_for_vcpus,
+    replicas_in,
+    replicas_in_memory,
+    replicas_lost_to_head,
+    usable_gib,
+)
 from coe.types import SURVIVING_UTILISATION, FloatArray, IntArray, Offer, Placement, Plan, RouterPlacement, Scaling
 from coe.types.hardware import ALWAYS_PAID
 
@@ -163,14 +172,29 @@ def nodes_of_type(offer: Offer, router: RouterPlacement, placed: Sequence[tuple[
     # Replicas beside GPUs take no device, and those with several vCPUs may leave some of each node's unused.
     for_vcpus = nodes_for_vcpus(offer, on_vcpus, routers, router.vcpus or offer.vcpus)
     filled = np.maximum(np.maximum(devices, gpus_for(on_gpus) + for_routers) / offer.devices_per_node, for_vcpus)
-    return np.maximum(routers, _round_up(filled))
+    return np.maximum(routers, _round_up(np.maximum(filled, _nodes_for_memory(offer, routers, placed))))
+
+
+def _nodes_for_memory(offer: Offer, routers: int, placed: Sequence[tuple[Placement, IntArray]]) -> FloatArray:
+    """Return the nodes whose memory the replicas fill; 0 unless one needs more memory than its written share has."""
+    here = [(p, replicas) for p, replicas in placed if p.api is None and p.node_type == offer.node_type]
+    total_gib = sum((p.memory_gib or 0.0) * replicas for p, replicas in here) + (head_gib(offer) if routers else 0.0)
+
+    nodes = np.zeros(())
+    for placement, replicas in here:
+        by_share = replicas_in(model_vcpus(offer) if placement.on_vcpus else offer.devices_per_node, placement.share)
+        per_node = replicas_in_memory(offer, placement.memory_gib, by_share)
+        if per_node < by_share:
+            lost = replicas_lost_to_head(offer, placement.memory_gib or 0.0, per_node) if routers else 0
+            nodes = np.maximum(nodes, np.maximum((replicas + lost) / per_node, total_gib / usable_gib(offer)))
+    return nodes
 
 
 def replicas_per_node(plan: Plan, placement: Placement) -> int:
     """Return the number of a placement's replicas that fill an empty node."""
     offer = plan.offer(placement.node_type)
     devices = model_vcpus(offer) if placement.on_vcpus else offer.devices_per_node
-    return replicas_in(devices, placement.share)
+    return replicas_in_memory(offer, placement.memory_gib, replicas_in(devices, placement.share))
 
 
 def _replicas_lost_with_node(plan: Plan, placement: Placement) -> int:

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import itertools
 
+import numpy as np
 import pytest
 
 from coe.cluster.labels import node_labels
 from coe.cluster.nodes import HEAD, Matching, Node
 from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes, requested_bytes
 from coe.cost.node_room import usable_gib
-from coe.types import Plan, Scaling
+from coe.errors import InvalidInput
+from coe.project.classifiers.keys.placement_key import parse_placement
+from coe.project.entries import Place
+from coe.router.scaling import nodes_for_replicas
+from coe.types import Plan, Prices, Profiles, Scaling
 from tests.fleet_case import aws_plan, snapshot
 from tests.planner.test_whole_nodes import CASCADE, LARGE, SMALL, cpu, make_plan, nodes, timed
 
@@ -39,6 +44,33 @@ def test_room_on_the_workers_does_not_make_up_for_the_head():
 
     assert plan.placements[0].replicas == 7
     assert nodes(plan) == {"cpu": 5}
+
+
+def written_plan(replica_gib, replicas, share):
+    offer = snapshot("c7i.large")
+    profiles = (timed("large", offer.accelerator, 0.001, memory_gib=replica_gib),)
+    placement = {"large": (Place(replicas=replicas, share=share),)}
+    pins = parse_placement(placement, Prices(offers=(offer,)), Profiles(profiles=profiles), "placement")
+    return make_plan(LARGE, (offer,), profiles, rate_per_s=10, pins=pins)
+
+
+@pytest.mark.parametrize(
+    ("replica_gib", "replicas", "share", "expected"),
+    [(0.45, 3, 0.25, 1), (0.45, 4, 0.25, 2), (0.45, 10, 0.25, 3), (1.6, 5, 1.0, 5), (1.9, 2, 1.0, 3)],
+)
+def test_a_written_share_is_tested_by_the_memory_of_the_whole_node(replica_gib, replicas, share, expected):
+    """A worker has 3.0 GiB, the head 1.7 GiB, and a quarter of a vCPU only 0.38 GiB."""
+    plan = written_plan(replica_gib, replicas, share)
+    (placement,) = plan.placements
+
+    assert (placement.replicas, placement.share) == (replicas, share)
+    assert nodes(plan) == {"c7i.large": expected}
+    assert nodes_for_replicas(plan, {placement.deployment: np.array(replicas)}) == nodes(plan)
+
+
+def test_a_written_replica_must_fit_one_node():
+    with pytest.raises(InvalidInput, match=r"needs 3.5 GiB per replica, which does not fit the 2.98 GiB beside"):
+        written_plan(3.5, 1, 1.0)
 
 
 def cluster_of(plan, memory_bytes=None):

@@ -17,10 +17,10 @@ from typing import Any
 import yaml
 
 from coe.cost import accelerators, instance_types, machines
-from coe.cost.capacity import SHARES, fits, replica_shares
-from coe.cost.node_room import replicas_in, vcpu_room, without_system_reserve
+from coe.cost.capacity import SHARES
+from coe.cost.node_room import fits_as_written, replicas_in, usable_gib, vcpu_room
 from coe.errors import Command, InvalidInput, Problem, gathered
-from coe.planner.columns import HOSTED
+from coe.planner.columns import HOSTED, writable_shares
 from coe.planner.pins import Pin, Pins
 from coe.planner.sharing import can_share
 from coe.project.classifiers.keys.cascade_key import cascade_entries
@@ -138,7 +138,7 @@ def _allowed_shares(member: str, devices: Sequence[Offer], profiles: Profiles) -
     shares = set(SHARES)
     for device in devices:
         if profile := profiles.find(member, device.accelerator):
-            shares.update(replica_shares(profile, without_system_reserve(device)))
+            shares.update(writable_shares(profile, device))
     return sorted(shares, reverse=True)
 
 
@@ -206,15 +206,21 @@ def _feasible_offers(
         InvalidInput: There are none, because the model does not fit, has no timing, or runs only on CPUs.
     """
     profiled = [(offer, profile) for offer in offers if (profile := profiles.find(member, offer.accelerator))]
-    feasible = [offer for offer, profile in profiled if fits(profile, without_system_reserve(offer), share)]
+    feasible = [offer for offer, profile in profiled if fits_as_written(profile, offer, share)]
     if feasible:
         return feasible
 
     names = ", ".join(offer.node_type for offer in offers)
     if profiled:
-        _, profile = profiled[0]
-        rule = f"needs {profile.memory_gib:.3g} GiB per replica, which does not fit {share:g} of a device of {names}"
-        remedy = "choose a larger instance type or share, and check its quota"
+        offer, profile = profiled[0]
+        if offer.accelerators_per_node:
+            room = f"{share:g} of a device"
+            remedy = "choose a larger instance type or share, and check its quota"
+        else:
+            room = f"the {max(map(usable_gib, offers)):.3g} GiB beside the system reserve"
+            remedy = "choose a larger instance type, and check its quota"
+
+        rule = f"needs {profile.memory_gib:.3g} GiB per replica, which does not fit {room} of {names}"
         raise InvalidInput(Problem(location, rule, remedy=remedy))
 
     if _may_use_gpus(member, offers, profiles):
