@@ -1,7 +1,8 @@
-"""Reads the routers' samples of inputs from the nodes of a Ray cluster, without storing a copy."""
+"""Reads the routers' samples of inputs from the nodes of a Ray cluster, without storing a copy, and expires them."""
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from pathlib import Path
 
@@ -9,7 +10,9 @@ import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from coe.cluster.nodes import living
-from coe.ledger.input_sample import FILE_PATTERN
+from coe.ledger.input_sample import DRAFT_PATTERN, FILE_PATTERN, expired_names
+
+log = logging.getLogger("coe")
 
 
 def fetch_sample_files(folder: str) -> dict[str, bytes]:
@@ -28,3 +31,22 @@ def fetch_sample_files(folder: str) -> dict[str, bytes]:
         on_node = NodeAffinitySchedulingStrategy(node.id, soft=False)
         contents |= ray.get(ray.remote(read).options(num_cpus=0, scheduling_strategy=on_node).remote(FILE_PATTERN))
     return contents
+
+
+def delete_expired_samples(folder: str, node_id: str, now_s: float) -> None:
+    """Delete a node's expired samples, which remain if it no longer has a router. This needs a connection."""
+
+    def list_names(pattern: str) -> list[str]:
+        return [path.name for path in Path(folder).expanduser().glob(pattern)]
+
+    def delete(names: list[str]) -> None:
+        for name in names:
+            (Path(folder).expanduser() / name).unlink(missing_ok=True)
+
+    on_node = NodeAffinitySchedulingStrategy(node_id, soft=False)
+    names = ray.get(ray.remote(list_names).options(num_cpus=0, scheduling_strategy=on_node).remote(DRAFT_PATTERN))
+    if expired := expired_names(names, now_s):
+        try:
+            ray.get(ray.remote(delete).options(num_cpus=0, scheduling_strategy=on_node).remote(expired))
+        except OSError as error:
+            log.warning("cannot delete an expired sample of inputs: %s", error)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import time
 from pathlib import Path
 
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from coe.cluster.nodes import living
+from coe.deploy.input_samples import delete_expired_samples
 from coe.ledger.unwritten import UNWRITTEN
 from coe.storage.files import write_atomically
 
@@ -21,7 +23,7 @@ REPLACED = (".sums", ".plan.json")
 
 
 def fetch_ledger(folder: str, node_type: str | None, target: Path, every_line: bool = True) -> None:
-    """Copy what is new in the routers' folders. Needs a connection to the cluster.
+    """Copy what is new in the routers' folders, and delete their expired inputs. Needs a connection to the cluster.
 
     node_type: that of the routers; None where it is not known. every_line: False where hourly sums are enough, so that many
     lines stay on their machine.
@@ -53,6 +55,8 @@ def fetch_ledger(folder: str, node_type: str | None, target: Path, every_line: b
         # Only a label rules a node out: a router may run beside models on a GPU node.
         if node.node_type and node_type and node.node_type != node_type:
             continue
+
+        delete_expired_samples(folder, node.id, time.time())
         there = NodeAffinitySchedulingStrategy(node.id, soft=False)
         ask, size = ray.remote(news).options(num_cpus=0, scheduling_strategy=there), PART_BYTES
         while size >= PART_BYTES:

@@ -23,6 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from pathlib import Path
+from threading import Thread
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -38,6 +39,10 @@ log = logging.getLogger("coe.router")
 
 FILE_PATTERN = ".inputs-*"
 """The files' names end with the time at which they expire."""
+DRAFT_PATTERN = f"*{FILE_PATTERN}"
+"""Matches the files and their unfinished drafts."""
+EXPIRY_INTERVAL_S = 60.0
+"""The time between a router's searches for expired files, if it samples nothing itself."""
 MIN_SAVE_INTERVAL_S = 5.0
 SAVED_ROWS_PER_S = 200
 SAVED_BYTES_PER_S = 2**19
@@ -157,10 +162,33 @@ def read_sample_files(folder: Path, now_s: float) -> dict[str, bytes]:
 
 def delete_expired(folder: Path, now_s: float) -> None:
     """Delete the expired reservoirs in a folder, including those of stopped routers and the drafts of killed ones."""
-    for path in folder.glob(f"*{FILE_PATTERN}"):
-        expires_s = path.name.rpartition("-")[2]
-        if expires_s.isdecimal() and int(expires_s) <= now_s:
-            path.unlink(missing_ok=True)
+    try:
+        for name in expired_names([path.name for path in folder.glob(DRAFT_PATTERN)], now_s):
+            (folder / name).unlink(missing_ok=True)
+    except OSError as error:
+        log.warning("cannot delete an expired sample of inputs: %s", error)
+
+
+def expired_names(names: Iterable[str], now_s: float) -> list[str]:
+    """Return those of the reservoirs' file names whose time has passed."""
+    endings = {name: name.rpartition("-")[2] for name in names}
+    return [name for name, expires_s in endings.items() if expires_s.isdecimal() and int(expires_s) <= now_s]
+
+
+class SampleExpiry:
+    """Deletes the samples that earlier routers left in a ledger's folder, for a router that samples nothing."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._due_s = -math.inf
+        self._thread: Thread | None = None
+
+    def maintain(self, now_s: float) -> None:
+        """Search the folder if that is due. A thread does it, because the folder may be on a slow volume."""
+        if now_s >= self._due_s and (self._thread is None or not self._thread.is_alive()):
+            self._due_s = now_s + EXPIRY_INTERVAL_S
+            self._thread = Thread(target=delete_expired, args=(self._folder, now_s), name="coe-inputs", daemon=True)
+            self._thread.start()
 
 
 class InputSampler:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import os
 import shutil
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Unavailable
 from coe.ledger import LedgerReader, plans_in
+from coe.ledger.input_sample import delete_expired
 from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
 from coe.project.deployed_files import outdated_notice
@@ -68,12 +70,20 @@ def last_served(cache: ProjectCache) -> Plan | None:
         return None
 
 
+def delete_expired_inputs(project: ProjectFolder) -> None:
+    """Delete the expired samples of live queries that routers left on this machine."""
+    for folder in (project.cache.path(LEDGER), Path(remote_ledger(project)).expanduser()):
+        delete_expired(folder, time.time())
+
+
 def collect(project: ProjectFolder, *, every_line: bool = False) -> Found:
     """Bring the served plan and the ledger from the cluster into `.coe`; of a large ledger only the sums, unless `every_line`.
 
     The cluster is the one that `coe up` deployed on, or else the one that `serve run` would use. Without any, the ledger may
     still be on this machine.
     """
+    delete_expired_inputs(project)
+
     state = running(project)
     if state is not None:
         if state.where == "cluster":

@@ -6,7 +6,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from coe.deploy import local_cluster
-from coe.project.on_cluster import collect, last_served
+from coe.project.on_cluster import collect, delete_expired_inputs, last_served
 from coe.project.running import STATE, RunningService, running
 
 if TYPE_CHECKING:
@@ -20,6 +20,9 @@ def down(project: ProjectFolder) -> bool:
     state = running(project)
     if state is not None:
         collect(project)
+    else:
+        delete_expired_inputs(project)
+
     ended = state is not None and _stopped(project, state)
     if state is None or state.owns_cluster:
         ended = local_cluster.down(project.cache.folder) > 0

@@ -24,7 +24,7 @@ from coe.data.images import ImageFile
 from coe.data.lengths import length_function
 from coe.errors import Unavailable
 from coe.ledger import LedgerLimits
-from coe.ledger.input_sample import InputSampler
+from coe.ledger.input_sample import InputSampler, SampleExpiry
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
 from coe.router.cold_start import ColdTiers
@@ -164,10 +164,13 @@ class ActivePlan:
             self._recorder.router_nodes.add(node)
 
         self._inputs = None
+        self._sample_expiry = None
         if ledger_dir is not None and limits is not None and limits.input_rows:
             self._inputs = InputSampler(Path(ledger_dir).expanduser(), plan.pool, limits, clock(), random.Random())
             self.totals.samples_inputs = True
             self.totals.input_sample_alerts = self._inputs.alerts
+        elif ledger_dir is not None:
+            self._sample_expiry = SampleExpiry(Path(ledger_dir).expanduser())
 
         self._watch = None
         if cluster is not None:
@@ -358,6 +361,8 @@ class ActivePlan:
             self._recorder.flush()
             if self._inputs is not None:
                 self._inputs.maintain(self._clock(), self.totals.service_audits.drift_since_s)
+            if self._sample_expiry is not None:
+                self._sample_expiry.maintain(self._clock())
 
     def _repeat_audit_settings(self) -> None:
         settings = self.totals.running.audits.settings

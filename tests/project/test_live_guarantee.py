@@ -26,6 +26,7 @@ from coe.project.classifiers.serve.check_samples import _covering_rows
 from coe.report.sums.audits import audited_by_hour
 from coe.router.demand import DemandMeter
 from coe.types import Scaling
+from tests.gateway.gateway_case import wait_until
 from tests.journeys.commands import attempt, run
 
 pytestmark = pytest.mark.slow
@@ -226,3 +227,19 @@ def test_exported_sample_is_read_as_the_same_inputs(tmp_path: Path, dtype: str) 
 def test_replacing_the_data_keeps_the_other_lines() -> None:
     text = "# shop\ndata:\n  file: rows.csv\n  classes: [a, b]\n\n# nodes\nmachines: [here]\n"
     assert _with_data(text, {"file": "new.npz"}) == "# shop\ndata: {file: new.npz}\n\n# nodes\nmachines: [here]\n"
+
+
+def test_inputs_expire_after_sampling_is_turned_off(tmp_path: Path) -> None:
+    def samples() -> list[Path]:
+        return list(tmp_path.glob(".coe/ledger/.inputs-*"))
+
+    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED), age_s=3 * 86_400, speedup=ROOMY)
+    service.send(scores(100))
+    service.stop()
+    service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, ""), speedup=ROOMY)
+    assert samples()
+
+    service.send(scores(500))
+    service.stop()
+
+    wait_until(lambda: not samples())
