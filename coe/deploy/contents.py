@@ -6,6 +6,7 @@ What the plan names travels: weights, modules, and the modules that these import
 - nor do Python files that nothing imports: where models run, the folder comes before installed packages, so that a
   `pandas.py` would take the place of pandas;
 - tables, logs and notebooks only travel where the models' code or settings speak of such files;
+- the project's data follows `coe.project.project_data`;
 - the rest travels, since a model may read a vocabulary or a list of labels, and is named to the user.
 
 A file ``.coeignore`` has the last word: patterns of other files that stay here, and after a ``!`` of those that travel.
@@ -19,12 +20,13 @@ import re
 import sys
 import sysconfig
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatch
 from functools import cache
 from importlib.machinery import PathFinder
 from pathlib import Path, PurePath
+from typing import Literal
 
 from coe.deploy.ignore_file import IGNORE, IgnoreFile
 from coe.deploy.node_groups import MARK
@@ -53,6 +55,9 @@ _WORDS = re.compile(r"[\w.*/-]+")
 _MAX_TEXT = 2**20
 """Files above so many bytes are not searched."""
 _SHOWN = 8
+
+DataRule = Literal["never", "if named"]
+"""When a data file is uploaded: never, or if the models' code or settings name it or its folder."""
 
 
 @dataclass(frozen=True)
@@ -97,14 +102,33 @@ def _listed(paths: Collection[Path]) -> str:
     return ", ".join(shown[:_SHOWN]) + (f" and {more} more" if more > 0 else "")
 
 
-def contents(folder: Path, named: object, without: Collection[Path] = ()) -> Contents:
-    """Sort the files of a folder. named: lists and mappings whose texts name files and modules.   without: files to pass over."""
+def contents(
+    folder: Path,
+    named: object,
+    without: Collection[Path] = (),
+    data_rule: Callable[[Path], DataRule | None] = lambda _: None,
+) -> Contents:
+    """Sort the files of a folder by whether they are uploaded.
+
+    Args:
+        folder: The project folder.
+        named: Lists and mappings whose texts name files and modules.
+        without: Files and folders to skip.
+        data_rule: Returns the rule for a file that is data, and None for any other.
+    """
     there = [path.relative_to(folder) for path in files_below(folder, {path.resolve() for path in without})]
     needed, words = _needed(folder, there, set(_texts(named)))
     ignore_file = IgnoreFile(folder)
+    named_parts = {part for word in words for part in word.split("/")}
 
     def is_uploaded(path: Path, override: bool | None) -> bool:
-        return _is_uploaded_by_default(folder, path, words) if override is None else override
+        if override is not None:
+            return override
+
+        rule = data_rule(folder / path)
+        if rule == "never" or (rule == "if named" and named_parts.isdisjoint(path.parts)):
+            return False
+        return _is_uploaded_by_default(folder, path, words)
 
     others: list[Path] = []
     left_out: list[Path] = []

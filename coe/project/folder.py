@@ -6,11 +6,15 @@ import re
 import unicodedata
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE, ProjectFile, read_project
 from coe.types.base import NAME
 from coe.utils.progress import Announcement
+
+if TYPE_CHECKING:
+    from coe.project.project_data import ProjectData
 
 Progress = Callable[[str, int, int], None]
 """A callback for long steps, which gets the step's name, the work done and the total work.
@@ -59,6 +63,12 @@ class ProjectFolder:
         if data is None:
             return []
         return [self.folder / name for name in (data.file, *data.trained_on)]
+
+    def list_data(self) -> ProjectData:
+        """Return the files that count as data, which decide what may be deployed."""
+        from coe.project.project_data import ProjectData  # imports the table readers
+
+        return ProjectData(self.folder, tuple(self.data_files))
 
 
 def location(project: ProjectFolder, key: str = "") -> str:

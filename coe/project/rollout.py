@@ -196,9 +196,8 @@ def forget_packages(project: ProjectFolder, code: Mapping[str, str]) -> None:
 def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) -> Contents:
     """The files of the project that travel to other machines, without `others`."""
     unused = (path for path in project.folder.glob(f"{STUDENTS}/*") if f"{STUDENTS}/{path.name}" not in str(named))
-    return contents(
-        project.folder, named, [*not_served(project), *unused, *(project.folder / name for name in others if name)]
-    )
+    skipped = [*not_served(project), *unused, *(project.folder / name for name in others if name)]
+    return contents(project.folder, named, skipped, project.list_data().upload_rule)
 
 
 def not_served(project: ProjectFolder) -> list[Path]:

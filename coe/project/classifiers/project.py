@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import cached_property
 
 from coe.data.dataset import DataSet
@@ -12,6 +13,7 @@ from coe.project.classifiers.keys.monitoring import audits_of
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
+from coe.project.project_data import ProjectData
 from coe.types import Audits, Cascade, Front, IntArray, Plan, Pool, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
 
@@ -43,6 +45,11 @@ class ClassifierProject(ProjectFolder):
     def prevalence(self) -> dict[str, float]:
         """The class shares in production, from `prevalence` in `coe.yaml`."""
         return self.stages.predictions.prevalence
+
+    def list_data(self) -> ProjectData:
+        """Return the files that count as data, which decide what may be deployed."""
+        has_rows = self.file.data is not None and not self.file.routes  # `coe.Project` also opens gateways
+        return replace(super().list_data(), rows=self.stages.inputs.rows if has_rows else None)
 
     def true_labels(self) -> IntArray:
         """Return the data file's labels for the rows of `data` as class indices, with -1 for unlabeled rows."""

@@ -14,20 +14,23 @@ from typing import Any
 
 import yaml
 
+from coe.data.labels import listed
 from coe.deploy.ignore_file import IGNORE
 from coe.deploy.local_cluster import default_address
 from coe.errors import Command, InvalidInput, Problem, Unavailable
 from coe.ledger.input_sample import Reservoir, merge_reservoirs, read_sample_files
 from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
+from coe.project.classifiers.live.former_data import ignore_former_data
 from coe.project.classifiers.live.label_file import read_class_names
-from coe.project.classifiers.live.sample_table import EXPORTS, LAST_EXPORT, last_export, write_sample
+from coe.project.classifiers.live.sample_table import LAST_EXPORT, last_export, write_sample
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.classifiers.stages.multi_label import assumed_order
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
 from coe.project.on_cluster import LEDGER, collect, remote_ledger
+from coe.project.project_data import EXPORTS
 from coe.project.running import running
 from coe.report import formatting
 from coe.storage import files
@@ -68,13 +71,14 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
     if sample.input_format.dtype == "record":
         data |= {"text": list(settings.text)} if settings.text else {}
 
+    former = Classifiers(project).results.list_data()
     output = _check_with_data(project, data | columns)
     if output.failure is not None:
         return replace(output, notes=[f"{FILE} is unchanged. The sample is in {path}"])
 
     notes = [f"`data` in {FILE} is now {_describe(sample)}. It was {settings.file}"]
-    if _keep_out_of_uploads(project, settings.file):
-        notes.append(f"listed {settings.file} in {IGNORE}, so that it still is not uploaded")
+    if ignored := ignore_former_data(former):
+        notes.append(f"listed {listed(ignored)} in {IGNORE}, so that the former data still is not uploaded")
     if project.file.prevalence:
         notes.append(f"`prevalence` in {FILE} overrides the sample's class shares; remove it if they have changed")
 
@@ -227,20 +231,3 @@ def _end_of(node: yaml.Node) -> int:
         last = node.value[-1]
         return _end_of(last[1] if isinstance(last, tuple) else last)
     return int(node.end_mark.index)
-
-
-def _keep_out_of_uploads(project: ProjectFolder, name: str) -> bool:
-    """List the previous data in `.coeignore`, since only the current data is excluded by default."""
-    path = (project.folder / name).resolve()
-    folder = project.folder.resolve()
-    if not path.is_relative_to(folder) or path.is_relative_to(project.cache.folder.resolve()):
-        return False
-
-    relative = path.relative_to(folder).as_posix()
-    pattern = "/" + "".join(f"\\{character}" if character in "\\*?[]" else character for character in relative)
-
-    ignore_path = project.folder / IGNORE
-    lines = files.read_text(ignore_path).splitlines() if ignore_path.exists() else []
-    if pattern not in lines:
-        files.write_text(ignore_path, "\n".join([*lines, pattern, ""]))
-    return pattern not in lines

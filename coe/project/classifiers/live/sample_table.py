@@ -15,10 +15,9 @@ from coe.data import images
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, as_array
 from coe.ledger.sums_file import replace_file
 from coe.project.folder import ProjectFolder
+from coe.project.project_data import EXPORTS
 from coe.storage.permissions import private_folder
 
-EXPORTS = "recent"
-"""The folder in `.coe` with the exported samples."""
 LAST_EXPORT = f"{EXPORTS}/last.inputs"
 """The queries of the last export, to which labels may refer after the service's sample has moved on."""
 

@@ -24,6 +24,7 @@ from coe.project.classifiers.stages.timings import CpuTimer
 from coe.project.file import Data, Promise
 from coe.project.folder import ProjectFolder, location
 from coe.project.offers import local_offer, offers_of
+from coe.project.project_data import ProjectData
 from coe.scoring.items import Layout
 from coe.scoring.source import TableSource
 from coe.storage import files
@@ -85,6 +86,7 @@ class ScoringProject(ProjectFolder):
         file = self.file
         self.source = source
         self._options = options
+        self._configured_data = self.data_files
 
         self.uses_certified = options.certified or (options.differs is None and not file.is_label_free)
         self._validate()
@@ -142,6 +144,11 @@ class ScoringProject(ProjectFolder):
 
         path = self.sample.path_for(list(self.source.reader.columns))
         return Layout(pool, features, path, self.folder, self._infers_format, item_format)
+
+    def list_data(self) -> ProjectData:
+        """Return the project's data together with the job's table, whose rows reach the workers only in calls."""
+        tables = [] if self.source.is_remote else [self.source.path]
+        return ProjectData(self.folder, (*self._configured_data, *tables), self._inputs.rows)
 
     def model_notes(self) -> list[str]:
         """Return the notes about the models' inferred input options."""

@@ -21,10 +21,11 @@ from coe.members.checks.output_changes import count_labels, output_changes
 from coe.members.checks.self_check import NO_SAMPLES, CheckSample, Origin, Samples, predict_each, sample_file
 from coe.members.checks.staleness import ROUNDING, asked_again
 from coe.members.checks.synthetic_rows import synthetic_rows
+from coe.project.cache import digest
 from coe.project.classifiers.serve.sample_origin import choose_origin
 from coe.project.folder import Notify
 from coe.storage import files
-from coe.types import IntArray, Member, Plan
+from coe.types import IntArray, Member, Plan, Pool
 from coe.types.tables import PredictionTable
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samp
         return NO_SAMPLES
 
     origin, reason = choose_origin(project)
-    texts = {name: _cached_sample(project, plan.pool.member(name), origin) for p in placements for name in p.members}
+    texts = {name: _cached_sample(project, plan.pool, name, origin) for p in placements for name in p.members}
 
     if origin == "synthetic":
         notify(f"self-check: uses synthetic inputs and no rows of the data, because {reason}")
@@ -67,11 +68,12 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samp
     return Samples(samples, origin)
 
 
-def _cached_sample(project: ClassifierProject, member: Member, origin: Origin) -> str:
-    """Return a model's sample as JSON, or an empty string if it cannot have one."""
+def _cached_sample(project: ClassifierProject, pool: Pool, name: str, origin: Origin) -> str:
+    """Return a model's sample as JSON, or an empty string if it cannot have one. `pool` is the plan's."""
+    member = pool.member(name)
 
     def compute() -> str:
-        sample = _synthetic_sample(project, member) if origin == "synthetic" else _data_sample(project, member)
+        sample = _synthetic_sample(project, pool, member) if origin == "synthetic" else _data_sample(project, member)
         return "" if sample is None else replace(sample, origin=origin).to_json()
 
     inputs = {
@@ -80,6 +82,7 @@ def _cached_sample(project: ClassifierProject, member: Member, origin: Origin) -
         "outputs": project.predictions().fingerprint([member.name]),
         "origin": origin,
         "rows": "by class",
+        "examples": digest(pool.columns),
     }
     return project.cache.get(
         sample_file(member.name),
@@ -90,10 +93,10 @@ def _cached_sample(project: ClassifierProject, member: Member, origin: Origin) -
     )
 
 
-def _synthetic_sample(project: ClassifierProject, member: Member) -> CheckSample | None:
+def _synthetic_sample(project: ClassifierProject, pool: Pool, member: Member) -> CheckSample | None:
     """Return the model's outputs on this machine, or None if it is nondeterministic or rejects the inputs."""
-    row_bytes = np.dtype(np.float32).itemsize * math.prod(project.pool.input_shape)
-    rows = synthetic_rows(project.pool, min(MAX_ROWS, max(1, MAX_BYTES // row_bytes)))
+    row_bytes = np.dtype(np.float32).itemsize * math.prod(pool.input_shape)
+    rows = synthetic_rows(pool, min(MAX_ROWS, max(1, MAX_BYTES // row_bytes)))
 
     try:
         return _run_twice(project, member, rows)

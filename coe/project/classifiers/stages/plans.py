@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coe.cascade.accuracy_bounds import most_accurate_first
+from coe.data.column_examples import with_public_examples
 from coe.errors import Command, Infeasible
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.placement_key import parse_placement
@@ -30,7 +31,7 @@ from coe.scheduler.request import SPLIT, PlanRequest
 from coe.scheduler.schedule import PINNED_UTILIZATIONS, peak_plan, schedule
 from coe.scheduler.what_if import UTILIZATION_KEYS, apply_changes
 from coe.storage import files
-from coe.types import Cascade, Plan, Prices
+from coe.types import Cascade, Plan, Pool, Prices
 
 PLAN_FILE = "plan.yaml"
 UNPINNED_PLAN_FILE = "cheapest-plan.yaml"
@@ -96,7 +97,7 @@ class Plans:
 
         table = self.predictions.table()
         return PlanRequest(
-            self.students.pool,
+            self._published_pool(),
             table.split(SPLIT),
             self.timings.profiles(),
             prices,
@@ -150,6 +151,16 @@ class Plans:
             write=files.write,
         )
 
+    def _published_pool(self) -> Pool:
+        """Return the pool for a plan, which reaches cluster files, ledgers and the service's clients."""
+        pool = self.students.pool
+        if not pool.columns:
+            return pool
+
+        keeps_categories = not self.project.list_data().withheld_reason
+        columns = with_public_examples(pool.columns, self.students.data.x, keeps_categories=keeps_categories)
+        return pool.model_copy(update={"columns": columns})
+
     def _cached_plan(self, name: str, request: PlanRequest) -> Plan:
         inputs = self._input_fingerprints(request)
 
@@ -181,7 +192,7 @@ class Plans:
         self.predictions.table()
 
         inputs = {
-            "models": self.students.pool.fingerprint(),
+            "models": request.pool.fingerprint(),
             "cascades": digest(*(cascade.fingerprint() for cascade in request.cascades)),
             PROFILES_FILE: file_digest(cache.path(PROFILES_FILE)),
             PREDICTIONS_FILE: file_digest(cache.path(PREDICTIONS_FILE)),

@@ -1,0 +1,121 @@
+"""The list of a project's data, and the rule for what may leave its folder.
+
+Uploads, cluster folders and container images ask `upload_rule` about each file. The self-check and the examples in a
+plan use no value of the rows if there is a `withheld_reason`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path, PurePath
+
+from coe.data.dataset import DataSet
+from coe.data.named_images import has_image_ending, named_images
+from coe.data.table_formats import FORMATS, ending_of
+from coe.deploy.contents import DataRule, files_below
+from coe.deploy.ignore_file import IGNORE, IgnoreFile
+from coe.errors import CoeError
+from coe.project.cache import FOLDER
+
+EXPORTS = "recent"
+"""The folder in `.coe` with the exported samples of live queries."""
+
+
+@dataclass(frozen=True)
+class ProjectData:
+    """A project's data: its sources, the tables in `.coeignore`, and the images that any of them names.
+
+    Attributes:
+        folder: The project folder.
+        sources: The files and folders under `data`, and the table of a scoring job.
+        rows: The rows that the project is certified on, if it has any.
+    """
+
+    folder: Path
+    sources: tuple[Path, ...] = ()
+    rows: DataSet | None = None
+
+    @cached_property
+    def row_files(self) -> list[Path]:
+        """The files that the rows come from: a table or its parts, and images."""
+        summary = None if self.rows is None else self.rows.found
+        if summary is None or summary.path is None:
+            return []
+        return [*summary.image_paths, *_files_of(summary.path)]
+
+    @cached_property
+    def withheld_reason(self) -> str:
+        """Why no value of the rows may be deployed, or an empty string."""
+        exports = (self.folder / FOLDER / EXPORTS).resolve()
+        if any(source.resolve().is_relative_to(exports) for source in self.sources):
+            return "the data is a sample of live queries"
+
+        ignored = next(filter(self.is_ignored, self.row_files), None) if (self.folder / IGNORE).is_file() else None
+        return "" if ignored is None else f"{IGNORE} excludes {os.path.relpath(ignored, self.folder)}"
+
+    @cached_property
+    def images(self) -> frozenset[Path]:
+        """The resolved paths of the images that the sources and the ignored tables name."""
+        # A model that gets a path as text opens the file itself, so it needs that file on the nodes.
+        rows = self.rows
+        text_columns = () if rows is None or (rows.found is not None and rows.found.has_images) else rows.features
+
+        tables = (path for path in files_below(self.folder, ()) if ending_of(path) in FORMATS)
+        images: set[Path] = set()
+        for table in {*self.sources, *filter(self.is_ignored, tables)}:
+            with suppress(CoeError, OSError):  # not a table, such as an array or a JSON file of settings
+                images |= named_images(table, self.folder, text_columns)
+        return frozenset(images)
+
+    def upload_rule(self, path: Path) -> DataRule | None:
+        """Return when a file may be uploaded, or None if it is not data."""
+        target = path.resolve()
+        if target in self._resolved_row_files:
+            return "never" if self.withheld_reason else "if named"
+
+        is_in_source = any(target.is_relative_to(source) for source in self._resolved_sources)
+        if is_in_source or (has_image_ending(path.name) and target in self.images):
+            return "if named"
+        return None
+
+    def is_ignored(self, path: Path) -> bool:
+        """Return whether `.coeignore` excludes a file, under its own name or that of its link's target."""
+        return any(self._ignore_file.includes(name) is False for name in _names_of(path, self.folder))
+
+    @cached_property
+    def _ignore_file(self) -> IgnoreFile:
+        return IgnoreFile(self.folder)
+
+    @cached_property
+    def _resolved_row_files(self) -> frozenset[Path]:
+        return frozenset(path.resolve() for path in self.row_files)
+
+    @cached_property
+    def _resolved_sources(self) -> list[Path]:
+        """The sources, except for a folder that holds the whole project."""
+        return [path for path in map(Path.resolve, self.sources) if not self.folder.resolve().is_relative_to(path)]
+
+
+def _files_of(source: Path) -> Iterator[Path]:
+    """Yield a file itself, or the visible files below a folder."""
+    waiting = [source]
+    visited = set()
+    while waiting:
+        path = waiting.pop()
+        if path.is_file():
+            yield path
+        elif path.is_dir() and os.access(path, os.R_OK | os.X_OK) and path.resolve() not in visited:
+            visited.add(path.resolve())  # links may loop
+            waiting += sorted(child for child in path.iterdir() if not child.name.startswith("."))
+
+
+def _names_of(path: Path, folder: Path) -> set[PurePath]:
+    """Return the paths by which a pattern may name a file, or the target of a link."""
+    names = {PurePath(os.path.relpath(path, folder)), PurePath(os.path.relpath(path.resolve(), folder.resolve()))}
+    if all(name.parts[0] == ".." for name in names):
+        names.add(PurePath(*Path(os.path.abspath(path)).parts[1:]))
+    return names

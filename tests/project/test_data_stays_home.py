@@ -1,0 +1,258 @@
+"""Marks that are planted in private data appear in nothing that leaves the project."""
+
+import base64
+import gzip
+import io
+import json
+import random
+import shutil
+import time
+import zipfile
+
+import numpy as np
+import pytest
+import yaml
+from PIL import Image
+
+import coe
+from coe.ledger.input_sample import InputSampler
+from coe.project import rollout
+from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
+from coe.project.classifiers.serve.check_samples import sample_files
+from coe.project.classifiers.serve.serve_config import file_references, project_serve_config
+from coe.scoring.source import TableSource
+from coe.serving.http.protocol import record_schema
+from tests.journeys.commands import run
+from tests.journeys.measurements import fixed_measurements
+
+pytestmark = pytest.mark.slow
+
+STORED = "markofstoreddata"
+LIVE = "markoflivequeries"
+CARD = "492918273645"
+BIRTHDAY = "1961-07-23"
+ROWS = 120
+
+MODELS = """
+import numpy as np
+
+ENDING = ".jpg"
+
+def large(items):
+    sizes = [item.width if hasattr(item, "width") else len(str(item)) for item in items]
+    return np.array([[0.1, 0.9] if size % 2 else [0.9, 0.1] for size in sizes])
+"""
+
+
+@pytest.fixture(autouse=True)
+def _without_measuring():
+    with fixed_measurements():
+        yield
+
+
+def photo(number, mark):
+    exif = Image.Exif()
+    exif[0x010E] = mark
+    file = io.BytesIO()
+    Image.new("RGB", (20 + number, 16), (number % 256, 0, 0)).save(file, "JPEG", exif=exif)
+    return file.getvalue()
+
+
+def make_row(kind, number, mark):
+    if kind == "texts":
+        return {"text": f"{mark} is the subject of ticket {number}"}
+    if kind == "images":
+        return {"image": f"scans/{number}.jpg"}
+    return {
+        "email": f"{mark}{number // 3}@example.com",
+        "employer": f"{mark}-inc",
+        "card": int(f"{CARD}{number:04}"),
+        "born": f"{BIRTHDAY} 10:{number % 60:02}",
+    }
+
+
+def write_table(path, kind, numbers, folder):
+    rows = [make_row(kind, number, STORED) for number in numbers]
+    lines = [",".join(rows[0]), *(",".join(map(str, row.values())) for row in rows)]
+    path.write_text("\n".join(lines) + "\n")
+
+    for number in numbers if kind == "images" else ():
+        (folder / "scans").mkdir(exist_ok=True)
+        (folder / f"scans/{number}.jpg").write_bytes(photo(number, STORED))
+
+
+def write_project(folder, kind, ignored="*.csv", table="rows.csv", **service):
+    """Write a project with held-out rows, training rows, a table that `coe.yaml` does not name, and a logo."""
+    folder.mkdir(exist_ok=True)
+    write_table(folder / table, kind, range(ROWS), folder)
+    write_table(folder / "train.csv", kind, range(ROWS, ROWS + 5), folder)
+    write_table(folder / "older.csv", kind, range(ROWS + 5, ROWS + 10), folder)
+    (folder / "logo.jpg").write_bytes(photo(0, "public"))
+    (folder / ".coeignore").write_text(ignored)
+    (folder / "models.py").write_text(MODELS)
+
+    column = {"texts": {"text": "text"}, "images": {"image": "image"}}.get(kind, {})
+    settings = {
+        "models": {"small": "models:large", "large": "models:large"},
+        "data": {"file": table, "trained_on": ["train.csv"], "classes": ["even", "odd"], **column},
+        "cascade": [{"ask": "small", "answer_if": "confidence >= 0.8"}, "large"],
+        "machines": ["aws/c7i.large"],
+        "timings": {"small": {"core": {1: "1 ms"}}, "large": {"core": {1: "10 ms"}}},
+        "promise": {"differs": "at most 20% from large", "p99": "2 s", "load": "5/s"},
+        "service": {"ledger": {"input_rows": 1000}, **service},
+    }
+    (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
+
+
+def sample_live_queries(folder, kind, age_s=0):
+    project = coe.open(folder)
+    now_s = time.time() - age_s
+    sampler = InputSampler(folder / ".coe/ledger", project.pool, project.file.service.ledger, now_s, random.Random(0))
+
+    for number in range(200, 200 + ROWS):
+        row = make_row(kind, number, LIVE)
+        item = photo(number, LIVE) if kind == "images" else row.get("text") or json.dumps(row).encode()
+        sampler.offer({f"q{number}": np.array([item], dtype=object)}, now_s)
+    sampler.close(now_s)
+
+
+def marks_in(content):
+    """Return the marks in some bytes, also in Base64 and inside archives."""
+    if content.startswith(b"\x1f\x8b"):
+        return marks_in(gzip.decompress(content))
+    if zipfile.is_zipfile(io.BytesIO(content)):
+        with zipfile.ZipFile(io.BytesIO(content)) as archive:
+            return {mark for name in archive.namelist() for mark in marks_in(archive.read(name))}
+
+    def spellings(mark):
+        return [mark.encode(), *(base64.b64encode(bytes(offset) + mark.encode())[4:-4] for offset in range(3))]
+
+    return {mark for mark in (STORED, LIVE, CARD, BIRTHDAY) if any(map(content.__contains__, spellings(mark)))}
+
+
+def marked_files(folder):
+    paths = [path for path in folder.rglob("*") if path.is_file()]
+    return {path.relative_to(folder).as_posix(): marks for path in paths if (marks := marks_in(path.read_bytes()))}
+
+
+def publish_everything(folder, outside, monkeypatch):
+    """Run the commands that write files for others, and the uploads of `coe up`, with all results below `outside`."""
+    outside.mkdir(exist_ok=True)
+    commands = [
+        ("check", "--svg", outside / "check.svg"),
+        ("check", "--json"),
+        ("plan", "--svg", outside / "plan.svg"),
+        ("plan", "--json"),
+        ("plan", "--write", outside / "cluster"),
+        ("simulate", "--seconds", "2", "--json"),
+    ]
+    (outside / "printed.txt").write_text("".join(run(folder, *words).stdout for words in commands))
+
+    def upload(package):
+        return shutil.make_archive(str(outside / f"upload-{len(list(outside.glob('upload-*')))}"), "zip", package)
+
+    monkeypatch.setattr(rollout, "upload", upload)
+    project = coe.open(folder)
+    plan = project.plan()
+    samples = sample_files(project, plan, print)
+    code = rollout.packages(project, "cluster", file_references(plan), print, samples)
+
+    served = [project_serve_config(project, plan, "cluster", code), record_schema(plan.pool.columns)]
+    (outside / "served.json").write_text(json.dumps(served))
+    return samples
+
+
+@pytest.mark.parametrize(
+    ("kind", "destination"), [("records", "ray"), ("texts", "bucket"), ("images", "ray"), ("images", "registry")]
+)
+def test_ignored_data_and_live_queries_leave_no_mark(tmp_path, monkeypatch, kind, destination):
+    folder, outside = tmp_path / "shop", tmp_path / "outside"
+    service = {"bucket": {"code": str(outside / "bucket")}, "registry": {"image": "registry.example.com/shop"}}
+    write_project(folder, kind, **service.get(destination, {}))
+
+    before = publish_everything(folder, outside, monkeypatch)
+    assert marked_files(outside) == {}
+
+    sample_live_queries(folder, kind)
+    run(folder, "sample", "--recertify")
+    after = publish_everything(folder, outside, monkeypatch)
+
+    assert marked_files(outside) == {}
+    assert any(LIVE in marks for marks in marked_files(folder / ".coe/recent").values())
+    assert [(samples.origin, len(samples.texts)) for samples in (before, after)] == [("synthetic", 2)] * 2
+
+
+def test_the_search_finds_rows_until_they_are_ignored(tmp_path, monkeypatch):
+    folder, outside = tmp_path / "shop", tmp_path / "outside"
+    write_project(folder, "records", ignored="")
+
+    publish_everything(folder, outside, monkeypatch)
+    marked = marked_files(outside)
+
+    assert marked["upload-0.zip"] == marked["cluster/project/coe-self-check/large.json"] == {STORED, CARD, BIRTHDAY}
+    examples = [column.example for column in coe.open(folder).plan().pool.columns]
+    assert examples == ["word", f"{STORED}-inc", 5 * 10**15, "2024-03-01 00:00"], "only a category is real"
+
+    (folder / ".coeignore").write_text("rows.csv")
+    run(folder, "plan", "--write", outside / "cluster")
+    assert marked_files(outside / "cluster") == {}
+
+
+def uploaded_images(project):
+    contents = rollout.travelling(project, ["models:large"])
+    return {path.as_posix() for path in contents.travelling if path.suffix == ".jpg"}
+
+
+@pytest.mark.parametrize(
+    ("ignored", "code", "numbers"),
+    [
+        ("older.csv", "", ()),
+        ("*.csv\n!scans/7.jpg", "", (7,)),
+        ("older.csv", "GALLERY = 'scans/*.jpg'", range(ROWS + 10)),
+        ("*.csv", "GALLERY = 'scans/*.jpg'", range(ROWS, ROWS + 10)),
+    ],
+    ids=["by-default", "included", "named-by-a-model", "named-but-withheld"],
+)
+def test_a_tables_images_are_uploaded_only_on_request(tmp_path, ignored, code, numbers):
+    write_project(tmp_path, "images", ignored)
+    (tmp_path / "models.py").write_text(MODELS + code)
+
+    assert uploaded_images(coe.open(tmp_path)) == {"logo.jpg", *(f"scans/{number}.jpg" for number in numbers)}
+
+
+def test_a_model_that_gets_paths_as_text_keeps_the_files(tmp_path):
+    write_project(tmp_path, "images")
+    (tmp_path / "coe.yaml").write_text((tmp_path / "coe.yaml").read_text().replace("image: image", "text: image"))
+
+    assert len(uploaded_images(coe.open(tmp_path))) == ROWS + 11
+
+
+def test_the_images_of_a_table_outside_the_project_stay_home_after_recertifying(tmp_path):
+    folder = tmp_path / "shop"
+    write_project(folder, "images", "older.csv", table="../rows.csv")
+    sample_live_queries(folder, "images")
+
+    run(folder, "sample", "--recertify")
+
+    assert uploaded_images(coe.open(folder)) == {"logo.jpg"}
+
+
+@pytest.mark.parametrize("table", ["older.csv", "scans"])
+def test_a_scoring_job_uploads_neither_its_table_nor_the_data(tmp_path, table):
+    write_project(tmp_path, "images", ignored="")
+
+    job = ScoringProject(coe.open(tmp_path), TableSource(tmp_path / table), ScoreOptions(certified=True))
+
+    assert uploaded_images(job) == {"logo.jpg"}
+
+
+def test_expired_inputs_of_a_stopped_service_are_deleted(tmp_path):
+    write_project(tmp_path, "texts")
+    sample_live_queries(tmp_path, "texts")
+    current = marked_files(tmp_path / ".coe/ledger")
+    sample_live_queries(tmp_path, "texts", age_s=3 * 86_400)
+    assert len(marked_files(tmp_path / ".coe/ledger")) == 2
+
+    run(tmp_path, "down")
+
+    assert marked_files(tmp_path / ".coe/ledger") == current
