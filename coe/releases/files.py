@@ -1,6 +1,7 @@
-"""Files of release 0.1.0 in today's form.
+"""Files of earlier releases in today's form.
 
-Its cascades had names, and its fronts (version 1) neither the candidates for a certificate nor the items that the search saw.
+In 0.1.0, cascades had names, and fronts (version 1) had neither the candidates for a certificate nor the items that
+the search saw. In 0.7.0, token counts had the kind of client tokens.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
+from pathlib import PurePath
 from typing import Any, NoReturn
 
 from coe.errors import InvalidInput, Problem
@@ -26,6 +28,9 @@ def present_form(data: dict[str, Any], where: str) -> dict[str, Any]:
     """
     if data.get("kind") == "gears":
         refuse_gears(where)
+    if _has_token_counts(data, where):
+        return {**data, "kind": "token_counts"}
+
     found: dict[str, Any] = _without_names(data)
     return _present_front(found) if found.get("kind") == "front" and found.get("version") == 1 else found
 
@@ -33,6 +38,13 @@ def present_form(data: dict[str, Any], where: str) -> dict[str, Any]:
 def refuse_gears(where: str) -> NoReturn:
     """Raise `InvalidInput` that names what took the place of gears."""
     raise InvalidInput(Problem(where, GEARS, remedy=INSTEAD))
+
+
+def _has_token_counts(data: Mapping[str, Any], where: str) -> bool:
+    """Return whether a file of the kind `tokens` has token counts. For a model without a tokenizer, it has no keys."""
+    if data.get("kind") != "tokens" or "tokens" in data:
+        return False
+    return "counts" in data or PurePath(where).match("tokens/*.json")
 
 
 def _without_names(value: Any) -> Any:

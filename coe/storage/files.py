@@ -97,7 +97,7 @@ LAZY_KINDS = {
     "server_forecast": "coe.servers.planning.forecast:Forecast",
     "timings": "coe.cost.estimate:CoreTimes",
     "threads": "coe.profiling.threads:ThreadSpeedups",
-    "tokens": "coe.project.classifiers.stages.item_sizes:TokenCounts",
+    "token_counts": "coe.project.classifiers.stages.item_sizes:TokenCounts",
     "report": "coe.report.types:Report",
     "live": "coe.report.live.types:LiveView",
     "service": "coe.project.running:RunningService",

@@ -300,10 +300,22 @@ def test_a_truncated_or_foreign_npz_is_refused(tmp_path: Path) -> None:
 
 def test_every_kind_of_file_is_known_to_read() -> None:
     sources = "".join(path.read_text(encoding="utf-8") for path in Path(coe.__file__).parent.rglob("*.py"))
-    declared = set(re.findall(r'kind: Literal\["(\w+)"\] = .*\n +version:', sources))
+    declared = re.findall(r'kind: Literal\["(\w+)"\] = .*\n +version:', sources)
     classes = files.KINDS | {kind: pkgutil.resolve_name(name) for kind, name in files.LAZY_KINDS.items()}
-    assert declared == classes.keys()
+    assert sorted(declared) == sorted(classes), "each kind belongs to one class"
     assert all(each.model_fields["kind"].default == kind for kind, each in classes.items())
+
+
+@pytest.mark.parametrize(("entry", "counts"), [(', "counts": [3, 5]', (3, 5)), ("", None)])
+def test_token_counts_with_the_kind_of_client_tokens_are_read(tmp_path: Path, entry: str, counts: object) -> None:
+    (tmp_path / "tokens").mkdir()
+    (tmp_path / "tokens/model.json").write_text(f'{{"kind": "tokens", "version": 1{entry}}}')
+    (tmp_path / "tokens/clients.json").write_text('{"kind": "tokens", "version": 1, "tokens": []}')
+
+    coe.write(tmp_path / "rewritten.json", coe.read(tmp_path / "tokens/model.json"))
+
+    assert coe.read(tmp_path / "rewritten.json").counts == counts
+    assert coe.read(tmp_path / "tokens/clients.json").tokens == ()
 
 
 def test_imported_speeds_are_read(tmp_path: Path) -> None:

@@ -27,9 +27,9 @@ _BATCH_ROWS = 256
 class TokenCounts(FrozenModel):
     """The tokens that a model reads of each row of the data; None if it has no known tokenizer."""
 
-    kind: Literal["tokens"] = "tokens"
+    kind: Literal["token_counts"] = "token_counts"
     version: Literal[1] = 1
-    counts: tuple[int, ...] | None
+    counts: tuple[int, ...] | None = None
 
 
 def item_sizes(
