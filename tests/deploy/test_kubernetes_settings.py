@@ -95,12 +95,30 @@ def test_only_managed_node_groups_need_their_label():
     assert not any("Auto Mode" in note for note in auto_mode.notes)
 
 
+def fits_node(pod, labels):
+    """Return whether a pod's selector and affinity accept a node with these labels."""
+
+    def holds(rule):
+        return (labels.get(rule["key"]) in rule["values"]) == (rule["operator"] == "In")
+
+    required = pod.get("affinity", {}).get("nodeAffinity", {}).get("requiredDuringSchedulingIgnoredDuringExecution")
+    has_affinity = not required or any(
+        all(map(holds, term["matchExpressions"])) for term in required["nodeSelectorTerms"]
+    )
+    return has_affinity and pod.get("nodeSelector", {}).items() <= labels.items()
+
+
 @pytest.mark.parametrize("instance_type", ["NC4as T4 v3", "Standard_NC4as_T4_v3", "NC4as-T4-v3", None])
 def test_azure_spot_pods_tolerate_the_taint_and_drain_within_the_notice(instance_type):
     spot = changed(snapshot("NC4as-T4-v3-spot"), instance_type=instance_type)
     pod = templates(generate(small_plan(snapshot("NC4as-T4-v3"), spot, snapshot("NC24ads-A100-v4"))).service)[1]["spec"]
 
-    assert list(pod["nodeSelector"].values()) == ["Standard_NC4as_T4_v3" if instance_type else spot.node_type]
+    size = {"node.kubernetes.io/instance-type": "Standard_NC4as_T4_v3"}
+    market = {"kubernetes.azure.com/scalesetpriority": "spot"}
+
+    assert fits_node(pod, {"coe.dev/node-type": spot.node_type})
+    assert fits_node(pod, size | market) == bool(instance_type)
+    assert not any(fits_node(pod, labels) for labels in (size, market, {"coe.dev/node-type": "NC4as-T4-v3"}))
     assert "kubernetes.azure.com/scalesetpriority" in {entry["key"] for entry in pod["tolerations"]}
     assert pod["terminationGracePeriodSeconds"] < 30
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.labels import NODE_TYPE_LABEL, label_value
 from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.types import Offer
 
@@ -48,10 +48,12 @@ def tolerations(offer: Offer) -> list[Fields]:
     return [{**taint, "effect": "NoSchedule"} for taint in taints]
 
 
-def _selector(offer: Offer) -> dict[str, str]:
+def _selector(offer: Offer) -> dict[str, str] | None:
     machine = provider_names.instance(offer)
     if machine is None:
         return {NODE_TYPE_LABEL: offer.node_type}
+    if provider_names.provider(offer) == provider_names.AZURE:
+        return None  # A selector cannot accept either of two labels, so the affinity has them.
 
     selector = {INSTANCE_LABEL: machine}
     google = provider_names.google_accelerator(offer)
@@ -62,7 +64,8 @@ def _selector(offer: Offer) -> dict[str, str]:
 
 def _affinity(offer: Offer, *, is_auto_mode: bool) -> Fields | None:
     """Return a rule that keeps pods of spot offers on spot nodes, and others off those of the same instance type."""
-    if provider_names.instance(offer) is None:
+    machine = provider_names.instance(offer)
+    if machine is None:
         return None
 
     is_spot = offer.market == "spot"
@@ -74,5 +77,15 @@ def _affinity(offer: Offer, *, is_auto_mode: bool) -> Fields | None:
 
     # A node must match one term, with all its expressions.
     terms = [[expression] for expression in expressions] if is_spot else [expressions]
+
+    # Self-managed clusters on Azure may lack the provider's labels. Ours includes the market.
+    if provider_names.provider(offer) == provider_names.AZURE:
+        terms = [[_has_label(INSTANCE_LABEL, machine), *term] for term in terms]
+        terms.append([_has_label(NODE_TYPE_LABEL, label_value(offer.node_type))])
+
     selector = {"nodeSelectorTerms": [{"matchExpressions": term} for term in terms]}
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}
+
+
+def _has_label(key: str, value: str) -> Fields:
+    return {"key": key, "operator": "In", "values": [value]}
