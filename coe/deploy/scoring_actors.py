@@ -66,6 +66,7 @@ class ScoringActors:
         offers: All instance types of the project, by which nodes are identified.
         package_uri: The URI of the model's code and weights.
         notify: Shows a message to the user.
+        device: The CPU side of a GPU node, if the model runs there.
     """
 
     def __init__(
@@ -75,14 +76,16 @@ class ScoringActors:
         offers: Sequence[Offer],
         package_uri: str | None,
         notify: Callable[[str], None],
+        device: Offer | None = None,
     ) -> None:
         self._call = call
         self._offer = offer
+        self._device = device or offer
         self._offers = offers
         self._notify = notify
 
         runtime_env = {"runtime_env": {"working_dir": package_uri}} if package_uri else {}
-        self._options = replica_options(offer, 1.0) | runtime_env
+        self._options = replica_options(self._device, 1.0) | runtime_env
         self._node_ids: dict[object, str] = {}  # by worker
         self._last_had_node_s = time.monotonic()
         self._has_notified = False
@@ -116,10 +119,10 @@ class ScoringActors:
     def _load(self, actor: Any, node_id_ref: Any, worker: object, stop: threading.Event) -> None:
         try:
             self._node_ids[worker] = self._get(node_id_ref, stop)
-            self._get(actor.load.remote(self._call, self._offer), stop)
+            self._get(actor.load.remote(self._call, self._device), stop)
         except WorkerLost as error:
             self._failed_loads += 1
-            if self._failed_loads > MAX_LOSSES * self._offer.devices_per_node and not stop.is_set():
+            if self._failed_loads > MAX_LOSSES * self._device.devices_per_node and not stop.is_set():
                 message = f"{self._call.member.name} does not start on {self._offer.node_type}: {error}"
                 raise Unavailable(message) from None
             raise

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 import shutil
 from collections import Counter
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pyarrow as arrow
 import pytest
+import yaml
 from pyarrow import csv as arrow_csv
 from pyarrow import parquet
 
 import coe
+from benchmarks.classifiers import virtual_service
 from coe.cli.main import run
 from coe.project.classifiers.scoring.pilot import TIMED_RUNS
 from coe.scoring.source import TableSource
@@ -229,6 +233,44 @@ def test_a_deadline_allows_for_the_start_up_times_of_the_service() -> None:
     assert by_default_s - stated_s == pytest.approx(600 - 100, abs=5)
 
 
+def gpu_estimate(deadline: str, small: str = "T4") -> Any:
+    """Return the estimate for a certified cascade on GPU nodes, whose work takes seconds."""
+    scores = np.random.default_rng(0).normal(size=(600, 1)).repeat(2, axis=1)
+    virtual_service.write_project(Path(), scores, "accuracy: within 5% of large", "")
+
+    settings = yaml.safe_load(Path("coe.yaml").read_text()) | {
+        "machines": ["aws/g4dn.xlarge"],
+        "cascade": [{"ask": "small", "answer_if": "confidence >= 0.9"}, "large"],
+        "timings": {"small": {small: {1: "1 ms"}}, "large": {"core": {1: "9 s"}, "T4": {1: "5 ms"}}},
+    }
+    Path("coe.yaml").write_text(yaml.safe_dump(settings))
+
+    header, *rows = Path("rows.csv").read_text().splitlines()
+    Path("table.csv").write_text("\n".join([header, *rows * 20]))
+    return coe.score("table.csv", "scored/", certified=True, deadline=deadline, dry_run=True).estimate
+
+
+@pytest.mark.usefixtures("log")
+def test_a_node_starts_once_and_a_late_start_is_only_a_warning() -> None:
+    in_time, late = gpu_estimate("20min"), gpu_estimate("8min")
+
+    assert [planned.seconds > 600 for planned in in_time.passes] == [True, False]
+    assert in_time.usd == pytest.approx(0.526 * sum(planned.seconds for planned in in_time.passes) / 3600)
+    assert late.usd == pytest.approx(in_time.usd, rel=0.05), "the start is still billed"
+    assert "may miss" not in in_time.text
+
+    (proposed,) = re.findall(r"may miss its deadline.* --deadline (\d+min)", " ".join(late.text.split()))
+    assert "may miss" not in gpu_estimate(proposed).text
+
+
+@pytest.mark.usefixtures("log")
+def test_a_cpu_model_is_scored_on_the_vcpus_of_a_gpu_node_at_its_full_price() -> None:
+    small, _ = gpu_estimate("1h", small="core").passes
+
+    assert (small.model, small.node_type) == ("small", "g4dn.xlarge")
+    assert small.usd == pytest.approx(0.526 * small.seconds / 3600)
+
+
 @pytest.mark.usefixtures("log")
 def test_a_deadline_is_planned_on_the_cheapest_nodes_without_a_cluster() -> None:
     timings = (
@@ -243,7 +285,7 @@ def test_a_deadline_is_planned_on_the_cheapest_nodes_without_a_cluster() -> None
     assert fast.passes[1].nodes > 2
     assert fast.usd > slow.usd
     with pytest.raises(coe.Infeasible, match=r"--deadline (\d+)min") as refusal:
-        coe.score("reviews", "scored/", **OPTIONS, deadline="1min", dry_run=True)
+        coe.score("reviews", "scored/", **OPTIONS, deadline="1s", dry_run=True)
     assert coe.score(
         "reviews", "scored/", **OPTIONS, deadline=refusal.value.nearest[0].split()[1], dry_run=True
     ).estimate

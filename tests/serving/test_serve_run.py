@@ -26,6 +26,7 @@ pytestmark = [pytest.mark.serving, pytest.mark.long]
 EXAMPLE = Path(__file__).parents[2] / "deployments" / "digits"
 PORT = free_port()
 PLACEMENT = {
+    "logistic": "aws/g4dn.xlarge",
     "conv": "T4",
     "recurrent": "L4",
     "large": {"machine": "aws/g6.xlarge", "replicas": 1, "share": 0.5},
@@ -48,10 +49,6 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     changes = {"machines": ["aws/g4dn.xlarge", "aws/g6.xlarge"], "placement": PLACEMENT, "service": {"port": PORT}}
     file = yaml.safe_load((folder / "coe.yaml").read_text()) | changes
     del file["memory_gib"]
-    del file["models"]["logistic"]
-    del file["timings"]["logistic"]
-    file["cascade"][0]["ask"].remove("logistic")
-    file["promise"]["accuracy"] = "within 10% of large"
     file["promise"]["p99"] = "10 s"  # a busy machine must not make the router give up on a vote
     (folder / "coe.yaml").write_text(yaml.safe_dump(file))
     (folder / "serve.yaml").write_text((folder / "serve.yaml").read_text().replace("8000", str(PORT)))
@@ -101,10 +98,15 @@ def test_serve_run_of_a_short_file_answers_as_offline_and_is_billed(cluster: Sto
     assert [(row["answer"], int(row["tier"])) for row in scored] == served, "`coe score` answers as the service does"
     places = {(line["model"], line["node_type"]) for line in job["lines"] if line["tier"]}
     assert places == {
+        ("logistic", "g4dn.xlarge"),
         ("conv", "g4dn.xlarge"),
         ("recurrent", "g6.xlarge"),
         ("large", "g6.xlarge"),
     }
+
+    soon = ["coe", "score", "../rows.npz", "-o", "../soon.csv", "--certified", "--deadline", "5min", "--dry-run"]
+    assert "may miss" not in cluster.output(*soon, "--address", cluster.address, cwd=folder), "these nodes are running"
+    assert "may miss" in cluster.output(*soon, "--address", f"127.0.0.1:{free_port()}", cwd=folder)
 
 
 def test_a_missing_folder_or_node_is_one_line_in_serve_status(

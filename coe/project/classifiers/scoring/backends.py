@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from numpy.typing import NDArray
@@ -17,7 +17,7 @@ from coe.cost.capacity import fits, on_node, service_s
 from coe.cost.machines import HERE
 from coe.data.table_reader import BLOCK_BYTES, BLOCK_ROWS
 from coe.deploy.local_cluster import default_address
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.devices import local_hardware
 from coe.members.predict import REQUESTS
@@ -27,6 +27,7 @@ from coe.profiling.estimate import ON_GPU, one_thread
 from coe.profiling.quote import check_priceable
 from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
+from coe.project.classifiers.scoring.start_up import StartUp
 from coe.project.classifiers.scoring.state import JobState
 from coe.project.folder import announce
 from coe.project.offers import local_offer
@@ -62,6 +63,14 @@ class ReadCost:
     """The number of items in each call of a model on a CPU."""
 
 
+class _Host(NamedTuple):
+    """An instance type for a model. `device` is the offer itself, or the CPU side of a GPU node."""
+
+    offer: Offer
+    device: Offer
+    profile: Profile
+
+
 @dataclass
 class Backends:
     """Estimates the ways to run each model's pass, and starts its workers."""
@@ -80,6 +89,8 @@ class Backends:
     """The time per row of the models that were timed again, because their pilot sample was too short."""
     profiles: Profiles | None = None
     """The timings on the cluster's instance types."""
+    start_up: StartUp = field(default_factory=StartUp)
+    """The waits for new nodes, which `pass_options` leaves out."""
     _hosted: dict[str, HostedModel] = field(default_factory=dict)
     _inventories: dict[str, tuple[object, Inventory]] = field(default_factory=dict)
 
@@ -135,14 +146,22 @@ class Backends:
 
     @contextmanager
     def connect(self, *, to_run: bool) -> Iterator[None]:
-        """Connect to the cluster, if the job uses one. Planning for a deadline needs no connection."""
-        if not self.project.on_cluster or (not to_run and self.options.deadline_s):
+        """Connect to the cluster, if the job uses one. Planning for a deadline only counts its nodes, if it runs."""
+        if not self.project.on_cluster:
+            yield
+            return
+
+        address = default_address() if self.options.address in (None, "auto") else self.options.address
+        if not to_run and self.options.deadline_s:
+            scaling = self.project.file.service.scaling or ScalingSettings()
+            rented = [offer for offer in self.project.machines.offers if offer.market != "owned"]
+            start_s = {offer.node_type: scaling.start_s_of(offer) for offer in rented}
+            self.start_up = StartUp(start_s, self._count_running_nodes(address))
             yield
             return
 
         from coe.deploy.connection import connected  # imports Ray
 
-        address = default_address() if self.options.address in (None, "auto") else self.options.address
         if address is None:
             remedy = (
                 "start the nodes of the estimate and add --address HOST:6379, or add --local to run on this machine"
@@ -257,18 +276,31 @@ class Backends:
 
     # --- A Ray cluster ------------------------------------------------------------------------------------------------
 
-    def _cluster_options(self, model: str, rows: int, read_s: float) -> list[Pass]:
-        scaling = self.project.file.service.scaling or ScalingSettings()
+    def _count_running_nodes(self, address: str | None) -> dict[str, int]:
+        """Return a cluster's nodes by instance type; none if there is no cluster yet."""
+        if address is None:
+            return {}
 
+        from coe.deploy.connection import connected  # imports Ray
+        from coe.deploy.scoring_actors import nodes_of
+
+        offers = self.project.machines.offers
+        try:
+            with connected(address):
+                return {offer.node_type: len(nodes_of(offer, offers)) for offer in offers}
+        except (Unavailable, ConnectionError):
+            self.notify(f"No Ray cluster answers at {address}, so the estimate includes the start of all nodes.")
+            return {}
+
+    def _cluster_options(self, model: str, rows: int, read_s: float) -> list[Pass]:
         options: list[Pass] = []
-        for offer, profile, node_counts in self._node_choices(model):
-            batch_size = _largest_batch(profile, offer)
-            node_row_s = service_s(on_node(profile, offer), batch_size) / batch_size / offer.devices_per_node
-            startup_s = profile.load_s + (scaling.start_s_of(offer) if self.options.deadline_s else 0.0)
-            options += node_options(model, rows, offer, node_counts, node_row_s, startup_s, read_s)
+        for (offer, device, profile), node_counts in self._node_choices(model):
+            batch_size = _largest_batch(profile, device)
+            node_row_s = service_s(on_node(profile, device), batch_size) / batch_size / device.devices_per_node
+            options += node_options(model, rows, offer, node_counts, node_row_s, profile.load_s, read_s)
         return options
 
-    def _node_choices(self, model: str) -> list[tuple[Offer, Profile, Sequence[int]]]:
+    def _node_choices(self, model: str) -> list[tuple[_Host, Sequence[int]]]:
         """Return the instance types for a model, each with its possible node counts.
 
         Without a deadline, the only count is that of the nodes that are in the cluster now.
@@ -278,27 +310,24 @@ class Backends:
             rule = f"has no instance type on which {model} can run"
             raise InvalidInput(Problem("coe.yaml: machines", rule, remedy="add a larger one"))
 
-        choices: list[tuple[Offer, Profile, Sequence[int]]] = []
         if self.options.deadline_s:
-            for offer, profile in suitable:
-                max_nodes = min(MAX_NODES, offer.quota or MAX_NODES)
-                choices.append((offer, profile, range(1, max_nodes + 1)))
-            return choices
+            return [(host, range(1, min(MAX_NODES, host.offer.quota or MAX_NODES) + 1)) for host in suitable]
 
         from coe.deploy.scoring_actors import ambiguous_node_problem, nodes_of  # imports Ray
 
-        for offer, profile in suitable:
-            if nodes := nodes_of(offer, self.project.machines.offers):
-                choices.append((offer, profile, [len(nodes)]))
+        choices: list[tuple[_Host, Sequence[int]]] = []
+        for host in suitable:
+            if nodes := nodes_of(host.offer, self.project.machines.offers):
+                choices.append((host, [len(nodes)]))
         if not choices:
             if ambiguous := ambiguous_node_problem(self.project.machines.offers):
                 raise InvalidInput(ambiguous)
             rule = f"names no node of the Ray cluster that can run {model}"
-            remedy = f"add a node of {suitable[0][0].node_type}, or --deadline to plan new ones"
+            remedy = f"add a node of {suitable[0].offer.node_type}, or --deadline to plan new ones"
             raise InvalidInput(Problem("coe.yaml: machines", rule, remedy=remedy))
         return choices
 
-    def _suitable_offers(self, model: str) -> list[tuple[Offer, Profile]]:
+    def _suitable_offers(self, model: str) -> list[_Host]:
         """Return the instance types on which a model fits and that `placement` allows, with its profile on each."""
         assert self.profiles is not None
         prices = self.project.machines
@@ -306,13 +335,19 @@ class Backends:
         pins = parse_placement(placement, prices, self.profiles, "coe.yaml: placement")
         pinned_types = {node_type for pin in pins for node_type in pin.node_types}
 
+        runs_on_gpus = any(self.profiles.find(model, o.accelerator) for o in prices.offers if o.accelerators_per_node)
+        may_use_vcpus = not runs_on_gpus or any(pin.on_vcpus for pin in pins)
+
         suitable = []
         for offer in prices.offers:
             if offer.market == "serverless" or (pinned_types and offer.node_type not in pinned_types):
                 continue
-            profile = self.profiles.find(model, offer.accelerator)
-            if profile is not None and fits(profile, offer):
-                suitable.append((offer, profile))
+
+            for device in (offer, offer.cpu_side) if may_use_vcpus else (offer,):
+                profile = self.profiles.find(model, device.accelerator)
+                if profile is not None and fits(profile, device):
+                    suitable.append(_Host(offer, device, profile))
+                    break
         return suitable
 
     def _cluster_workers(self, member: Member, planned: Pass) -> PassWorkers:
@@ -320,17 +355,18 @@ class Backends:
         from coe.project.rollout import packages
 
         choices = self._node_choices(member.name)
-        offer, profile = next((offer, profile) for offer, profile, _ in choices if offer.node_type == planned.node_type)
-        batch_size = _largest_batch(profile, offer)
-        batch_rows = batch_size if offer.accelerators_per_node else self.read_cost.batch_rows
+        offer, device, profile = next(host for host, _ in choices if host.offer.node_type == planned.node_type)
+        batch_size = _largest_batch(profile, device)
+        batch_rows = batch_size if device.accelerators_per_node else self.read_cost.batch_rows
         task_rows = self._task_rows(service_s(profile, batch_size) / batch_size, batch_rows)
 
         model_fields = member.model_dump(include={"runner", "model", "weights", "options"})
         package_uris = packages(self.project, "cluster", {member.name: [model_fields]}, lambda _: None)
         call = self.model_call(member.name, batch_rows)
-        actors = ScoringActors(call, offer, self.project.machines.offers, package_uris.get(member.name), self.notify)
+        offers = self.project.machines.offers
+        actors = ScoringActors(call, offer, offers, package_uris.get(member.name), self.notify, device)
 
-        pool = WorkerPool(actors.start, planned.nodes * offer.devices_per_node)
+        pool = WorkerPool(actors.start, planned.nodes * device.devices_per_node)
         return PassWorkers(member.name, pool, task_rows, offer.node_type, offer, actors.count_nodes)
 
 

@@ -51,9 +51,10 @@ class JobExecutor:
         if job.first_tier is not None or job.cascade is not None:
             return job
 
-        changes = {"cascade": certified, "baseline_usd": self._baseline_usd(), "reused_rows": self._reused_rows()}
-        job = job.model_copy(update=changes)
-        return job if certified is not None else self._planner.choose_first_tier(job)
+        job = job.model_copy(update={"cascade": certified, "reused_rows": self._reused_rows()})
+        if certified is None:
+            job = self._planner.choose_first_tier(job)
+        return job.model_copy(update={"baseline_usd": self._baseline_usd(job)})
 
     def commit(self, job: Job) -> None:
         """Save the result of `choose_cascade`, with the rows that its certificate will be about."""
@@ -228,7 +229,7 @@ class JobExecutor:
             )
 
         cascade = Cascade(tiers=tuple(tiers))
-        self._state.update(cascade=cascade, certificate=certificate, baseline_usd=self._baseline_usd())
+        self._state.update(cascade=cascade, certificate=certificate, baseline_usd=self._baseline_usd(self._state.job))
         self._supply.keep(tier, guarantee, sample, index)
 
     def _count_by_threshold(self, tier: FirstTier, reference: str, sample: IntArray) -> tuple[IntArray, IntArray]:
@@ -247,12 +248,12 @@ class JobExecutor:
     def _remaining_rows(self, model: str) -> int:
         return sum(pending.rows for pending in self._planner.pending_passes(self._state.job) if pending.model == model)
 
-    def _baseline_usd(self) -> float | None:
+    def _baseline_usd(self, job: Job) -> float | None:
         """Estimate the cost of the reference model alone from its outputs so far.
 
         Call this before the reference model's pass, since most of its later outputs are for unusually hard rows.
         """
-        baseline = self._planner.baseline(self._state.job)
+        baseline = self._planner.baseline(job)
         return None if baseline is None else baseline.usd
 
     def _reused_rows(self) -> int:

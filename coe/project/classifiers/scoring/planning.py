@@ -67,7 +67,10 @@ class JobPlanner:
         tier = self._resized_kept_tier(job) if job.reuses == "tier" else self._cheapest_new_tier(job)
         if tier is not None:
             candidates.append(job.model_copy(update={"first_tier": tier}))
-        return min(candidates, key=lambda candidate: _total_usd(self._plan(self.pending_passes(candidate, np.mean))))
+        return min(
+            candidates,
+            key=lambda candidate: _rank(self._plan(self.pending_passes(candidate, np.mean)), self.deadline_s),
+        )
 
     def baseline(self, job: Job) -> Pass | None:
         """Return the reference model's pass if it were alone, or None if it cannot meet the deadline.
@@ -80,7 +83,11 @@ class JobPlanner:
         else:
             pending = PendingPass(job.reference, job.rows)
 
-        passes = self._plan([pending])
+        # A job that is late because of its start-up is compared with a baseline that may be so too.
+        if self.backends.start_up.start_s and _is_late(self._plan(self.pending_passes(job)) or (), self.deadline_s):
+            passes = self._choose_passes([pending], self.deadline_s, counts_waits=False)
+        else:
+            passes = self._plan([pending])
         return None if passes is None else passes[0]
 
     def estimate(self, job: Job, spent_usd: float) -> Estimate:
@@ -93,7 +100,7 @@ class JobPlanner:
         passes = self._plan(pending)
         if passes is None:
             fastest = [min(self._options(part, False), key=lambda option: option.seconds) for part in pending]
-            remedy = f"--deadline {math.ceil(required_deadline_s(fastest) / 60)}min"
+            remedy = _deadline_option(self.backends.start_up.add_to(fastest))
             raise Infeasible([f"the deadline of {formatting.duration(self.deadline_s or 0)}"], [remedy])
 
         low, high = (self._replan(job, passes, partial(np.quantile, q=quantile)) for quantile in RANGE_QUANTILES)
@@ -261,12 +268,37 @@ class JobPlanner:
         return self.backends.hosted_options(model, rows, list_usd, request_bytes, allow_batch_api=allow_batch_api)
 
     def _plan(self, pending: Sequence[PendingPass], deadline_s: float | None = None) -> tuple[Pass, ...] | None:
-        """Return the cheapest passes within a deadline, by default the job's, or None if there are none."""
-        deadline_s = deadline_s or self.deadline_s
-        options = [self._options(part, deadline_s is not None) for part in pending]
-        return cheapest_in_one_region(options, self.backends.project.machines.offers, deadline_s or math.inf)
+        """Return the cheapest passes within a deadline, by default the job's, or None if there are none.
 
-    def _replan(self, job: Job, passes: Sequence[Pass], statistic: Statistic) -> list[Pass]:
+        Start-up times are assumptions. If only they make the job late, it is planned as if its nodes were running.
+        """
+        deadline_s = deadline_s or self.deadline_s
+        if not self.backends.start_up.start_s or deadline_s == math.inf:
+            return self._choose_passes(pending, deadline_s, counts_waits=True)
+
+        plans = (self._choose_passes(pending, deadline_s, counts_waits=counts) for counts in (True, False))
+        return min(filter(None, plans), key=partial(_rank, deadline_s=deadline_s), default=None)
+
+    def _choose_passes(
+        self, pending: Sequence[PendingPass], deadline_s: float | None, *, counts_waits: bool
+    ) -> tuple[Pass, ...] | None:
+        """Return the cheapest passes. Waits for nodes cost rent, even if they do not count toward the deadline."""
+        start_up = self.backends.start_up
+
+        def as_compared(option: Pass) -> Pass:
+            (delayed,) = start_up.add_to([option])
+            return delayed if counts_waits else option.model_copy(update={"usd": delayed.usd})
+
+        options = [self._options(part, deadline_s is not None) for part in pending]
+        originals = [{as_compared(option): option for option in pass_options} for pass_options in options]
+
+        offers = self.backends.project.machines.offers
+        chosen = cheapest_in_one_region([list(compared) for compared in originals], offers, deadline_s or math.inf)
+        if chosen is None:
+            return None
+        return start_up.add_to([original[option] for original, option in zip(originals, chosen, strict=True)])
+
+    def _replan(self, job: Job, passes: Sequence[Pass], statistic: Statistic) -> tuple[Pass, ...]:
         """Return the planned passes for another outcome of the forecast, on the same nodes and APIs."""
         replanned = []
         for planned, pending in zip(passes, self.pending_passes(job, statistic), strict=True):
@@ -275,7 +307,7 @@ class JobPlanner:
                 option for option in options if (option.node_type, option.nodes) == (planned.node_type, planned.nodes)
             )
             replanned.append(next(same, options[0]))
-        return replanned
+        return self.backends.start_up.add_to(replanned)
 
     def _cheapest_usd(self, pending: PendingPass) -> float:
         """Return the cost of a pass by itself, within the deadline if it can be."""
@@ -314,6 +346,12 @@ class JobPlanner:
         return tuple(result)
 
     def _notes(self, job: Job, passes: Sequence[Pass], spent_usd: float) -> Iterator[str]:
+        if _is_late(passes, self.deadline_s):
+            yield (
+                "The job may miss its deadline if its nodes have yet to start. Start them first and add --address, "
+                f"or allow for their start with {_deadline_option(passes)}."
+            )
+
         if job.reused_rows:
             yield f"Earlier jobs have paid for the answers of {job.reference} to {job.reused_rows:,} of the rows."
 
@@ -346,6 +384,19 @@ def _share_of(pending: PendingPass, escalation: Escalation, statistic: Statistic
         list_usd=pending.list_usd * cost_share,
         request_bytes=pending.request_bytes * cost_share,
     )
+
+
+def _is_late(passes: Sequence[Pass], deadline_s: float | None) -> bool:
+    return required_deadline_s(passes) > (deadline_s or math.inf)
+
+
+def _rank(passes: Sequence[Pass] | None, deadline_s: float | None) -> tuple[bool, float]:
+    """Return a key that sorts the plans within the deadline first, and then by cost."""
+    return passes is None or _is_late(passes, deadline_s), _total_usd(passes)
+
+
+def _deadline_option(passes: Sequence[Pass]) -> str:
+    return f"--deadline {math.ceil(required_deadline_s(passes) / 60)}min"
 
 
 def _total_usd(passes: Sequence[Pass] | None) -> float:
