@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from comparison import Comparison
+from kept_layout import layout_scenarios
 from released import Scenario, example_scenarios, journey_scenarios
 from service import compare_service
 from worker import Worker
@@ -46,6 +47,7 @@ def main() -> int:
             scenarios = [
                 *example_scenarios(comparison, work / "home"),
                 *journey_scenarios(comparison, work, is_complete=arguments.all),
+                *layout_scenarios(comparison, work),
                 ("service", partial(compare_service, comparison, work / "service")),
             ]
             selected = [(name, run) for name, run in scenarios if re.search(arguments.only, name)]

@@ -15,7 +15,7 @@ import httpx
 from comparison import Comparison
 from facts import SECRET, Facts, json_facts, package_facts
 from PIL import Image
-from worker import run
+from worker import run_checked
 
 MODELS = """
 import os
@@ -49,7 +49,7 @@ def compare_service(comparison: Comparison, root: Path) -> None:
     port = _write_project(folder)
 
     def compare(scenario: str, command: str) -> None:
-        comparison.compare(scenario, command, root, partial(_run_old, command))
+        comparison.compare(scenario, command, root, partial(run_checked, command))
 
     with chdir(folder):
         compare("photos", "coe plan --json")
@@ -60,13 +60,6 @@ def compare_service(comparison: Comparison, root: Path) -> None:
     old = _serve_and_probe(folder, port, os.environ)
     new = _serve_and_probe(folder, port, comparison.new.environment())
     comparison.add("ignored photos: coe up --local", old, new)
-
-
-def _run_old(command: str) -> Facts:
-    facts, messages = run(command)
-    if facts["exit code"] != "0":
-        raise RuntimeError(f"`{command}` fails with the old release: {messages}")
-    return facts
 
 
 def _write_project(folder: Path) -> int:

@@ -41,6 +41,14 @@ def run(command: str) -> tuple[Facts, str]:
     return command_facts(words, done.returncode, done.stdout), done.stderr
 
 
+def run_checked(command: str) -> Facts:
+    """Run a command that must succeed with the old release, and return its facts."""
+    facts, messages = run(command)
+    if facts["exit code"] != "0":
+        raise RuntimeError(f"`{command}` fails with the old release: {messages}")
+    return facts
+
+
 class Worker:
     """A process that runs commands with the release in another source tree."""
 
