@@ -6,19 +6,29 @@ import os
 import shlex
 
 
-def install_gpus(folder, monkeypatch, gpus, mig_of_first=""):
-    """Put an `nvidia-smi` on the PATH that lists these GPUs, each given by its name and its memory in MiB."""
+def install_gpus(folder, monkeypatch, gpus, mig_of_first="", jobs_on_first=None, mode="Default"):
+    """Put an `nvidia-smi` on the PATH that lists these GPUs, each given by its name and its memory in MiB.
+
+    `jobs_on_first` has the MiB that each process ID holds on the first GPU.
+    """
     query = "".join(f"{name}, 580.65.06, {memory_mib}\n" for name, memory_mib in gpus)
     listing = "".join(
         f"GPU {index}: {name} (UUID: GPU-{index:04}-5e6f)\n{'' if index else mig_of_first}"
         for index, (name, _) in enumerate(gpus)
     )
 
+    jobs = jobs_on_first or {}
+    processes = "".join(f"GPU-0000-5e6f, {pid}, {used_mib}\n" for pid, used_mib in jobs.items())
+    usage = "".join(
+        f"{index}, GPU-{index:04}-5e6f, {name}, {0 if index else sum(jobs.values())}, {memory_mib}, {mode}\n"
+        for index, (name, memory_mib) in enumerate(gpus)
+    )
+    outputs = {"-L": listing, "--query-compute-apps=*": processes, "*memory.used*": usage, "*": query}
+    cases = "".join(f"{pattern}) printf %s {shlex.quote(output)};;\n" for pattern, output in outputs.items())
+
     program = folder / "bin" / "nvidia-smi"
     program.parent.mkdir(exist_ok=True)
-    program.write_text(
-        f'#!/bin/sh\nif [ "$1" = -L ]; then printf %s {shlex.quote(listing)}; else printf %s {shlex.quote(query)}; fi\n'
-    )
+    program.write_text(f'#!/bin/sh\ncase "$1" in\n{cases}esac\n')
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{program.parent}{os.pathsep}{os.environ['PATH']}")
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)

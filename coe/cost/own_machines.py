@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from coe.cost import accelerators
+from coe.cost.mig import gpu_fraction
 from coe.cost.rentals import MAX_NAME, checked, cpu_name
 from coe.errors import InvalidInput, Problem, similar_names
 from coe.storage.parsing import flow_yaml
@@ -194,7 +195,7 @@ def split_by_gpu_type(host: Offer, gpus: Sequence[GpuGroup]) -> list[Offer]:
     """Return the offers of a machine with these GPUs.
 
     With several GPU types, each becomes a part named ``MACHINE-TYPE``. The parts divide the machine's vCPUs, memory
-    and price in proportion to their numbers of GPUs.
+    and price in proportion to their numbers of GPUs. For the price, a MIG slice counts as its fraction of a GPU.
     """
     offers = [
         host.model_copy(
@@ -211,6 +212,7 @@ def split_by_gpu_type(host: Offer, gpus: Sequence[GpuGroup]) -> list[Offer]:
 
     total = sum(group.count for group in gpus)
     shares = [group.count / total for group in gpus]
+    sizes = {group.accelerator: group.count * gpu_fraction(group.accelerator) for group in gpus}
     return [
         offer.model_copy(
             update={
@@ -219,7 +221,7 @@ def split_by_gpu_type(host: Offer, gpus: Sequence[GpuGroup]) -> list[Offer]:
                 "vcpus": vcpus,
                 "memory_gib": share * host.memory_gib,
                 "network_gbit_per_s": host.network_gbit_per_s and share * host.network_gbit_per_s,
-                "usd_per_hour": share * host.usd_per_hour,
+                "usd_per_hour": sizes[offer.accelerator] / sum(sizes.values()) * host.usd_per_hour,
             }
         )
         for offer, share, vcpus in zip(offers, shares, _divide_vcpus(host.vcpus, shares), strict=True)

@@ -417,7 +417,7 @@ def _untested_on_nodes(nodes: tuple[NodeReport, ...], here: Mapping[str, str]) -
 
 
 def _gpu_findings(where: str, gpus: tuple[GpuReport, ...]) -> list[Finding]:
-    """A problem for a GPU that no library can use, and a hint for one that only some can."""
+    """A problem for a GPU that no library can use, and a hint for one that only some can, or that is not free."""
     found = (
         Finding(
             level="hint" if gpu.is_usable else "problem",
@@ -427,7 +427,12 @@ def _gpu_findings(where: str, gpus: tuple[GpuReport, ...]) -> list[Finding]:
         for gpu in gpus
         for library, reason in gpu.problems.items()
     )
-    return list(dict.fromkeys(found))
+    occupied = (
+        Finding(level="hint", text=f"on {where}, {text}", remedy=remedy)
+        for gpu in gpus
+        for text, remedy in getattr(gpu, "occupancy", {}).items()  # a node with an older release reports none
+    )
+    return list(dict.fromkeys((*found, *occupied)))
 
 
 def _which(nodes: list[NodeReport]) -> str:

@@ -15,6 +15,7 @@ from pydantic import Field
 from coe.errors import Unavailable
 from coe.members.devices.assignment import Device, driver_problem, placed_on
 from coe.members.devices.local_hardware import listed_gpus
+from coe.members.devices.occupancy import occupied_gpus
 from coe.types import FrozenModel
 from coe.utils.release import installed_version
 
@@ -34,6 +35,8 @@ class GpuReport(FrozenModel):
     """Memory, driver, and the builds of the libraries that have computed on it."""
     problems: dict[str, str] = Field(default_factory=dict)
     """Library -> the reason why it cannot use the GPU."""
+    occupancy: dict[str, str] = Field(default_factory=dict)
+    """The reasons why the GPU is not free, each with its remedy."""
 
     @property
     def is_usable(self) -> bool:
@@ -47,10 +50,16 @@ class GpuReport(FrozenModel):
 def tried_gpus(count: int) -> tuple[GpuReport, ...]:
     """The first so many GPUs of this machine, each tried in a process of its own, which leaves no memory taken."""
     visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").split(",")
-    return tuple(
-        _tried_apart(index, visible[index] if len(visible) >= count and all(visible) else str(index))
-        for index in range(count)
-    )
+    occupied = occupied_gpus()  # before the trials take memory themselves
+    if all(visible):
+        occupied = [gpu for gpu in occupied if any(map(gpu.is_named, visible))]
+
+    reports = []
+    for index in range(count):
+        device_id = visible[index] if len(visible) >= count and all(visible) else str(index)
+        occupancy = {gpu.text: gpu.remedy for gpu in occupied if gpu.is_named(device_id)}
+        reports.append(_tried_apart(index, device_id).model_copy(update={"occupancy": occupancy}))
+    return tuple(reports)
 
 
 def _tried_apart(index: int, visible: str) -> GpuReport:

@@ -164,7 +164,7 @@ def check_whole_machines(plan: AnyPlan) -> None:
     """Raise `InvalidInput` if the plan uses a machine with several GPU types.
 
     Such a machine runs one Ray node for each GPU type. Cluster files start one node per machine, and Kubernetes cannot
-    give a pod a particular type among the GPUs of one machine.
+    give a pod a particular type among the whole GPUs of one machine.
     """
     machines: dict[str, list[NodeGroup]] = {}
     for group in node_groups(plan):

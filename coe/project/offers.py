@@ -11,6 +11,7 @@ from coe.cost.own_machines import GpuGroup
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
 from coe.members.devices import local_hardware
+from coe.members.devices.occupancy import occupied_gpus
 from coe.project.file import ProjectFile
 from coe.types import Offer, Prices
 
@@ -77,7 +78,14 @@ def named_offers(file: ProjectFile, prices: Prices) -> list[Offer]:
 
 
 def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Sequence[Offer]) -> Iterator[str]:
-    """Yield a warning for each planned type that is retired, and one if `spot` has no spot price to work with."""
+    """Yield warnings about planned GPUs that are not free, retired types, and a `spot` without a spot price."""
+    if machines.is_here(file.machines):
+        planned_types = {offer.accelerator for offer in planned}
+        device_ids = {gpu.device_id for gpu in local_hardware.visible_gpus() if gpu.accelerator in planned_types}
+        for gpu in occupied_gpus() if device_ids else ():
+            if gpu.device_id in device_ids:
+                yield f"{gpu.text}. The plan counts on it, so replicas may fail there: {gpu.remedy}."
+
     if not is_cluster(file):
         for offer in filter(instance_types.is_retired, planned):
             yield (

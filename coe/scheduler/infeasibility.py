@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from coe.errors import Infeasible, Unavailable
@@ -12,12 +12,38 @@ from coe.planner.conflicts import explain_infeasibility, explain_unplaceable_mem
 from coe.scheduler.fleet import FleetResult, cheapest_fleet
 from coe.scheduler.request import PlanRequest
 
+_GPU_RUNNERS = ("torch", "onnx", "transformers", "callable")
 _LOOSER = (1.1, 1.5)
 """The latency SLOs to propose, as multiples of the lowest latency that was simulated."""
 
 
 def explain_no_fleet(request: PlanRequest, result: FleetResult) -> Infeasible:
     """Return the error for a request for which `cheapest_fleet` found no placement."""
+    error = _explain_requirements(request, result)
+    return Infeasible([*_missing_timings(request), *error.conflict], error.nearest)
+
+
+def _missing_timings(request: PlanRequest) -> Iterator[str]:
+    """Name the GPUs that the user owns or must rent, but on which a model has no timing."""
+    offers = [offer for offer in request.prices.offers if not offer.for_routers and offer.quota != 0]
+    gpu_offers = [offer for offer in offers if offer.accelerators_per_node and offer.market != "simulated"]
+    must_use_gpu_nodes = len(gpu_offers) == len(offers)
+
+    for name in dict.fromkeys(name for cascade in request.cascades for name in cascade.members):
+        if request.pool.member(name).runner not in _GPU_RUNNERS:
+            continue
+
+        untimed = [offer for offer in gpu_offers if request.profiles.find(name, offer.accelerator) is None]
+        has_no_gpu = must_use_gpu_nodes and len(untimed) == len(gpu_offers)
+        if gpus := list(dict.fromkeys(offer.accelerator for offer in untimed if has_no_gpu or offer.market == "owned")):
+            example = f"`timings: {{{name}: {{{gpus[0]}: {{1: 8 ms, 32: 60 ms}}}}}}`"
+            yield (
+                f"{name} has no timing on {' or '.join(gpus)}, so it is not placed there; "
+                f"if it can use that GPU, measure it, or give it as in {example}"
+            )
+
+
+def _explain_requirements(request: PlanRequest, result: FleetResult) -> Infeasible:
     if result.lowest_miss_s is None:
         return _explain_conflicts([build_candidate(cascade, request) for cascade in request.cascades])
 

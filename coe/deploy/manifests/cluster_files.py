@@ -30,7 +30,15 @@ from coe.deploy.manifests import Fields, InvalidSetting
 from coe.deploy.manifests.budgets import BUDGET, describe_drains, disruption_objects
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS, aws_access, google_access
 from coe.deploy.manifests.kept_plan import with_kept_plan
-from coe.deploy.manifests.kuberay import GRPC, HEAD_PORTS, KUBERAY, ledger_archive, ray_service, service_ports
+from coe.deploy.manifests.kuberay import (
+    GRPC,
+    HEAD_PORTS,
+    KUBERAY,
+    can_divide_machines,
+    ledger_archive,
+    ray_service,
+    service_ports,
+)
 from coe.deploy.manifests.kubernetes_notes import kubernetes_notes, usage_lines
 from coe.deploy.manifests.kustomization import KUSTOMIZATION, KUSTOMIZE_CONFIG, kustomization, kustomize_config
 from coe.deploy.manifests.launcher import launcher, needs_token
@@ -130,11 +138,15 @@ def cluster_files(
     setup = replace(setup, uses_hub=bool(from_hub) or not isinstance(plan, Plan))
     notes = list(_router_notes(plan, setup))
 
+    is_kubernetes_only = False
     try:
         check_whole_machines(plan)
     except InvalidInput as error:
-        notes += _left_out("the files for ray up, Kubernetes and systemd", error)
-        return ClusterFiles({}, tuple(notes), None, None)
+        if not can_divide_machines(plan):
+            notes += _left_out("the files for ray up, Kubernetes and systemd", error)
+            return ClusterFiles({}, tuple(notes), None, None)
+        notes += _left_out("the files for ray up and systemd", error)
+        is_kubernetes_only = True
 
     texts = {}
     if setup.report_settings:
@@ -158,10 +170,10 @@ def cluster_files(
         texts["Dockerfile"] = head + recipe
     launched = deployed = None
     try:
-        launched = launcher(plan, setup)
+        launched = None if is_kubernetes_only else launcher(plan, setup)
     except InvalidInput as error:
         notes += _left_out("aws.yaml and gcp.yaml", error)
-    else:
+    if launched is not None:
         provider = launched["provider"]
         launched["setup_commands"] += [INSTALL_SERVERS] if SERVERS in texts else []
         texts[_launcher_name(provider)] = _launcher_text(plan, launched, serve, setup)
@@ -178,8 +190,9 @@ def cluster_files(
             notes.append(f"{RAY_SERVICE}: only estimates and explanations changed, so it keeps its plan and cluster")
         texts |= _kubernetes_texts(plan, serve, setup, deployed)
         notes += kubernetes_notes(plan, serve, setup)
-    texts[HEAD_UNIT] = first_line(plan, "systemd unit for the Ray head node") + head_unit(plan, setup)
-    texts[WORKER_UNIT] = first_line(plan, "systemd unit for Ray worker nodes") + worker_unit(plan)
+    if not is_kubernetes_only:
+        texts[HEAD_UNIT] = first_line(plan, "systemd unit for the Ray head node") + head_unit(plan, setup)
+        texts[WORKER_UNIT] = first_line(plan, "systemd unit for Ray worker nodes") + worker_unit(plan)
     code = code_uri(serve)
     if code.startswith(IN_IMAGE) and code != PROJECT_URI:
         notes.append(

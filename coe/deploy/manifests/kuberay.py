@@ -21,6 +21,7 @@ from jsonschema.exceptions import best_match
 
 from coe.cluster.labels import node_cpus, node_labels
 from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
+from coe.cost.mig import mig_profile
 from coe.cost.node_room import usable_gib
 from coe.deploy.image import container_image
 from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
@@ -81,6 +82,8 @@ Ports = dict[str, int]
 HEAD_PORTS: Ports = {"gcs-server": 6379, "dashboard": 8265, "client": 10001}
 """The ports on which Ray listens at the head."""
 
+EXPORT_MIG_UUIDS = "export CUDA_VISIBLE_DEVICES=$(nvidia-smi -L | grep -o 'MIG-[^)]*' | paste -sd, -)"
+"""KubeRay runs this before `ray start`. Ray would otherwise assign indices, but CUDA selects MIG slices by UUID."""
 TOKENS_VOLUME = "tokens"
 TOKENS_FOLDER = "/home/ray/access"
 """Where pods have the Secret with the file of tokens; Kubernetes renews it there when the Secret changes."""
@@ -255,7 +258,15 @@ def _in_a_pod(serve: dict[str, Any]) -> dict[str, Any]:
 
 def by_own_label(plan: AnyPlan) -> tuple[str, ...]:
     """Node types whose nodes must carry our own label in Kubernetes, since their offers name no machine that we know."""
-    return tuple(g.offer.node_type for g in node_groups(plan) if provider_names.instance(g.offer) is None)
+    offers = (group.offer for group in node_groups(plan) if provider_names.instance(group.offer) is None)
+    return tuple(dict.fromkeys(offer.part_of or offer.node_type for offer in offers))
+
+
+def can_divide_machines(plan: AnyPlan) -> bool:
+    """Return whether each GPU type of a machine has a Kubernetes resource of its own, as MIG slices do."""
+    parts = [group.offer for group in node_groups(plan) if group.offer.part_of]
+    resources = {(part.part_of, name) for part in parts if (name := provider_names.device_resource(part))}
+    return len(resources) == len(parts)
 
 
 def _workers(
@@ -319,6 +330,7 @@ def _pod(
     container = {
         "name": "ray-head" if is_head else "ray-worker",
         "image": container_image(plan, setup),
+        "args": [EXPORT_MIG_UUIDS] if mig_profile(offer.accelerator) else None,
         "env": _environment(plan, setup, grace_s, is_head=is_head),
         "ports": [{"containerPort": port, "name": name} for name, port in listed.items()],
         "resources": _resources(offer, setup, has_sidecar=has_sidecar),

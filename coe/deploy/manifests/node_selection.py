@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from coe.cluster.labels import NODE_TYPE_LABEL, label_value
+from coe.cost.mig import mig_profile
 from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.types import Offer
 
@@ -39,6 +40,8 @@ def tolerations(offer: Offer) -> list[Fields]:
     taints = []
     if (device := provider_names.device_resource(offer)) is not None:
         taints.append({"key": device, "operator": "Exists"})
+        if mig_profile(offer.accelerator):
+            taints.append({"key": provider_names.NVIDIA_GPU, "operator": "Exists"})
         if provider == provider_names.AZURE:
             taints.append(AKS_GPU_TAINT)
     if offer.market == "spot":
@@ -51,7 +54,7 @@ def tolerations(offer: Offer) -> list[Fields]:
 def _selector(offer: Offer) -> dict[str, str] | None:
     machine = provider_names.instance(offer)
     if machine is None:
-        return {NODE_TYPE_LABEL: offer.node_type}
+        return {NODE_TYPE_LABEL: offer.part_of or offer.node_type}
     if provider_names.provider(offer) == provider_names.AZURE:
         return None  # A selector cannot accept either of two labels, so the affinity has them.
 

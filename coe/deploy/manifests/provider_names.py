@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 
 from coe.cost import accelerators
+from coe.cost.mig import mig_profile
 from coe.types import Offer
 
 AWS = "aws"
 GCP = "gcp"
 AZURE = "azure"
+NVIDIA_GPU = "nvidia.com/gpu"
 
 _INSTANCE = {
     AWS: re.compile(r"[a-z][a-z0-9-]*\.[a-z0-9-]+"),
@@ -87,7 +89,10 @@ def google_attaches(machine_type: str) -> bool:
 
 def device_resource(offer: Offer) -> str | None:
     """The Kubernetes resource of the offer's accelerator; None where we do not know it."""
+    if offer.accelerators_per_node and (profile := mig_profile(offer.accelerator)):
+        return f"nvidia.com/mig-{profile}"
+
     found = known_accelerator(offer)
     if found is None:
         return None
-    return "amd.com/gpu" if found.source.startswith("AMD") else "nvidia.com/gpu"
+    return "amd.com/gpu" if found.source.startswith("AMD") else NVIDIA_GPU

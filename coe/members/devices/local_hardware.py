@@ -138,6 +138,13 @@ def listed_gpus() -> list[ListedGpu]:
     return [ListedGpu(*map(str.strip, row.split(",")[:3])) for row in rows if "," in row]  # other lines are warnings
 
 
+def query_rows(subject: str, *fields: str) -> list[list[str]]:
+    """Return the rows of ``nvidia-smi --query-SUBJECT``, without its warnings; none if the query fails."""
+    output = _nvidia_smi(f"--query-{subject}={','.join(fields)}", "--format=csv,noheader,nounits")
+    rows = ([cell.strip() for cell in line.split(",")] for line in output.splitlines())
+    return [row for row in rows if len(row) == len(fields)]
+
+
 def _nvidia_smi(*arguments: str) -> str:
     """Return the output of `nvidia-smi`; empty if it is missing or fails."""
     try:

@@ -13,6 +13,7 @@ from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.stages.cascades import Cascades
 from coe.project.classifiers.stages.distillation import Distillation
+from coe.project.classifiers.stages.missing_gpus import missing_gpu_conflicts
 from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.classifiers.stages.pricing import PROFILES_FILE, Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
@@ -229,7 +230,13 @@ class Plans:
         try:
             plan = schedule(request)
         except Infeasible as error:
-            conflict = [*self._pins_conflict(request), *error.conflict, *self._guarantee_conflict(request.cascades)]
+            missing_gpus = missing_gpu_conflicts(self.project.file, self.pricing, self.timings)
+            conflict = [
+                *missing_gpus,
+                *self._pins_conflict(request),
+                *error.conflict,
+                *self._guarantee_conflict(request.cascades),
+            ]
             raise Infeasible(conflict, [*error.nearest, *self._unpinned_alternative(request)]) from None
 
         # Beside an explicit cascade, no other was tested.

@@ -1,0 +1,22 @@
+"""Slices of a GPU under NVIDIA's Multi-Instance GPU (MIG), which have names such as ``A100-40GB-MIG-3g.20gb``."""
+
+from __future__ import annotations
+
+import re
+
+_PROFILE = re.compile(r"(?<![a-z0-9.])(?:(?P<compute>\d)c\.)?(?P<slices>\d)g\.\d+gb\b", re.IGNORECASE)
+_WITH_FOUR_SLICES = re.compile(r"\b(A30|RTX-PRO-6000)\b", re.IGNORECASE)
+
+
+def mig_profile(accelerator: str) -> str | None:
+    """Return the MIG profile in an accelerator's name, such as ``3g.20gb``, or None for a whole GPU."""
+    match = _PROFILE.search(accelerator)
+    return None if match is None else match[0].lower()
+
+
+def gpu_fraction(accelerator: str) -> float:
+    """Return the fraction of a GPU's compute slices that an accelerator has; 1 for a whole GPU."""
+    match = _PROFILE.search(accelerator)
+    if match is None:
+        return 1.0
+    return int(match["compute"] or match["slices"]) / (4 if _WITH_FOUR_SLICES.search(accelerator) else 7)
