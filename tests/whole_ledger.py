@@ -99,12 +99,18 @@ def baseline_usd(plan, records, start_s, end_s, bin_s=60):
         return _autoscaled_rent_usd(plan.month, records, start_s, end_s, bin_s) + answers * fee_usd
 
     rate_per_s = answers / (end_s - start_s)
-    fleets = [(plan.workload.rate_per_s, plan.baseline.cost.usd_per_hour_allocation)]
-    if 2 * rate_per_s < plan.workload.rate_per_s:
-        fleets = [(point.rate_per_s, point.single_usd_per_hour) for point in plan.loads]
+    planned_rent = plan.baseline.cost.usd_per_hour_allocation - plan.baseline.fees_usd_per_hour
+    if rate_per_s >= 0.9 * plan.workload.rate_per_s:
+        return hours * planned_rent + answers * fee_usd
 
-    sized_for_per_s, usd_per_hour = min((fleet for fleet in fleets if fleet[0] >= rate_per_s), default=fleets[-1])
-    return hours * (usd_per_hour - 3600 * sized_for_per_s * fee_usd) + answers * fee_usd
+    node_rent = planned_rent / plan.baseline.nodes
+    known = [(point.rate_per_s, point.single_usd_per_hour - 3600 * point.rate_per_s * fee_usd) for point in plan.loads]
+    fleets = [(0.0, node_rent), *known, (plan.workload.rate_per_s, planned_rent)]
+
+    _, smaller_rent = max(fleet for fleet in fleets if fleet[0] <= rate_per_s)
+    larger_per_s, larger_rent = min(fleet for fleet in fleets[1:] if fleet[0] >= rate_per_s)
+    full_nodes_rent = (larger_rent - node_rent) * rate_per_s / larger_per_s
+    return hours * min(larger_rent, max(smaller_rent, full_nodes_rent)) + answers * fee_usd
 
 
 def saved_usd(plan, records, start_s, end_s, bin_s=60):

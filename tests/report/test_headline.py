@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.report.findings.headline import below_headline, headline, verdict
 from coe.report.money import monthly
+from coe.report.pricing.baseline import downsized_month
+from coe.scheduler.sensitivity import LOAD_FACTORS
 from coe.types import LoadPoint, Plan
 from tests import report_case as case
 
@@ -34,9 +38,9 @@ def said(of: Plan, rate_per_s: float) -> str:
         ((), 0.0, "No traffic, but the nodes cost $3,416 a month."),
         ((), 0.1, "$3,416 a month paid. The cost of a single model at this load is unknown."),
         (((0.2, 1.0, 1.0),), 0.1, "Nothing saved at this load: $3,416 a month paid, and large alone would cost $730."),
-        (((0.2, 4.68, 4.68),), 0.1, "Nothing saved at this load: $3,416 a month either way."),
+        (((0.1, 4.68, 4.68),), 0.1, "Nothing saved at this load: $3,416 a month either way."),
         (
-            ((0.2, 4.0, 6.0),),
+            ((0.1, 4.0, 6.0),),
             0.1,
             "$964 a month saved at this load: $3,416 instead of $4,380 for large alone (22%).",
         ),
@@ -71,3 +75,24 @@ def test_a_baseline_without_a_certificate_is_called_so(rate_per_s: float) -> Non
     assert of.baseline is not None
     of = of.model_copy(update={"baseline": of.baseline.model_copy(update={"is_uncertified": True})})
     assert "large alone (uncertified)" in said(of, rate_per_s)
+
+
+@pytest.mark.parametrize("filled_nodes", [0.4, 1.1, 6.3, 40.0, 730.5])
+@pytest.mark.parametrize("router_nodes", [0.0, 0.5])
+def test_the_baseline_never_exceeds_the_fleet_that_the_load_needs(filled_nodes: float, router_nodes: float) -> None:
+    """Nodes cost $1 an hour, and the planned load fills `filled_nodes` of them."""
+
+    def nodes_at(rate_per_s: float) -> int:
+        return math.ceil(router_nodes + filled_nodes * rate_per_s)
+
+    planned = plan(*((factor, 1.0, nodes_at(factor)) for factor in LOAD_FACTORS))
+    cost = planned.baseline.cost.model_copy(update={"usd_per_hour_allocation": nodes_at(1.0)})
+    baseline = planned.baseline.model_copy(update={"nodes": nodes_at(1.0), "cost": cost})
+    planned = planned.model_copy(update={"baseline": baseline})
+
+    for rate_per_s in (permille / 1000 for permille in range(1, 900, 7)):
+        priced_nodes = downsized_month(planned, monthly(planned), rate_per_s).single_usd / HOURS_PER_MONTH
+        is_marked = "rounded down" in " ".join(below_headline(planned, monthly(planned), rate_per_s))
+
+        assert nodes_at(rate_per_s) - 2 <= priced_nodes <= nodes_at(rate_per_s)
+        assert is_marked or priced_nodes == nodes_at(rate_per_s)

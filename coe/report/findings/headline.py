@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.report.money import SAME, Monthly, dollars, monthly
-from coe.report.pricing.baseline import downsized_month, is_underused
+from coe.report.pricing.baseline import downsized_month, is_rounded_down, is_underused
 from coe.types import Plan
 from coe.types.base import significant
 
@@ -62,6 +62,9 @@ def below_headline(plan: Plan, month: Monthly, rate_per_s: float) -> tuple[str, 
             sentences.append(f"At the planned load: {_lower_first(answer)}.")
         sentences.append(_cheaper_plan(plan, month, rate_per_s))
 
+    if rate_per_s and not month.is_single and is_rounded_down(plan, rate_per_s):
+        sentences.append(f"The cost of {month.single_in_words} at this load is rounded down, so you may save more.")
+
     return tuple(filter(None, (*sentences, month.basis)))
 
 
@@ -79,7 +82,8 @@ def verdict(plan: Plan, month: Monthly, rate_per_s: float, *, is_bench: bool) ->
     )
     single_usd = downsized_month(plan, month, rate_per_s).single_usd
     if single_usd is not None:
-        observed += f", and {month.single_in_words} would cost {dollars(single_usd)}"
+        at_least = "at least " if is_rounded_down(plan, rate_per_s) else ""
+        observed += f", and {month.single_in_words} would cost {at_least}{dollars(single_usd)}"
 
     return tuple(filter(None, (planned, f"{observed}.", month.basis)))
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from coe.errors import Command
 from coe.report import formatting
-from coe.report.pricing.baseline import is_underused
+from coe.report.pricing.baseline import is_rounded_down, is_underused
 from coe.report.pricing.bill import Bill
 from coe.report.pricing.timeline import is_autoscaled
 from coe.report.sums.usage import Usage
@@ -43,6 +43,7 @@ def _baseline_notes(plan: Plan, usage: Usage) -> Iterable[str]:
     else:
         load = f"{significant(plan.workload.rate_per_s, 4)}/s"
         sized = "on the nodes that this load needs" if is_underused(plan, usage.rate_per_s) else f"at {load}"
+        sized += ", rounded down" if is_rounded_down(plan, usage.rate_per_s) else ""
         yield f"{subject} comes from the plan, {sized}; that model was not run alone."
 
     if plan.baseline.is_uncertified:

@@ -5,14 +5,15 @@ The baseline was never run, so its nodes follow from the plan:
 1. If the plan has a `month`, the baseline autoscales. The traffic is replayed as in the forecast (`coe.report.replay`).
    Like the bill, the result includes empty nodes and excludes their start-up.
 2. Otherwise it has its planned nodes.
-3. Below half the planned load, those would flatter the service. The baseline then gets the smallest fleet in
-   `Plan.loads` that serves the mean load. If there is none, its cost is unknown.
+3. Below `FULL_LOAD` of the planned load, those would flatter the service. The baseline is then priced at the mean load.
+   The plan has its rent at only a few loads, and between them it is rounded down, so a saving is understated.
 
 Fees always follow the number of answers.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -36,6 +37,9 @@ from coe.report.sums.usage import Usage
 from coe.report.types import BaselineCost
 from coe.types import Plan
 from coe.types.loads import LoadCurve, Month, MonthCost, RentSteps
+
+FULL_LOAD = 0.9
+"""The fraction of the planned load from which an observed load counts as the planned one, since it fluctuates."""
 
 
 @dataclass(frozen=True)
@@ -127,7 +131,7 @@ def planned_usd_per_hour(plan: Plan, usage: Usage) -> float:
 
 def is_underused(plan: Plan, rate_per_s: float) -> bool:
     """Return whether rule 3 applies."""
-    return plan.month is None and rate_per_s < plan.workload.rate_per_s / 2
+    return plan.month is None and rate_per_s < FULL_LOAD * plan.workload.rate_per_s
 
 
 def downsized_month(plan: Plan, month: Monthly, rate_per_s: float) -> Monthly:
@@ -137,14 +141,44 @@ def downsized_month(plan: Plan, month: Monthly, rate_per_s: float) -> Monthly:
     return month.model_copy(update={"single_usd": single_usd})
 
 
+def is_rounded_down(plan: Plan, rate_per_s: float) -> bool:
+    """Return whether the baseline of rule 3 may need more nodes than it is priced with."""
+    rents = _rent_range(plan, rate_per_s) if is_underused(plan, rate_per_s) else None
+    return rents is not None and not math.isclose(*rents)
+
+
 def _downsized_usd_per_hour(plan: Plan, rate_per_s: float) -> float | None:
-    point = next((point for point in plan.loads if point.rate_per_s >= rate_per_s), None)
-    if point is None or point.single_usd_per_hour is None or plan.baseline is None:
+    rents = _rent_range(plan, rate_per_s)
+    return None if rents is None else rents[0] + _single_fees_at(plan, rate_per_s)
+
+
+def _rent_range(plan: Plan, rate_per_s: float) -> tuple[float, float] | None:
+    """Return the lowest and the highest hourly rent that the baseline can have below the planned load, if known."""
+    planned_per_s = plan.workload.rate_per_s
+    if plan.baseline is None or (not plan.loads and rate_per_s < planned_per_s / 2):
         return None
 
-    # The point includes fees for its own load, which is higher.
-    unused_share = (point.rate_per_s - rate_per_s) / plan.workload.rate_per_s
-    return max(0.0, point.single_usd_per_hour - unused_share * single_fees_usd_per_hour(plan))
+    costs = {point.rate_per_s: point.single_usd_per_hour for point in plan.loads}
+    costs[planned_per_s] = plan.baseline.cost.usd_per_hour_allocation
+    rents = {load: max(0.0, usd - _single_fees_at(plan, load)) for load, usd in costs.items() if usd is not None}
+
+    higher_per_s = min(load for load in rents if load >= rate_per_s)
+    highest = rents[higher_per_s]
+    if higher_per_s == rate_per_s:
+        return highest, highest
+
+    # The fleet for a lower load is needed at least, and one node at any load.
+    node_usd_per_hour = rents[planned_per_s] / plan.baseline.nodes
+    lower_loads = [load for load in rents if load < rate_per_s]
+    at_lower_load = rents[max(lower_loads)] if lower_loads else node_usd_per_hour
+
+    # Of the fleet for the higher load, all nodes but the last are full.
+    in_proportion = (highest - node_usd_per_hour) * rate_per_s / higher_per_s
+    return min(highest, max(at_lower_load, in_proportion)), highest
+
+
+def _single_fees_at(plan: Plan, rate_per_s: float) -> float:
+    return single_fees_usd_per_hour(plan) * rate_per_s / plan.workload.rate_per_s
 
 
 # --- Autoscaled fleets ---
