@@ -9,12 +9,14 @@ import shutil
 import time
 import zipfile
 
+import httpx
 import numpy as np
 import pytest
 import yaml
 from PIL import Image
 
 import coe
+from coe.deploy.local_cluster import free_port
 from coe.ledger.input_sample import InputSampler
 from coe.project import rollout
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
@@ -196,6 +198,30 @@ def test_the_search_finds_rows_until_they_are_ignored(tmp_path, monkeypatch):
     (folder / ".coeignore").write_text("rows.csv")
     run(folder, "plan", "--write", outside / "cluster")
     assert marked_files(outside / "cluster") == {}
+
+
+@pytest.mark.serving
+@pytest.mark.long
+def test_a_running_service_shows_no_mark_in_its_packages_pages_and_reports(tmp_path):
+    folder, outside, port = tmp_path / "shop", tmp_path / "outside", free_port()
+    write_project(folder, "records", port=port)
+    items = [{"input": make_row("records", number, LIVE)} for number in range(4)]
+
+    try:
+        run(folder, "up", "--local")
+        shutil.copytree(folder / ".coe/code", outside)
+        with httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False) as client:
+            client.post("/predict", json={"items": items}).raise_for_status()
+            for route in ("", "plan", "openapi.json", "live.json", "metrics", "report"):
+                (outside / f"route-{route}").write_bytes(client.get(f"/{route}").raise_for_status().content)
+    finally:
+        run(folder, "down")
+
+    run(folder, "report", "--html", outside / "report.html")
+    (outside / "reports.txt").write_text("".join(run(folder, "report", form).stdout for form in ("--json", "--focus")))
+
+    assert marked_files(outside) == {}
+    assert {name[: len(".inputs")] for name in marked_files(folder / ".coe/ledger")} == {".inputs"}
 
 
 def uploaded_images(project):
