@@ -9,11 +9,13 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
+from typing import Literal
 
 import numpy as np
 from scipy.special import ndtr, ndtri
 
 from coe.cascade.counts import PairedCounts, class_counts, class_passes, reference_answers
+from coe.cascade.forecast import PlannedTest
 from coe.cascade.recall import rarest_of_each_row
 from coe.cascade.sweep import RecallTargets
 from coe.types import Cascade, Claim, FrontPoint
@@ -41,6 +43,12 @@ _PLAUSIBLE_MARGIN = 1.0
 
 _SELECTION_BIAS = 1.0
 """The standard errors by which the best of billions of cascades look safer than they are."""
+
+_FIT_BIAS_ROWS = 3000
+"""The sample size at which fitted thresholds and weights add a bias of one standard error. Fewer rows add more."""
+
+MAIN_SHARE = 0.9
+"""The share of the level for the more promising of the candidates and the threshold path."""
 
 _MARGIN_DEVIATION = 2**0.5
 """The standard deviation of the difference between a cascade's margins on two samples, each with an error of 1."""
@@ -179,31 +187,37 @@ def path_points_to_test(
     return tuple(reversed(kept))
 
 
-def is_path_worth_testing(
+def most_promising_sequence(
     candidates: Sequence[tuple[float, float]],
-    path: Sequence[tuple[float, float]],
+    pooled: Sequence[tuple[float, float]],
+    thresholds_cost: float,
     reference_cost: float,
-    delta: float,
+    test: PlannedTest,
     *,
     were_models_selected: bool = True,
-) -> bool:
-    """Return whether the pooled path is expected to yield a cheaper certified cascade than the candidates.
-
-    The path is tested only in that case, because its share of the level makes the candidates' tests stricter.
+) -> Literal["thresholds", "pooled", "candidates"]:
+    """Return the sequence that is expected to yield the cheapest certified cascade. It gets most of the level.
 
     Args:
         candidates: The safety margin and the cost of each candidate of the exhaustive search.
-        path: The same for each point of the pooled path.
+        pooled: The same for each point of the pooled path.
+        thresholds_cost: The expected cost of the threshold path.
         reference_cost: The cost if nothing passes.
-        delta: The significance level.
+        test: The certificate's test.
         were_models_selected: Whether the search chose among several combinations of models. If it chose only a gate,
-            as the path does, its candidates look no safer than the path's.
+            as the pooled path does, its candidates look no safer than that path's.
     """
-    bias = _SELECTION_BIAS if were_models_selected else 0.0
-    debiased_candidates = [(margin - bias, cost) for margin, cost in candidates]
-    candidates_cost = _expected_certified_cost(debiased_candidates, reference_cost, delta)
-    path_cost = _expected_certified_cost(path, reference_cost, delta)
-    return path_cost < candidates_cost
+
+    def expected_cost(points: Sequence[tuple[float, float]], bias: float) -> float:
+        debiased = [(margin - bias, cost) for margin, cost in points]
+        return _expected_certified_cost(debiased, reference_cost, test.delta)
+
+    selection_bias = _SELECTION_BIAS if were_models_selected else 0.0
+    fit_bias = (_FIT_BIAS_ROWS / test.searched_rows) ** 0.5
+    fitted_cost = min(expected_cost(candidates, selection_bias + fit_bias), expected_cost(pooled, fit_bias))
+    if thresholds_cost < fitted_cost:
+        return "thresholds"
+    return "pooled" if expected_cost(pooled, 0.0) < expected_cost(candidates, selection_bias) else "candidates"
 
 
 def _expected_certified_cost(points: Sequence[tuple[float, float]], reference_cost: float, delta: float) -> float:

@@ -149,7 +149,8 @@ def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None 
 
     new_labels = None
     if outcomes and not passed:
-        new_labels = additional_labels(outcomes[0], guarantee, FIRST_CANDIDATE_SHARE * front.delta, looks)
+        main_test = outcomes[levels.index(max(levels)) if front.path_share else 0]
+        new_labels = additional_labels(main_test, guarantee, FIRST_CANDIDATE_SHARE * front.delta, looks)
     passed_over = _rejected_for_collapsed_recall(front, passed, sample, below_cost=proposals[0].point.cost_per_1k)
     obstacles = Obstacles(few_groups, scarce, new_labels, passed_over)
 
@@ -157,13 +158,13 @@ def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None 
 
 
 def initial_levels(front: Front, level: float) -> list[float]:
-    """Divide a significance level among the candidates of a front, followed by the points of its pooled path.
+    """Divide a significance level among the candidates of a front, followed by the points of its path.
 
     The fallback procedure tests each cascade at its initial level or above, whether or not its predecessor passed.
     """
     path_levels = [0.0] * len(front.path)
     if front.path:
-        path_levels[0] = POOLED_PATH_SHARE * level if front.candidates else level
+        path_levels[0] = (front.path_share or POOLED_PATH_SHARE) * level if front.candidates else level
         level -= path_levels[0]
 
     candidate_levels = [0.0] * len(front.candidates)
@@ -228,7 +229,7 @@ def _worth_proposing(front: Front, passed: Sequence[_TestedPoint]) -> list[_Test
         if not tested.outcome.has_collapsed_recall and tested.point.cascade.tiers != reference_tiers
     ]
 
-    # Points of the pooled path with the same models differ little. A few, from the safest to the cheapest, are enough
+    # Points of the path with the same models differ little. A few, from the safest to the cheapest, are enough
     # to spend spare capacity on accuracy.
     on_path: dict[tuple[str, ...], list[FrontPoint]] = {}
     for tested in eligible:

@@ -40,6 +40,7 @@ _SMOOTH_ABOVE = 200
 _BOUND_TOLERANCE = 1e-5
 
 
+@lru_cache(maxsize=10_000)
 def excess_p_value(
     losses: int, gains: int, items: int, epsilon: float, level: float = 0.05, target: float | None = None
 ) -> float:

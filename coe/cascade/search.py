@@ -1,8 +1,8 @@
 """Search for the cheapest cascade at every accuracy.
 
-Two searches run. The exhaustive one (`coe.cascade.exhaustive`) yields the Pareto front of cost and accuracy, and the
-candidates for certification. The other (`coe.cascade.path`) yields a path of cascades with pooled votes, which only
-`certify` may select from.
+Three searches run. The exhaustive one (`coe.cascade.exhaustive`) yields the Pareto front of cost and accuracy, and the
+candidates for certification. The others yield paths from strict to loose, of which `certify` tests one: the thresholds
+of one layout (`coe.cascade.layouts`), which needs few rows, or cascades with pooled votes (`coe.cascade.path`).
 """
 
 from __future__ import annotations
@@ -16,18 +16,22 @@ import numpy as np
 
 from coe.cascade.candidates import (
     LEAD_MARGIN,
+    MAIN_SHARE,
     SAFE_MARGIN,
     by_cost,
     expensive_leaders,
-    is_path_worth_testing,
     min_safety_margin,
+    most_promising_sequence,
     ordered_candidates,
     pareto_front,
     passes_all_tests,
     path_points_to_test,
 )
+from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cascade.counts import PairedCounts, can_measure_recall, reference_answers
 from coe.cascade.exhaustive import SearchResult, exhaustive_search
+from coe.cascade.forecast import PlannedTest
+from coe.cascade.layouts import ThresholdPath, best_threshold_path
 from coe.cascade.leakage import check_no_leakage, item_hashes
 from coe.cascade.path import pooled_path
 from coe.cascade.prepared import PreparedSample
@@ -141,8 +145,18 @@ def search(
 
     # The pooled path approaches the reference model, so it has no gain to offer.
     may_pool = max_loss > 0 and label_sets(predictions.classes) is None  # the outputs for sets are no distribution
-    path = pooled_path(loss_sample, prepared.cost, reference, max_loss) if may_pool else ()
-    return _build_front(prepared, result, path, max_loss, delta, claim, split, allow_expensive=allow_expensive)
+    may_pool = may_pool and not prepared.space.requires_agreement
+    pooled = pooled_path(loss_sample, prepared.cost, reference, max_loss) if may_pool else ()
+
+    test = planned_test(predictions, sample, max_loss, delta)
+    thresholds = best_threshold_path(prepared, claim, test)
+    return _build_front(prepared, result, pooled, thresholds, test, claim, split, allow_expensive=allow_expensive)
+
+
+def planned_test(predictions: PredictionTable, sample: PredictionTable, epsilon: float, delta: float) -> PlannedTest:
+    """Describe the test that follows a search of a sample. Without a certification split, it is as large as that."""
+    rows = int((predictions.splits == CERTIFICATION_SPLIT).sum())
+    return PlannedTest(epsilon, delta, rows or len(sample), len(sample))
 
 
 def most_accurate(sample: PredictionTable) -> str:
@@ -220,15 +234,17 @@ def _with_reference_as_labels(sample: PredictionTable, reference: str) -> Predic
 def _build_front(
     prepared: PreparedSample,
     result: SearchResult,
-    path: Sequence[Cascade],
-    epsilon: float,
-    delta: float,
+    pooled: Sequence[Cascade],
+    thresholds: ThresholdPath,
+    test: PlannedTest,
     claim: Claim,
     split: str,
     *,
     allow_expensive: bool,
 ) -> Front:
-    """Evaluate the cascades of both searches, propose one, and order the candidates for certification."""
+    """Evaluate the cascades of all searches, propose one, and order the candidates for certification."""
+    epsilon = test.epsilon
+    delta = test.delta
     evaluate = partial(prepared.front_point, claim=claim)
     safety_margin = partial(min_safety_margin, claim=claim, epsilon=epsilon)
 
@@ -254,13 +270,21 @@ def _build_front(
     if chosen is reference_point:
         likely_certified = max(eligible, key=safety_margin, default=reference_point)
 
-    # Testing the path takes a share of delta from the candidates, so it must promise a cheaper cascade.
-    path_points = path_points_to_test(path, evaluate, claim, epsilon)
-    candidate_outlook = [(safety_margin(point), point.cost_per_1k) for point in candidates]
-    path_outlook = [(safety_margin(point), point.cost_per_1k) for point in path_points]
-    outlooks = (candidate_outlook, path_outlook, reference_point.cost_per_1k, delta)
-    if not is_path_worth_testing(*outlooks, were_models_selected=len(singles) > 2):
-        path_points = ()
+    # One path is always tested. If the candidates promise more, it is their fallback.
+    pooled_points = path_points_to_test(pooled, evaluate, claim, epsilon)
+    main_sequence = most_promising_sequence(
+        [(safety_margin(point), point.cost_per_1k) for point in candidates],
+        [(safety_margin(point), point.cost_per_1k) for point in pooled_points],
+        thresholds.expected_cost_per_1k,
+        reference_point.cost_per_1k,
+        test,
+        were_models_selected=len(singles) > 2,
+    )
+    if epsilon < 0:
+        main_sequence = "candidates"  # only they can combine the reference model with others, as most gains require
+
+    path = pooled_points if main_sequence == "pooled" else thresholds.points
+    path_share = {"thresholds": MAIN_SHARE, "pooled": None, "candidates": 1 - MAIN_SHARE}[main_sequence]
 
     if allow_expensive and epsilon > 0:
         leaders = [point for point in all_points if point.missed is None and safety_margin(point) >= SAFE_MARGIN]
@@ -285,7 +309,8 @@ def _build_front(
         points=pareto_front([*singles, *accuracy_points]),
         singles=singles,
         candidates=candidates,
-        path=path_points,
+        path=path,
+        path_share=path_share if path else None,
         chosen=chosen,
         verdict=verdict_in_words(chosen, reference_point, singles, epsilon, cost_unit, cheapest_passing, claim),
         chosen_on=item_hashes(prepared.raw),

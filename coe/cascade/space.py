@@ -14,6 +14,8 @@ from typing import Literal
 from coe.types import Tier
 from coe.types.tables import PredictionTable
 
+AGREEMENT_RULES = ("vote", "both")
+"""The rules that have a quorum, and therefore need at least two models."""
 _SINGLE_MODEL_RULES = ("score", "margin", "entropy")
 """The built-in rules that are tried as the gate of a single model."""
 
@@ -47,6 +49,11 @@ class Space:
     tiers: Literal[2, 3] = 2
     most_cost: float = math.inf
     most_cells: float = 3e9
+
+    @property
+    def requires_agreement(self) -> bool:
+        """Whether a tier may answer only if its models agree."""
+        return self.rules is not None and set(self.rules) <= set(AGREEMENT_RULES)
 
     def rules_for(self, table: PredictionTable) -> tuple[str, ...]:
         """Return `rules`, or else the default rules that the table supports."""

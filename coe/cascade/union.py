@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from coe.cascade.candidates import SAFE_MARGIN, evenly_spaced, min_safety_margin
+from coe.cascade.candidates import MAIN_SHARE, SAFE_MARGIN, evenly_spaced, min_safety_margin
 from coe.types import Front, FrontPoint
 
 _MAX_ADDED = 8
@@ -20,10 +20,12 @@ def united_front(first: Front, second: Front) -> Front:
     Both fronts must have the same reference model, guarantee and searched items. The result then depends on those items
     alone, so the certificate stays valid.
     """
-    if not _missing_in(first, second):
-        return first
-
     missing = _missing_in(second, first)
+
+    # Of the same threshold path, the second search has more steps that are cheaper than the reference model.
+    has_same_path = not missing and first.path_share == second.path_share == MAIN_SHARE
+    if not has_same_path and not _missing_in(first, second):
+        return first
     if not missing:
         return second
 

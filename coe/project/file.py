@@ -500,8 +500,8 @@ class ProjectFile(FrozenModel):
     with `differs` and a single model.
     """
     escalate_on: Literal["uncertainty", "disagreement", "learned"] = "uncertainty"
-    """`disagreement` searches only tiers that answer when their models agree, ignoring probabilities. `learned` also tries
-    a learned gate for the first tier, and needs `promise.differs`.
+    """`disagreement` searches only tiers that answer when their models agree. Probabilities count only with students,
+    which must also be confident. `learned` also tries a learned gate for the first tier, and needs `promise.differs`.
     """
     placement: dict[Name, Places] = Field(default_factory=dict)
     """Placement by model, such as `{a: T4, large: {machine: aws/g6.xlarge, replicas: 2}}`. Anything omitted is

@@ -107,8 +107,9 @@ class Front(ExtendedModel):
         singles: Every single model, cheapest first.
         candidates: The cascades that `certify` tests. They are ordered from safest to cheapest, and cost less than
             the reference unless the search pays for accuracy.
-        path: Cascades with pooled votes (`coe.cascade.path`), from safest to cheapest, which `certify` also tests. They
-            carry no guarantee until certified, so they appear in no other field.
+        path: Cascades from strict to loose, which `certify` also tests: the thresholds of one layout
+            (`coe.cascade.layouts`), or cascades with pooled votes (`coe.cascade.path`).
+        path_share: The path's share of the significance level, if there are candidates too. None is three quarters.
         chosen: The cheapest point that meets the accuracy target on the searched items, or the reference if none does.
         verdict: A summary of the result.
         chosen_on: The items used in the search, which must not be used for certification. None in files from release
@@ -121,7 +122,7 @@ class Front(ExtendedModel):
     True
     """
 
-    added: ClassVar[tuple[str, ...]] = ("max_class_loss", "path", "strata_limits", "is_for_budget")
+    added: ClassVar[tuple[str, ...]] = ("max_class_loss", "path", "strata_limits", "is_for_budget", "path_share")
     kind: Literal["front"] = "front"
     version: Literal[2] = 2
     reference: Name
@@ -142,6 +143,7 @@ class Front(ExtendedModel):
     singles: tuple[FrontPoint, ...]
     candidates: tuple[FrontPoint, ...]
     path: tuple[FrontPoint, ...] = ()
+    path_share: OpenFraction | None = None
     chosen: FrontPoint
     verdict: str
     chosen_on: ItemHashes | None = None

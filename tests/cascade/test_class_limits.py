@@ -10,7 +10,7 @@ import pytest
 
 import coe
 from coe.cascade.certificates import verify_certificate
-from coe.cascade.certify import certify_all
+from coe.cascade.certify import certify_all, initial_levels
 from coe.cascade.counts import PairedCounts, class_losses, rows_enough
 from coe.cascade.evaluate import route
 from coe.errors import InvalidInput
@@ -96,7 +96,7 @@ def test_scarce_class_is_reported_without_spending_delta() -> None:
         f"has {fraud} certification rows, too few to certify its recall within 5 points. "
         f"That takes {scarce.enough} rows" in str(alone)
     )
-    level = 0.05 * 0.7 * (0.7 if len(front.candidates) > 1 else 1)
+    level = max(initial_levels(front, 0.05 * 0.7))
     assert 0.95**scarce.enough <= level < 0.95 ** (scarce.enough - 1), "the binomial tail of no loss"
     assert scarce.in_data > 1.5 * scarce.enough
 

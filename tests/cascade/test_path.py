@@ -92,11 +92,13 @@ def test_path_is_empty_if_all_models_cost_the_same(table: PredictionTable) -> No
     assert not pooled_path(sample, np.ones((len(sample), len(sample.members))), "large", 0.03)
 
 
-def test_path_is_dropped_if_it_costs_more_than_the_candidates(
+def test_pooled_path_gives_way_to_thresholds_if_it_costs_more_than_the_candidates(
     table: PredictionTable, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.modules[search.__module__], "pooled_path", lambda *_: (front.candidates[0].cascade,))
-    assert not search(table, COSTS, "large", max_loss=0.03).path
+    path = search(table, COSTS, "large", max_loss=0.03).path
+    assert path
+    assert front.candidates[0] not in path
 
 
 def test_expected_certified_cost_matches_simulation() -> None:

@@ -38,7 +38,10 @@ def test_path_with_a_middle_tier_escalates_ever_fewer_rows_and_certifies_three_t
     front = threshold_front(table, COSTS, "large", EPSILON, delta=0.05)
 
     new_rows = predictions(30_000, seed=1)
-    at_reference = [np.mean(route(p.cascade, new_rows).tier == len(p.cascade.tiers) - 1) for p in front.path]
+    at_reference = [
+        route(point.cascade, new_rows).asked[:, -1].mean() if "large" in point.cascade.members else 0.0
+        for point in front.path
+    ]
     assert at_reference == sorted(at_reference, reverse=True)
 
     cascade = certify(front, table)

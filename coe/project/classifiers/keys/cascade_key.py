@@ -13,13 +13,11 @@ from typing import Any
 
 from pydantic import ValidationError
 
+from coe.cascade.space import AGREEMENT_RULES
 from coe.cascade.user_defined import WrittenTier
 from coe.errors import InvalidInput, Problem
 from coe.project.entries import CONFIDENCE, Condition, TierEntry, condition
 from coe.types import Cascade, Tier
-
-AGREEMENT_RULES = ("vote", "both")
-"""The rules that have a quorum, and therefore need at least two models."""
 
 
 def parse_tiers(

@@ -17,9 +17,9 @@ import numpy as np
 
 from coe.cascade.accuracy_bounds import bound_all, with_ladder
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
-from coe.cascade.rules import rule_of
+from coe.cascade.rules import rule
 from coe.cascade.search import SPLIT, search
-from coe.cascade.space import Space, last_tier_rule
+from coe.cascade.space import AGREEMENT_RULES, Space, last_tier_rule
 from coe.cascade.thresholds import threshold_front
 from coe.cascade.union import united_front
 from coe.cascade.user_defined import WrittenCascade, WrittenTier
@@ -117,7 +117,9 @@ class Cascades:
 
         def would_pass(gain: float) -> bool:
             workload = self._requirements.workload().model_copy(update={"max_accuracy_loss": -gain})
-            front = self._explicit_cascade().front(-gain) if self._project.file.cascade else self._search(workload)
+            front = (
+                self._explicit_cascade().front(-gain) if self._project.file.cascade else self.search(table, workload)
+            )
             return len(certify_all(front, table, looks)) > 1
 
         raise no_gain(front, reference, table, would_pass)
@@ -139,7 +141,8 @@ class Cascades:
     def front(self) -> Front:
         """Return the Pareto front of cost and accuracy that the search finds."""
         inputs = {"most_tiers": str(self._project.file.most_tiers)}
-        return self._cached_front(FRONT_FILE, inputs, lambda: self._search(self._requirements.workload()))
+        compute = partial(self.search, self._predictions.table(), self._requirements.workload())
+        return self._cached_front(FRONT_FILE, inputs, compute)
 
     def candidate_front(self) -> Front:
         """Return the front that is certified: that of the explicit cascade if there is one, or else the search's."""
@@ -161,22 +164,26 @@ class Cascades:
 
     # --- Search -------------------------------------------------------------------------------------------------------
 
-    def _search(self, workload: Workload) -> Front:
-        table = self._predictions.table()
+    def search(self, table: PredictionTable, workload: Workload) -> Front:
+        """Search a table of the project's predictions, without the cache."""
         in_small_batches = self._call_costs(table, workload)
         in_full_batches = self._call_costs(table, workload, batch=None)
 
-        fronts = [self._search_at(in_small_batches, workload)]
+        fronts = [self._search_at(table, in_small_batches, workload)]
         if not _are_proportional(in_small_batches, in_full_batches):
-            fronts.append(self._search_at(in_full_batches, workload))
+            fronts.append(self._search_at(table, in_full_batches, workload))
 
         if workload.budget is not None:
-            return with_ladder(fronts[-1], [(*front.points, *front.singles) for front in fronts])
+            return with_ladder(fronts[-1], [(*front.points, *front.singles, *front.path) for front in fronts])
         return united_front(*fronts) if len(fronts) > 1 else fronts[0]
 
-    def _search_at(self, costs: CallCosts, workload: Workload) -> Front:
+    def _search_at(self, table: PredictionTable, costs: CallCosts, workload: Workload) -> Front:
         project = self._project
-        table = self._predictions.table()
+
+        # Students make the same errors, so their agreement alone is rarely certified. They must also be confident.
+        rules = self._allowed_rules
+        if rules is not None and project.file.trains_students and table.probs is not None:
+            rules = AGREEMENT_RULES
 
         gates = LogisticGateLearner(project.folder) if self._learns_gates else None
         if workload.is_label_free and (project.file.trains_students or gates is not None):
@@ -188,6 +195,7 @@ class Cascades:
                 workload.delta,
                 workload.max_class_loss,
                 gates,
+                rules,
             )
 
         # A cascade that costs more than the reference model alone saves nothing, unless accuracy is worth money.
@@ -195,13 +203,13 @@ class Cascades:
         is_searched = table.splits == SPLIT
         reference_cost = costs.rows(is_searched).of([workload.reference], int(is_searched.sum())).mean()
         space = Space(
-            rules=self._allowed_rules,
+            rules=rules,
             tiers=project.file.most_tiers,
             most_cost=math.inf if pays_for_accuracy else float(reference_cost),
             most_cells=MAX_CONFIGURATIONS,
         )
 
-        front = search(
+        return search(
             table,
             costs,
             workload.reference,
@@ -213,9 +221,6 @@ class Cascades:
             progress=lambda done, total: project.progress("searching cascades", done, total),
             allow_expensive=workload.mistake_usd is not None,
         )
-        if self._allowed_rules is None:
-            return front
-        return front.model_copy(update={"path": ()})  # the cascades of the path pool probabilities instead of voting
 
     @property
     def _learns_gates(self) -> bool:
@@ -262,8 +267,9 @@ class Cascades:
     def _read_front(self, path: Path) -> Front:
         """Read a cached front. If its learned gate has been deleted, the error makes the cache search again."""
         front = files.read(path, Front)
-        if self._learns_gates and front.path:
-            rule_of(front.path[-1].cascade.tiers[0])
+        if self._learns_gates:
+            for name in {point.cascade.tiers[0].rule for point in front.path}:
+                rule(name)
         return front
 
     # --- Certification ------------------------------------------------------------------------------------------------
