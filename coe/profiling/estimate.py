@@ -325,8 +325,8 @@ def _mean_s(runs: Sequence[CallTime]) -> float:
 
 def is_cpu_only(member: Member, folder: Path) -> bool:
     """True where the runner never uses a GPU. False for functions and runners of your own, which may use one themselves."""
-    if str(member.weights).startswith(f"{STUDENTS}/"):  # int8 graphs gain nothing on a GPU
-        return True
+    if str(member.weights).startswith(f"{STUDENTS}/"):
+        return member.precision != "float16"  # students have variants of their own for GPUs
     if member.runner == "onnx" and member.weights:  # trees and other classical models stay on the CPU
         return ONNX_ML_NODE in resolved(member.weights, folder).read_bytes()
     return member.runner in CPU_ONLY

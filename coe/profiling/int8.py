@@ -9,9 +9,9 @@ from pathlib import Path
 from coe.members.devices import local_hardware
 from coe.members.remote import resolved
 from coe.types import Member
-from coe.types.pool import QUANTIZED_STUDENTS, STUDENT
+from coe.types.pool import FROM_LABELS, QUANTIZED_STUDENTS, STUDENT
 
-_INT8_STUDENTS = (*QUANTIZED_STUDENTS, f"{STUDENT}minilm", f"{STUDENT}kernel")
+_INT8_STUDENTS = (*QUANTIZED_STUDENTS, f"{STUDENT}minilm", f"{STUDENT}kernel", f"{STUDENT}e5")
 _INT8_OPERATORS = (b"QuantizeLinear", b"DynamicQuantizeMatMul")
 """A quantized ONNX graph converts its activations with one of these, or with DynamicQuantizeLinear."""
 
@@ -23,7 +23,7 @@ def uses_vnni(member: Member, folder: Path) -> bool | None:
 
 def _computes_in_int8(member: Member, folder: Path) -> bool:
     """Return whether a model is a quantized student or ONNX file. The user's own code is not inspected."""
-    if member.name in _INT8_STUDENTS:
+    if member.name.removesuffix(FROM_LABELS) in _INT8_STUDENTS:
         return True
     if member.runner != "onnx" or not member.weights:
         return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -195,7 +196,8 @@ def forget_packages(project: ProjectFolder, code: Mapping[str, str]) -> None:
 
 def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) -> Contents:
     """The files of the project that travel to other machines, without `others`."""
-    unused = (path for path in project.folder.glob(f"{STUDENTS}/*") if f"{STUDENTS}/{path.name}" not in str(named))
+    used = set(re.findall(rf"{STUDENTS}/([\w.-]+)", str(named)))
+    unused = (path for path in project.folder.glob(f"{STUDENTS}/*") if path.name not in used)
     skipped = [*not_served(project), *unused, *(project.folder / name for name in others if name)]
     return contents(project.folder, named, skipped, project.list_data().upload_rule)
 

@@ -51,10 +51,15 @@ def train_joint_head(data: TrainingSet, folder: Path) -> None:
     _save(folder, weight=weight, idf=features.idf, **gate)
 
 
-def train_kernel_head(data: TrainingSet, folder: Path) -> None:
+def train_kernel_head(data: TrainingSet, folder: Path, *, is_centered: bool = False) -> None:
     """Fit a kernel regression to the embeddings of the encoder in `folder`, and write it there.
 
     A language model chooses among the classes by their names, so each name is one more example of its class.
+
+    Args:
+        data: The training set.
+        folder: The student's folder.
+        is_centered: Whether to subtract the mean embedding. That suits an encoder whose embeddings are all similar.
     """
     from coe.members.runners.encoder_gated import KernelFeatures
     from coe.members.runners.encoder_runner import Encoder
@@ -62,7 +67,14 @@ def train_kernel_head(data: TrainingSet, folder: Path) -> None:
     data = data.sample(MAX_ROWS)
     encoder = Encoder(folder)
     texts = encoder.encode_with_ids(data.texts)
-    class_names = encoder.encode_with_ids(_as_phrases(data.pool.classes)).embeddings
+    names = encoder.encode_with_ids(_as_phrases(data.pool.classes))
+
+    centering = {}
+    if is_centered:
+        centering["center"] = texts.embeddings.mean(axis=0)
+        texts = texts.centered(centering["center"])
+        names = names.centered(centering["center"])
+    class_names = names.embeddings
 
     features = KernelFeatures(np.vstack([texts.embeddings, class_names]), class_names)
     one_hot = np.eye(len(class_names))
@@ -70,7 +82,7 @@ def train_kernel_head(data: TrainingSet, folder: Path) -> None:
     fit = _fit_scores_and_error(features.kernel(features.examples), targets, KERNEL_PENALTY)
 
     gate = _fit_gate(features, texts, fit.held_out[: len(data.x)], data)
-    _save(folder, weight=fit.dual, examples=features.examples, class_names=class_names, **gate)
+    _save(folder, weight=fit.dual, examples=features.examples, class_names=class_names, **centering, **gate)
 
 
 @dataclass(frozen=True)

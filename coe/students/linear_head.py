@@ -30,13 +30,26 @@ def centered_logits(probs: Probabilities) -> FloatArray:
 
 
 def write_linear_head(features: NDArray[Any], data: TrainingSet, folder: Path, *, is_normalized: bool) -> None:
-    """Fit ridge regression to the reference's logits if it has any, or else logistic regression to its answers."""
+    """Fit a linear head to an encoder's features, and write it into a student's folder."""
+    from coe.members.runners.encoder_layers import unit_length
+    from coe.members.runners.encoder_runner import HEAD
+
+    features = unit_length(features) if is_normalized else features
+    weight, bias = fit_linear_head(features, data, is_normalized=is_normalized)
+
+    arrays: dict[str, Any] = {"weight": weight.astype(np.float32), "bias": bias.astype(np.float32)}
+    np.savez(folder / HEAD, **arrays, is_normalised=is_normalized)
+
+
+def fit_linear_head(features: NDArray[Any], data: TrainingSet, *, is_normalized: bool) -> tuple[FloatArray, FloatArray]:
+    """Fit ridge regression to the reference's logits if it has any, or else logistic regression to its answers.
+
+    Returns:
+        The weights, of shape (classes, features), and the bias of each class.
+    """
     from sklearn.exceptions import ConvergenceWarning
     from sklearn.linear_model import RidgeCV
 
-    from coe.members.runners.encoder_runner import HEAD, unit_length
-
-    features = unit_length(features) if is_normalized else features
     classes = len(data.pool.classes)
 
     if data.probs is not None:
@@ -54,8 +67,7 @@ def write_linear_head(features: NDArray[Any], data: TrainingSet, folder: Path, *
         weight[scored] = model.coef_
         bias[scored] = model.intercept_
 
-    arrays: dict[str, Any] = {"weight": weight.astype(np.float32), "bias": bias.astype(np.float32)}
-    np.savez(folder / HEAD, **arrays, is_normalised=is_normalized)
+    return weight, bias
 
 
 def _target_logits(data: TrainingSet, *, is_normalized: bool) -> FloatArray:

@@ -115,6 +115,7 @@ class Mlp(Recipe):
     """Two hidden layers on the columns of any table."""
 
     name = "mlp"
+    learns_true_labels = True
 
     def applies(self, reference: Member, pool: Pool) -> bool:
         return is_table(pool) and reference.runner != "table" and not is_cross_encoder(reference, pool)

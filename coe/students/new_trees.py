@@ -22,6 +22,7 @@ class NewTrees(Recipe):
     """Thirty rounds of LightGBM on a table."""
 
     name = "trees"
+    learns_true_labels = True
     packages = ("lightgbm",)
 
     def applies(self, reference: Member, pool: Pool) -> bool:

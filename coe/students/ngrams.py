@@ -55,6 +55,7 @@ class Ngrams(Recipe):
     """A linear model of any text."""
 
     name = "ngrams"
+    learns_true_labels = True
 
     def applies(self, reference: Member, pool: Pool) -> bool:  # noqa: ARG002
         return pool.is_text

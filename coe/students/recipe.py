@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.members.label_scores import SetCodec
+from coe.students.pretrained import PretrainedEncoder
 from coe.students.soft_targets import soft_targets
 from coe.types import FloatArray, IntArray, Member, Pool, Probabilities
 
@@ -46,6 +47,8 @@ class TrainingSet:
     label_rows: Callable[[NDArray[Any]], Targets] | None
     """Returns the reference's outputs for further rows; None if that costs money or another server's time."""
     seed: int = 0
+    labels: IntArray | None = None
+    """(rows,) the true class indices, if the guarantee is about them."""
 
     @classmethod
     def from_outputs(
@@ -66,7 +69,8 @@ class TrainingSet:
         """Return a random sample of at most `count` rows."""
         rows = np.sort(np.random.default_rng(self.seed).permutation(len(self.x))[:count])
         probs = None if self.probs is None else self.probs[rows]
-        return replace(self, x=self.x[rows], answers=self.answers[rows], probs=probs)
+        labels = None if self.labels is None else self.labels[rows]
+        return replace(self, x=self.x[rows], answers=self.answers[rows], probs=probs, labels=labels)
 
     def label_logits(self, max_logit: float = MAX_LABEL_LOGIT) -> FloatArray:
         """Return a multi-label reference's logits, of shape (rows, labels), limited to `max_logit` on either side."""
@@ -83,21 +87,25 @@ class TrainingSet:
 class Recipe(ABC):
     """A way to make a cheap model from a training set. Its libraries are imported only for training."""
 
-    name: ClassVar[str]
-    packages: ClassVar[tuple[str, ...]] = ()
+    name: str
+    packages: tuple[str, ...] = ()
     """Modules that it needs beside scikit-learn and skops."""
     generation: ClassVar[int] = 1
     """The set of recipes that introduced it. A project with stored students does not start to train later ones."""
     learns_classes: ClassVar[bool] = True
     learns_labels: ClassVar[bool] = False
     """Whether it can learn from a reference with one class per item, and from a multi-label one."""
+    learns_true_labels: ClassVar[bool] = False
+    """Whether a second student of this kind is trained on the true labels, if there are any."""
+    reads_labels = False
+    """Whether its student depends on `TrainingSet.labels`."""
 
     @abstractmethod
     def applies(self, reference: Member, pool: Pool) -> bool:
-        """Whether the recipe is worth trying for this kind of model and item."""
+        """Whether the recipe works for this kind of model and item."""
 
     def is_default(self, reference: Member) -> bool:  # noqa: ARG002
-        """Whether the recipe is tried without being named, if it applies."""
+        """Whether the recipe is tried without being named, whatever the reference costs."""
         return True
 
     @abstractmethod
@@ -107,6 +115,20 @@ class Recipe(ABC):
     @abstractmethod
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:
         """Return the fields of the student's `Member` except its name. `folder` is relative to the project."""
+
+
+class PretrainedRecipe(Recipe):
+    """A head on a downloaded encoder. It pays only before an expensive reference, and has a variant for GPUs."""
+
+    encoder: ClassVar[PretrainedEncoder]
+
+    @abstractmethod
+    def write_float16(self, trained: Path, folder: Path) -> None:
+        """Write the files of a trained student's float16 variant into an empty folder."""
+
+    @abstractmethod
+    def float16_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:
+        """Return `member_fields` for that variant, except the precision."""
 
 
 def is_table(pool: Pool) -> bool:

@@ -1,31 +1,39 @@
-"""A small pretrained sentence encoder in ONNX Runtime with a trained head, for very expensive references."""
+"""Small pretrained sentence encoders with a trained head, for expensive references.
+
+On CPUs they run in int8, in ONNX Runtime. Their float16 variants have the same head, and run in torch.
+"""
 
 from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from typing import Any
 
 from coe.errors import Unavailable
 from coe.students.gated_head import train_kernel_head
 from coe.students.linear_head import EncoderRecipe
-from coe.students.recipe import TrainingSet
+from coe.students.pretrained import E5, MAX_TOKENS, MINILM
+from coe.students.recipe import PretrainedRecipe, TrainingSet
 from coe.types import Member, Pool
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
-"""all-MiniLM-L6-v2 of sentence-transformers (Apache 2.0) as an ONNX graph in int8, 23 MB. It is trained on English."""
+"""`MINILM` as an ONNX graph in int8, of 23 MB, which needs no torch."""
 REVISION = "751bff37182d3f1213fa05d7196b954e230abad9"
-MAX_TOKENS = 256
 
 
-class SentenceEncoder(EncoderRecipe):
+class SentenceEncoder(EncoderRecipe, PretrainedRecipe):
     """MiniLM's embeddings of any text."""
 
     name = "minilm"
+    encoder = MINILM
     learns_labels = True
-    packages = ("onnxruntime", "tokenizers")
+    packages: tuple[str, ...] = ("onnxruntime", "tokenizers")
 
-    def applies(self, reference: Member, pool: Pool) -> bool:
-        return pool.is_text and (reference.runner in ("openai", "endpoint") or "hypothesis" in reference.options)
+    def applies(self, reference: Member, pool: Pool) -> bool:  # noqa: ARG002
+        return pool.is_text
+
+    def is_default(self, reference: Member) -> bool:
+        return reference.runner in ("openai", "endpoint") or "hypothesis" in reference.options
 
     def write_encoder(self, data: TrainingSet, folder: Path) -> None:  # noqa: ARG002
         from huggingface_hub import hf_hub_download
@@ -41,6 +49,21 @@ class SentenceEncoder(EncoderRecipe):
         shutil.copyfile(graph, folder / GRAPH)
         save_tokenizer(Tokenizer.from_file(tokenizer), MAX_TOKENS, folder)
 
+    def write_float16(self, trained: Path, folder: Path) -> None:
+        from coe.members.hub import checkpoint
+
+        with checkpoint.reading(source := self.encoder.download()):
+            model, tokenizer = _load(source.folder)
+            model.half().save_pretrained(folder)
+            tokenizer.save_pretrained(folder)
+
+        for head in trained.glob("*.npz"):
+            shutil.copyfile(head, folder / head.name)
+
+    def float16_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
+        options = {"student_head": True, "prompt": self.encoder.prompt, "max_length": MAX_TOKENS}
+        return {"runner": "transformers", "weights": folder, "options": options, "tokenization": "pipelined"}
+
 
 class KernelHead(SentenceEncoder):
     """A kernel regression on MiniLM's embeddings of the texts and the class names, with a learned deferral score."""
@@ -48,6 +71,50 @@ class KernelHead(SentenceEncoder):
     name = "kernel"
     generation = 2
     learns_labels = False
+    learns_true_labels = True
 
     def write_head(self, data: TrainingSet, folder: Path) -> None:
         train_kernel_head(data, folder)
+
+
+class E5Encoder(SentenceEncoder):
+    """The embeddings of e5-small. It has twice the layers of MiniLM, and is much stronger on sentiment."""
+
+    name = "e5"
+    encoder = E5
+    generation = 3
+    learns_true_labels = True
+    packages = (*SentenceEncoder.packages, "torch", "transformers", "onnx")
+
+    def is_default(self, reference: Member) -> bool:  # noqa: ARG002
+        return False
+
+    def write_encoder(self, data: TrainingSet, folder: Path) -> None:
+        from coe.members.hub import checkpoint
+        from coe.members.hub.student_encoder import mean_pooled
+        from coe.members.runners.encoder_runner import save_tokenizer
+        from coe.students.int8_layers import write_int8_layers
+
+        with checkpoint.reading(source := self.encoder.download()):
+            model, tokenizer = _load(source.folder)
+
+        write_int8_layers(mean_pooled(model), tokenizer, data.texts, folder)
+        save_tokenizer(tokenizer.backend_tokenizer, MAX_TOKENS, folder, prompt=self.encoder.prompt)
+
+    def write_head(self, data: TrainingSet, folder: Path) -> None:
+        """Regress on the reference's logits if it has any. Without them, a kernel head escalates fewer texts."""
+        if data.probs is None:
+            train_kernel_head(data, folder, is_centered=True)
+        else:
+            super().write_head(data, folder)
+
+
+def _load(folder: Path) -> tuple[Any, Any]:
+    """Return an encoder in float32, and its tokenizer."""
+    import torch
+    import transformers
+
+    from coe.members.hub.checkpoint import LOCAL
+
+    model = transformers.AutoModel.from_pretrained(folder, dtype=torch.float32, use_safetensors=True, **LOCAL)
+    return model.eval(), transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)

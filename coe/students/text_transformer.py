@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, ClassVar
+from typing import Any
 
 import numpy as np
 
@@ -21,7 +21,7 @@ HEAD_ROWS_PER_CLASS = 20
 
 
 class _TransformerRecipe(EncoderRecipe):
-    packages: ClassVar[tuple[str, ...]] = ("tokenizers",)
+    packages: tuple[str, ...] = ("tokenizers",)
 
     def applies(self, reference: Member, pool: Pool) -> bool:
         return pool.is_text and reference.runner == "transformers" and "hypothesis" not in reference.options
@@ -91,6 +91,7 @@ class JointLinear(TokenTable):
     name = "joint"
     generation = 2
     learns_labels = False
+    learns_true_labels = True
 
     def write_head(self, data: TrainingSet, folder: Path) -> None:
         train_joint_head(data, folder)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import Literal
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.storage import files
 from coe.students.first_trees import FirstTrees
+from coe.students.image_encoder import ImageEncoder
 from coe.students.int8_images import Int8Images
 from coe.students.int8_pairs import Int8Pairs
 from coe.students.label_logits import LabelMlp, LabelNgrams
@@ -21,7 +22,7 @@ from coe.students.mlp import Mlp
 from coe.students.new_trees import NewTrees
 from coe.students.ngrams import Ngrams
 from coe.students.recipe import Recipe, TrainingSet, UnsuitableModel
-from coe.students.sentence_encoder import KernelHead, SentenceEncoder
+from coe.students.sentence_encoder import E5Encoder, KernelHead, SentenceEncoder
 from coe.students.text_transformer import EarlyExits, Int8Text, JointLinear, TokenTable
 from coe.students.word_overlap import WordOverlap
 from coe.types import Count, FrozenModel, Member, Pool
@@ -38,9 +39,11 @@ RECIPES = (
     JointLinear(),
     SentenceEncoder(),
     KernelHead(),
+    E5Encoder(),
     Int8Text(),
     EarlyExits(),
     Int8Images(),
+    ImageEncoder(),
     WordOverlap(),
     Int8Pairs(),
     LabelNgrams(),
@@ -67,12 +70,8 @@ class StudentRecord(FrozenModel):
     """The newest generation of recipes at the time of training."""
 
 
-def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> list[Recipe]:
-    """Return the recipes with these names, or else those that apply and are tried by default.
-
-    Raises:
-        InvalidInput: A name is not that of a recipe that applies.
-    """
+def applicable_recipes(reference: Member, pool: Pool) -> list[Recipe]:
+    """Return the recipes that work for a reference model and its items."""
     recipes = [recipe for recipe in RECIPES if (recipe.learns_labels if pool.labels else recipe.learns_classes)]
     long_texts = reference.options.get("long_texts") or "truncate"
     if long_texts != "truncate":
@@ -80,7 +79,16 @@ def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> l
         truncating = EncoderRecipe if long_texts == "windows" else SentenceEncoder
         recipes = [recipe for recipe in recipes if not isinstance(recipe, truncating)]
 
-    applicable = [recipe for recipe in recipes if recipe.applies(reference, pool)]
+    return [recipe for recipe in recipes if recipe.applies(reference, pool)]
+
+
+def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> list[Recipe]:
+    """Return the recipes with these names, or else those that apply and are tried whatever the reference costs.
+
+    Raises:
+        InvalidInput: A name is not that of a recipe that applies.
+    """
+    applicable = applicable_recipes(reference, pool)
     choices = [recipe.name for recipe in applicable]
     for name in names:
         if name not in choices:
@@ -93,14 +101,10 @@ def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> l
     return [recipe for recipe in applicable if recipe.is_default(reference)]
 
 
-def newer_than_stored(recipes: Collection[Recipe], students_folder: Path, fingerprint: str) -> list[Recipe]:
-    """Return the untrained recipes that did not exist yet when the stored students were trained.
-
-    Training them after an upgrade would repeat the search, and spend more of the certificate's error budget.
-    """
-    records = {recipe: _read_record(students_folder / recipe.name, fingerprint) for recipe in recipes}
-    generation = min((record.generation for record in records.values() if record), default=GENERATION)
-    return [recipe for recipe, record in records.items() if record is None and recipe.generation > generation]
+def stored_generations(students_folder: Path, fingerprints: Mapping[Recipe, str]) -> dict[Recipe, int]:
+    """Return the generation in which each recipe's student was trained, if it is stored with this fingerprint."""
+    records = {recipe: _read_record(students_folder / recipe.name, fingerprints[recipe]) for recipe in fingerprints}
+    return {recipe: record.generation for recipe, record in records.items() if record}
 
 
 def load_or_train_students(

@@ -18,6 +18,8 @@ QUANTIZED_STUDENT = f"{STUDENT}int8"
 """The name of the student that is the reference model in a lower precision."""
 QUANTIZED_STUDENTS = (QUANTIZED_STUDENT, f"{STUDENT}exits")
 """The students that owe some of their speed to that precision."""
+FROM_LABELS = "-labels"
+"""The suffix of a student that has learned the true labels instead of the reference model's answers."""
 STUDENTS = "coe-students"
 """The folder of these models in a project."""
 

@@ -46,6 +46,9 @@ class Device:
 
 CPU = Device()
 _placed: ContextVar[Device | None] = ContextVar("placed", default=None)
+_spare_threads: ContextVar[int] = ContextVar("spare_threads", default=1)
+MIN_THREADED_BYTES = 2**27
+"""The size from which a network takes spare threads. A smaller one gains little from them."""
 
 
 def placed() -> Device | None:
@@ -53,10 +56,22 @@ def placed() -> Device | None:
     return _placed.get()
 
 
-def compute_threads() -> int:
-    """Return the threads of a network that is loaded now: one, unless it is placed on several vCPUs."""
+def compute_threads(size_bytes: int = 0) -> int:
+    """Return the threads of a network that is loaded now: those of its vCPUs, or the spare ones if it is large."""
     vcpus = int((placed() or CPU).share)
+    if placed() is None and size_bytes >= MIN_THREADED_BYTES:
+        vcpus = _spare_threads.get()
     return max(1, min(vcpus, MAX_MODEL_THREADS))
+
+
+@contextmanager
+def using_threads(count: int) -> Iterator[None]:
+    """Return a context in which a large network may use several threads, because it is neither served nor timed."""
+    token = _spare_threads.set(count)
+    try:
+        yield
+    finally:
+        _spare_threads.reset(token)
 
 
 @contextmanager

@@ -71,6 +71,8 @@ class HubOptions(FrozenModel):
     """Embeddings: the text before every item."""
     normalize: bool = False
     """Embeddings: True where the head was trained with ``normalize_embeddings=True``."""
+    student_head: bool = False
+    """Whether the folder holds an encoder with the head of a student. `coe` sets this for the students that it trains."""
 
 
 class Source:

@@ -4,7 +4,8 @@ A head computes a score for each class, and predicts its own squared error. A lo
 into the probability of agreement. The head's output probabilities are built so that their margin rises with it. The
 rule `margin` thus defers by the gate, in the search, the certificate and the service alike.
 
-    gated.npz    weight (features, classes + 1), gate_weight, gate_bias; and idf, or examples and class_names
+    gated.npz    weight (features, classes + 1), gate_weight, gate_bias; and idf, or examples and class_names;
+                 optionally center, which is subtracted from every embedding
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from numpy.typing import NDArray
 from scipy import sparse
 from scipy.special import expit, softmax
 
-from coe.members.runners.encoder_layers import TokenIds, Vectors, lead
+from coe.members.runners.encoder_layers import TokenIds, Vectors, lead, unit_length
 from coe.types import FloatArray, Probabilities
 
 GATED_HEAD = "gated.npz"
@@ -37,6 +38,10 @@ class EncodedTexts:
 
     ids: TokenIds
     embeddings: Vectors
+
+    def centered(self, center: Vectors) -> EncodedTexts:
+        """Return the texts with the directions of their embeddings from a center."""
+        return EncodedTexts(self.ids, unit_length(self.embeddings - center))
 
 
 def ngram_buckets(ids: Any) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
@@ -130,6 +135,7 @@ class GatedHead:
         self._weight = arrays["weight"]
         self._gate_weight = arrays["gate_weight"]
         self._gate_bias = arrays["gate_bias"]
+        self._center = arrays.get("center")
         self.classes = self._weight.shape[1] - 1
 
         self._features: Features
@@ -143,6 +149,9 @@ class GatedHead:
 
         With two classes, the probability of a confident answer is then close to that of agreement.
         """
+        if self._center is not None:
+            texts = texts.centered(self._center)
+
         outputs = self._features.scores(texts, self._weight)
         scores = outputs[:, :-1]
         gate_inputs = self._features.gate_inputs(texts, scores, error=outputs[:, -1])

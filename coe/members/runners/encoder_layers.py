@@ -42,6 +42,11 @@ def open_session(graph: Path | bytes) -> Any:
     return onnxruntime.InferenceSession(graph, session_options(), providers=["CPUExecutionProvider"])
 
 
+def unit_length(features: Vectors) -> Vectors:
+    """Return the rows scaled to length 1."""
+    return np.asarray(features / np.maximum(np.linalg.norm(features, axis=1, keepdims=True), 1e-12))
+
+
 def lead(scores: NDArray[Any], answers: IntArray | None = None) -> NDArray[Any]:
     """Return how far each row's answer scores above its best rival. The answer defaults to the highest score."""
     answers = scores.argmax(axis=1) if answers is None else answers

@@ -25,29 +25,26 @@ from coe.members.base import Batch, BatchReply, Runner
 from coe.members.label_scores import sigmoid_scores
 from coe.members.remote import resolved
 from coe.members.runners.encoder_gated import GATED_HEAD, EncodedTexts, GatedHead
-from coe.members.runners.encoder_layers import EXITS, Exit, LayerStack, TokenIds, layer_file, open_session
+from coe.members.runners.encoder_layers import EXITS, Exit, LayerStack, TokenIds, layer_file, open_session, unit_length
 from coe.storage.files import read_npz
 from coe.types import Member, Pool, Probabilities
 
 try:
-    from tokenizers import Tokenizer
+    from tokenizers import Tokenizer, normalizers
 except ImportError as error:
     raise Unavailable(f"runner 'encoder' needs tokenizers ({error}): pip install tokenizers") from error
 
 TOKENIZER, GRAPH, TABLE, HEAD = "tokenizer.json", "encoder.onnx", "table.npy", "head.npz"
 
 
-def save_tokenizer(tokenizer: Any, max_tokens: int, folder: Path) -> None:
-    """Write a tokenizer that cuts texts after `max_tokens`, and does not pad them."""
+def save_tokenizer(tokenizer: Any, max_tokens: int, folder: Path, prompt: str = "") -> None:
+    """Write a tokenizer that puts a prompt before texts, cuts them after `max_tokens`, and does not pad them."""
     own = Tokenizer.from_str(tokenizer.to_str())
+    if prompt:
+        own.normalizer = normalizers.Sequence([normalizers.Prepend(prompt), own.normalizer])
     own.no_padding()
     own.enable_truncation(max_tokens)
     own.save(str(folder / TOKENIZER))
-
-
-def unit_length(features: NDArray[np.float32]) -> NDArray[np.float32]:
-    """The rows scaled to length 1."""
-    return np.asarray(features / np.maximum(np.linalg.norm(features, axis=1, keepdims=True), 1e-12))
 
 
 def _truncated_rows(encodings: Sequence[Any]) -> list[int]:
@@ -103,32 +100,51 @@ class Encoder:
         return np.atleast_2d(self._session.run(None, {name: inputs[name][None] for name in self._inputs})[0][0])
 
 
+class Head:
+    """The linear or gated head in a student's folder. Its outputs are the pool's classes, in their order.
+
+    Raises:
+        InvalidInput: It was trained for another pool.
+    """
+
+    def __init__(self, folder: Path, member: Member, pool: Pool) -> None:
+        self._member = member
+        self._is_multi_label = bool(pool.labels)
+        self._gated = GatedHead(read_npz(folder / GATED_HEAD)) if (folder / GATED_HEAD).exists() else None
+        self._linear = read_npz(folder / HEAD) if self._gated is None else {}
+
+        classes = len(self._linear["bias"]) if self._gated is None else self._gated.classes
+        if not pool.is_text or classes != len(pool.classes):
+            rule = "was trained on different inputs or classes"
+            remedy = f"delete {folder}, and run: {Command('check')}"
+            raise InvalidInput(Problem(model_location(member.name), rule, remedy=remedy))
+
+    def as_exit(self) -> Exit:
+        """Return a linear head as the exit after the last layer, which answers every text."""
+        return Exit(self._linear["weight"], self._linear["bias"], min_lead=-np.inf)
+
+    def predict(self, features: NDArray[np.float32], ids: TokenIds = ()) -> Probabilities:
+        """Return the probabilities for an encoder's outputs. Only a head with n-grams needs the token ids."""
+        if self._gated is not None:
+            return self._gated.predict(EncodedTexts(ids, unit_length(features)))
+
+        features = unit_length(features) if self._linear["is_normalised"] else features
+        logits = features @ self._linear["weight"].T + self._linear["bias"]
+        return sigmoid_scores(logits, self._member) if self._is_multi_label else softmax(logits)
+
+
 class EncoderRunner(Runner):
-    """A runner for the folder in `weights`. The head's outputs are the pool's classes, in their order."""
+    """A runner for the folder in `weights`."""
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
-        self._where, self._pool = model_location(member.name), pool
+        self._pool = pool
         self._member = member
         self._folder = resolved(member.weights or "", base_dir)
         self._encoder: Encoder | None = None
-        self._gated_head: GatedHead | None = None
         self._exits: dict[int, Exit] = {}
 
     def load(self) -> None:
-        if (self._folder / GATED_HEAD).exists():
-            self._gated_head = GatedHead(read_npz(self._folder / GATED_HEAD))
-            classes = self._gated_head.classes
-        else:
-            self._head = read_npz(self._folder / HEAD)
-            classes = len(self._head["bias"])
-
-        if not self._pool.is_text or classes != len(self._pool.classes):
-            rule, remedy = (
-                "was trained on different inputs or classes",
-                f"delete {self._folder}, and run: {Command('check')}",
-            )
-            raise InvalidInput(Problem(self._where, rule, remedy=remedy))
-
+        self._head = Head(self._folder, self._member, self._pool)
         self._encoder = Encoder(self._folder)
         if self._encoder.layers is not None and (self._folder / EXITS).exists():
             self._exits = self._read_exits(self._encoder.layers.depth)
@@ -139,7 +155,7 @@ class EncoderRunner(Runner):
             int(layer): Exit(stored["weight"][index], stored["bias"][index], float(stored["min_lead"][index]))
             for index, layer in enumerate(stored["layers"])
         }
-        return exits | {depth: Exit(self._head["weight"], self._head["bias"], min_lead=-np.inf)}
+        return exits | {depth: self._head.as_exit()}
 
     def predict(self, batch: Batch) -> Probabilities:
         return self.classify(batch).probs
@@ -157,15 +173,9 @@ class EncoderRunner(Runner):
         return len(_truncated_rows(encodings)), (tokenizer.truncation or {}).get("max_length", 0)
 
     def _probabilities(self, encoder: Encoder, ids: TokenIds) -> Probabilities:
-        if self._gated_head is not None:
-            return self._gated_head.predict(EncodedTexts(ids, unit_length(encoder.encode_ids(ids))))
         if encoder.layers is not None and self._exits:
             return softmax(encoder.layers.classify(ids, self._exits))
-
-        features = encoder.encode_ids(ids)
-        features = unit_length(features) if self._head["is_normalised"] else features
-        logits = features @ self._head["weight"].T + self._head["bias"]
-        return sigmoid_scores(logits, self._member) if self._pool.labels else softmax(logits)
+        return self._head.predict(encoder.encode_ids(ids), ids)
 
     def close(self) -> None:
         self._encoder = None

@@ -40,6 +40,7 @@ try:
     from coe.members.devices import torch_device
     from coe.members.hub.checkpoint import reading
     from coe.members.hub.engines import IN_ONNXRUNTIME, NAMES
+    from coe.members.hub.student_encoder import StudentEncoder
     from coe.members.hub.tasks import Pictures, Task
     from coe.members.hub.texts import Texts, ZeroShot
 except ImportError as error:
@@ -80,6 +81,8 @@ class TransformersRunner(Runner):
                 from coe.members.hub.embeddings import Embeddings  # needs packages of its own
 
                 kind = Embeddings
+            if options.student_head:
+                kind = StudentEncoder
             with reading(self._source):
                 self._task = kind(self._source, self._pool, self._chosen_device())
         return self._task
@@ -103,6 +106,7 @@ class TransformersRunner(Runner):
         task = self._inspected()
         with reading(self._source):
             task.load()
+        torch.set_num_threads(compute_threads(task.size_bytes))  # the engines were compared without spare threads
         task.network_s = self._busy_s = 0.0
         self.in_order = () if task.classes.is_confirmed else task.classes.in_order
         self.is_by_name = task.classes.is_by_name

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from coe.storage.parsing import flow_yaml
 from coe.types import Plan, Workload
 from coe.types.cascades import ClassFound
+from coe.types.pool import STUDENT
 
 MAX_CLASSES = 5
 """The maximum number of classes to list. If more qualify, those with the largest losses are listed."""
 MIN_DIFFERING_ROWS = 4
 """A smaller difference from the reference model may be chance, and is not reported."""
+MATERIAL_RECALL_LOSS = 0.1
+"""The share of the reference model's correct rows of a rare class that a plan may lose without a warning."""
 
 
 def recall_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
@@ -48,6 +52,38 @@ def agreement_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
     if len(predicted) > len(lowest):
         listing += f"; the other {'labels' if plan.pool.labels else 'classes'} are no lower"
     yield f"Agreement with {reference}, by the {_kind(plan)} that it predicts: {listing}."
+
+
+def rare_class_warnings(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
+    """Yield a warning if a plan with students misses much of a rare class that has no limit on its recall.
+
+    A student sees few examples of such a class, and can gain accuracy by never predicting it.
+    """
+    if not any(model.startswith(STUDENT) for model in plan.cascade.members):
+        return
+
+    reference = plan.workload.reference
+    even_share = 1 / (2 if plan.pool.labels else len(classes))
+    losses = {}
+    for counts in classes:
+        missed = counts.by_reference - counts.found
+        is_rare = counts.rows < even_share / 2 * plan.stats.items
+        is_material = missed >= max(MIN_DIFFERING_ROWS, MATERIAL_RECALL_LOSS * counts.by_reference)
+        if is_rare and is_material and counts.name not in (plan.workload.max_class_loss or {}):
+            losses[counts.name] = (
+                f"{counts.found:,} rows of '{counts.name}' where {reference} finds {counts.by_reference:,}"
+            )
+    if not losses:
+        return
+
+    names = list(losses)[:MAX_CLASSES]
+    limits = {name: f"within {100 * limit:g} points" for name, limit in (plan.workload.max_class_loss or {}).items()}
+    limits |= dict.fromkeys(names, f"within {100 * MATERIAL_RECALL_LOSS:g} points")
+    place = "replace `budget` with `accuracy`, and write" if plan.workload.budget else "write"
+    yield (
+        f"The plan misses much of a rare {_kind(plan)}: it finds {', and '.join(losses[name] for name in names)}. "
+        f"To limit that, {place} `each_class: {flow_yaml(limits)}` under `promise`."
+    )
 
 
 def _kind(plan: Plan) -> str:

@@ -20,6 +20,7 @@ from coe.project.classifiers.check.fleet_notes import fleet_notes, standby_notes
 from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
+from coe.project.classifiers.check.recall_text import rare_class_warnings
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
 from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.project.classifiers.check.simpler_option import find_simpler_option
@@ -85,6 +86,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         comparisons=hub_models.pipeline_comparisons(project, pool),
         notes=(
             *filter(None, [live.warning]),
+            *rare_class_warnings(plan, recalls),
             *_notes(project, stages, plan, request, has_audits=forecast is not None),
             *bottleneck_notes(plan, request),
             *image_notes(stages.plans, plan, request),
@@ -115,7 +117,11 @@ def _notes(
     yield from stages.requirements.load.warnings
     yield from stages.inputs.notes()
     yield from stages.students.notes()
-    yield from stages.inputs.long_row_notes([member for member in plan.pool.members if member.runner == "encoder"])
+    if file.escalate_on == "disagreement" and file.trains_students and len(stages.students.pool.members) < 3:
+        yield "`escalate_on: disagreement` needs two cheap models. Add one, or remove the key to use confidence."
+
+    encoders = [model for model in plan.pool.members if model.runner == "encoder" or "student_head" in model.options]
+    yield from stages.inputs.long_row_notes(encoders)
     yield from window_limit_notes(plan)
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)

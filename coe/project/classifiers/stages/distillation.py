@@ -6,7 +6,7 @@ neither, this stage passes the rows and the models through unchanged.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
 from functools import cached_property, partial
@@ -26,9 +26,11 @@ from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
 from coe.project.classifiers.stages.inputs import Inputs
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.classifiers.stages.reference_answers import reference_predictions
+from coe.project.classifiers.stages.student_choice import StudentChoice
 from coe.project.folder import ProjectFolder, location
-from coe.students.recipe import Targets, TrainingSet
-from coe.students.training import load_or_train_students, newer_than_stored, recipes_for
+from coe.students.derived import Float16
+from coe.students.recipe import Recipe, Targets, TrainingSet
+from coe.students.training import GENERATION, load_or_train_students, stored_generations
 from coe.types import BEST, BoolArray, IntArray, Member, Pool
 from coe.types.pool import STUDENTS
 from coe.types.tables import PredictionTable
@@ -38,6 +40,8 @@ TRAINING_SHARES = {"calibration": 0.5, "certification": 0.3, "test": 1.0}
 MIN_TRAINING_ROWS = 20
 MAX_TRAINING_ROWS = 20_000
 """More rows are sampled down to this number, so that training takes minutes at most."""
+_CHOICE_GENERATION = 3
+"""The generation of recipes that introduced all but the basic ones."""
 
 
 class Distillation:
@@ -142,11 +146,14 @@ class Distillation:
         return labels
 
     @cached_property
+    def _choice(self) -> StudentChoice:
+        assert self.teacher is not None
+        return StudentChoice(self._project, self._inputs, self._pricing, self.teacher)
+
+    @cached_property
     def _is_training(self) -> BoolArray:
         """The mask of the rows that are reserved for training students."""
-        assert self.teacher is not None
-        file = self._project.file
-        if file.trains_students and recipes_for(self.teacher, self._inputs.pool, file.recipes):
+        if self._project.file.trains_students and (self._choice.basic or self._choice.recipes):
             return training_mask(self._inputs.rows)
         return np.zeros(len(self._inputs.rows), dtype=np.bool_)
 
@@ -171,7 +178,7 @@ class Distillation:
         predictions = self._teacher_predictions
         assert predictions.content is not None
 
-        recipes = recipes_for(teacher, pool, project.file.recipes)
+        recipes = self._choice.recipes
         if not recipes:
             note = f"No student recipe applies to {teacher.name} on this input type. Add a cheaper model to `models`."
             return [("", note)]
@@ -196,20 +203,41 @@ class Distillation:
             fingerprint(teacher, project.folder), pool.classes, pool.columns, *predictions.content[rows], *answers
         )
 
-        newer = (
-            [] if project.file.recipes else newer_than_stored(recipes, project.folder / STUDENTS, training_fingerprint)
-        )
-        recipes = [recipe for recipe in recipes if recipe not in newer]
-        outcomes = [
-            (recipe.name, outcome)
-            for recipe in recipes
-            for outcome in load_or_train_students(training_set, training_fingerprint, [recipe], project.progress)
-        ]
+        fingerprints = dict.fromkeys(recipes, training_fingerprint)
+        if not project.file.is_label_free:
+            labels = self._file_labels[rows]
+            training_set = replace(training_set, labels=labels)
+            fingerprints |= {recipe: digest(training_fingerprint, *labels) for recipe in recipes if recipe.reads_labels}
+        return list(self._load_or_train(training_set, fingerprints).items())
+
+    def _load_or_train(self, data: TrainingSet, fingerprints: Mapping[Recipe, str]) -> dict[str, Member | str]:
+        newer = self._newer_than_stored(fingerprints)
+
+        outcomes: dict[str, Member | str] = {}
+        for recipe, data_fingerprint in fingerprints.items():
+            lacks_original = isinstance(recipe, Float16) and not isinstance(outcomes.get(recipe.original.name), Member)
+            if recipe not in newer and not lacks_original:
+                for outcome in load_or_train_students(data, data_fingerprint, [recipe], self._project.progress):
+                    outcomes[recipe.name] = outcome
+
         if newer:
             names = ", ".join(recipe.name for recipe in newer)
-            note = f"The stored students are kept. To try newer recipes too ({names}), delete {STUDENTS}/."
-            outcomes.append(("", note))
+            outcomes[""] = f"The stored students are kept. To try newer recipes too ({names}), delete {STUDENTS}/."
         return outcomes
+
+    def _newer_than_stored(self, fingerprints: Mapping[Recipe, str]) -> list[Recipe]:
+        """Return the unnamed recipes that were not on offer when the stored students were trained.
+
+        Training them after an upgrade would repeat the search, and spend more of the certificate's error budget.
+        """
+        stored = stored_generations(self._project.folder / STUDENTS, fingerprints)
+        oldest = min(stored.values(), default=GENERATION)
+
+        def is_newer(recipe: Recipe) -> bool:
+            return max(recipe.generation, 0 if recipe in self._choice.basic else _CHOICE_GENERATION) > oldest
+
+        optional = [recipe for recipe in fingerprints if recipe not in stored and not self._choice.is_named(recipe)]
+        return list(filter(is_newer, optional))
 
     def _run_teacher(self, teacher: Member, x: NDArray[Any]) -> Targets:
         """Return the teacher's outputs for some rows."""

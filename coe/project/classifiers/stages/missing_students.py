@@ -9,6 +9,7 @@ from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.entries import TierEntry
 from coe.project.folder import ProjectFolder, location
 from coe.storage.parsing import flow_yaml
+from coe.students.derived import family_of
 from coe.students.first_trees import FirstTrees
 from coe.students.training import RECIPES, recipes_for
 from coe.types.pool import STUDENT
@@ -39,22 +40,28 @@ def _explain(name: str, project: ProjectFolder, students: Distillation) -> tuple
     trained = [member.name for member in students.pool.members if member.name.startswith(STUDENT)]
     replace = _replacement(name, trained, project.file.cascade)
 
-    variants = [variant for variant in RECIPES if variant.name == recipe]
+    bases = {variant: base for base in RECIPES for variant in family_of(base) if variant.name == recipe}
+    variants = list(bases)
     if not variants:
         return f"{name} does not exist, because no recipe is named '{recipe}'", replace
     if not any(variant.applies(teacher, students.pool) for variant in variants):
         return f"{name} does not exist, because the recipe '{recipe}' does not apply to {teacher.name}", replace
 
-    if failure := students.failure_of(recipe):
+    if variants[0].reads_labels and project.file.is_label_free:
+        return f"{name} does not exist, because students learn the true labels only for `accuracy`", replace
+
+    if failure := students.failure_of(recipe) or students.failure_of(recipe.removesuffix(".float16")):
         return failure.removesuffix("."), replace
 
     requested = [variant.name for variant in recipes_for(teacher, students.pool, project.file.recipes)]
     if recipe == FirstTrees.name and recipe in requested:  # the only recipe that fails without a note
         return f"{name} does not exist, because {teacher.name} is not a suitable ensemble of trees", replace
 
-    recipes = project.file.recipes or [student.removeprefix(STUDENT) for student in trained]
+    recipes = project.file.recipes or list(
+        dict.fromkeys(base.name for base in RECIPES if STUDENT + base.name in trained)
+    )
     rule = f"{name} was not trained, because `students` does not list its recipe"
-    return rule, f"write `students: {flow_yaml([*recipes, recipe])}`"
+    return rule, f"write `students: {flow_yaml([*recipes, bases[variants[0]].name])}`"
 
 
 def _replacement(name: str, trained: Sequence[str], cascade: Sequence[TierEntry]) -> str:

@@ -12,8 +12,10 @@ import numpy as np
 from coe.data.dataset import DataSet, content_hashes
 from coe.members.checks.staleness import asked_again
 from coe.members.code import fingerprint
+from coe.members.devices.assignment import using_threads
 from coe.members.predict import REQUESTS, predict
 from coe.planner.hosted import HOSTED_RUNNER
+from coe.profiling.threads import thread_counts
 from coe.project.cache import Fingerprints, ProjectCache, digest
 from coe.project.folder import Progress, ProjectFolder
 from coe.storage import files
@@ -56,7 +58,8 @@ def reference_predictions(
     for start in range(0, len(new_rows), chunk_size):
         chunk = with_file_ids.rows(new_rows[start : start + chunk_size])
         progress = partial(_report_progress, project.progress, f"running {member.name}", start, len(new_rows))
-        predictions = _keyed_by_content(predict(pool, project.folder, chunk, progress))
+        with using_threads(max(thread_counts(), default=1)):
+            predictions = _keyed_by_content(predict(pool, project.folder, chunk, progress))
         table = predictions if table is None else _concatenate(table, predictions)
         project.cache.store(REFERENCE_FILE, inputs, partial(files.write_predictions, table=table))
     assert table is not None

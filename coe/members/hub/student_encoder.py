@@ -1,0 +1,61 @@
+"""An encoder student in torch, so that it can run on a GPU. Its head runs on the host, as in the runner `encoder`."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import torch
+import transformers
+from numpy.typing import NDArray
+
+from coe.members.hub import checkpoint
+from coe.members.hub.classes import ClassMap
+from coe.members.hub.engines import Network, in_torch
+from coe.members.hub.texts import Texts
+from coe.members.runners.encoder_runner import Head
+from coe.types import Probabilities
+
+
+def mean_pooled(model: Any) -> Network:
+    """Return the network whose output is the mean of an encoder's last hidden states, without the padding."""
+
+    def embed(model: Any, inputs: dict[str, Any]) -> Any:
+        hidden = model(**inputs, return_dict=True).last_hidden_state.float()
+        mask = inputs["attention_mask"].unsqueeze(-1)
+        return (hidden * mask).sum(dim=1) / mask.sum(dim=1)
+
+    return Network(model, embed)
+
+
+class StudentEncoder(Texts):
+    """A folder with an encoder, its tokenizer and a student's head."""
+
+    reference = "its unbatched encoder in float32"
+
+    def _inspect(self) -> None:
+        self._head = Head(self.source.folder, self.source.member, self.pool)
+        self._prompt = self.source.options.prompt or ""
+        self.classes = ClassMap(np.arange(len(self.pool.classes)), self.pool.classes, is_confirmed=True)
+
+    def _model(self, dtype: Any) -> Any:
+        source = self.source
+        model, lacking, unused = checkpoint.read_weights(
+            source, transformers.AutoModel, copy.deepcopy(self.config), dtype
+        )
+        checkpoint.refuse_lacking(source, model, lacking.values(), unused, f"delete {source.folder} to train it again")
+        return model
+
+    def _network(self) -> Network:
+        return mean_pooled(self._model(self.dtype))
+
+    def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
+        return self._head.predict(outputs)
+
+    def expected(self, items: Sequence[Any]) -> Probabilities:
+        """Return the probabilities for one text at a time, in float32."""
+        engine = in_torch(mean_pooled(self._model(torch.float32)))
+        rows = [row for (row,) in self._encoder.encode_with_library(items)]
+        return self._probabilities(np.concatenate([engine.run(self._padded([row])) for row in rows]))

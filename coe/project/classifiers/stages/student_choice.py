@@ -1,0 +1,149 @@
+"""The choice of the students that a project trains, from its reference model's cost, its labels and its GPUs."""
+
+from __future__ import annotations
+
+import math
+from contextlib import closing
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import Any
+
+from numpy.typing import NDArray
+
+from coe.cost import accelerators
+from coe.members.base import as_inputs, make_runner
+from coe.members.code import fingerprint
+from coe.members.devices.assignment import CPU, placed_on
+from coe.members.devices.local_hardware import listed_gpus
+from coe.profiling.estimate import ON_GPU, is_cpu_only, one_thread
+from coe.profiling.stopwatch import time_call
+from coe.profiling.timing_sample import representative, sample_fingerprint
+from coe.project.classifiers.keys.timings_key import imported_profiles, stated_timings, timing_keys
+from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
+from coe.project.classifiers.stages.inputs import Inputs
+from coe.project.classifiers.stages.pricing import Pricing
+from coe.project.file import CORE
+from coe.project.folder import ProjectFolder
+from coe.storage import files
+from coe.students.derived import Float16, family_of
+from coe.students.recipe import PretrainedRecipe, Recipe
+from coe.students.training import RECORD, applicable_recipes, recipes_for
+from coe.types import Member
+from coe.types.pool import STUDENT, STUDENTS
+
+REFERENCE_TIME_FILE = "reference-time.txt"
+MAX_COST_SHARE = 0.2
+"""An encoder is tried if it needs at most this share of the reference model's time. Every query pays for it."""
+GPU_SPEEDUP = 200.0
+"""About how much faster the encoders are on a GPU than on one core."""
+TIMED_ROWS = 8
+
+
+@dataclass(frozen=True)
+class StudentChoice:
+    """The recipes for one project and its teacher."""
+
+    project: ProjectFolder
+    inputs: Inputs
+    pricing: Pricing
+    teacher: Member
+
+    @cached_property
+    def basic(self) -> list[Recipe]:
+        """The recipes that `students` names, or else those that every reference model of this kind gets."""
+        return recipes_for(self.teacher, self.inputs.pool, self.project.file.recipes)
+
+    @cached_property
+    def recipes(self) -> list[Recipe]:
+        """The basic recipes, the encoders that can pay, and the useful variants of both."""
+        recipes = []
+        for base in applicable_recipes(self.teacher, self.inputs.pool):
+            if base in self.basic or self._is_useful_encoder(base):
+                recipes += [base, *filter(self._is_useful_variant, family_of(base)[1:])]
+        return recipes
+
+    def is_named(self, recipe: Recipe) -> bool:
+        """Return whether `coe.yaml` names a recipe's student, or one that is derived from it."""
+        file = self.project.file
+        names = [*file.placement, *(name for tier in file.cascade for name in tier.ask)]
+        names += [name for name, _ in timing_keys(self.project)]
+        return recipe.name in file.recipes or any(name.startswith(STUDENT + recipe.name) for name in names)
+
+    def _is_required(self, recipe: Recipe) -> bool:
+        """Return whether a student is named or stored. Dropping a stored one would start a new search."""
+        return self.is_named(recipe) or (self.project.folder / STUDENTS / recipe.name / RECORD).exists()
+
+    def _is_useful_encoder(self, recipe: Recipe) -> bool:
+        file = self.project.file
+        if not isinstance(recipe, PretrainedRecipe) or file.recipes:
+            return False
+        if self._is_required(recipe):
+            return True
+
+        # As the only student, it would take half of the rows from the certificates of the user's own cheap models.
+        if file.cascade or (len(file.models) > 1 and not self.basic):
+            return False
+        return recipe.encoder.estimate_row_s(self._timed_rows) <= MAX_COST_SHARE * self._reference_row_s
+
+    def _is_useful_variant(self, recipe: Recipe) -> bool:
+        file = self.project.file
+        if not recipe.applies(self.teacher, self.inputs.pool) or (recipe.reads_labels and file.is_label_free):
+            return False
+        if self._is_required(recipe):
+            return True
+        if file.cascade:
+            return False
+        return not isinstance(recipe, Float16) or any(map(accelerators.has_datasheet_rates, self._gpus))
+
+    # --- The cost of the reference model ------------------------------------------------------------------------------
+
+    @cached_property
+    def _gpus(self) -> set[str]:
+        return self.pricing.hardware.real_gpus
+
+    @cached_property
+    def _timed_rows(self) -> NDArray[Any]:
+        return representative(self.inputs.rows.x, TIMED_ROWS)
+
+    @cached_property
+    def _reference_row_s(self) -> float:
+        """The reference model's time for a row, as seconds of one core. A remote model always counts as expensive."""
+        if self.teacher.runner in REMOTE_RUNNERS:
+            return math.inf
+        if given_s := self._given_row_s():
+            return min(given_s)
+
+        return self.project.cache.get(
+            REFERENCE_TIME_FILE,
+            {"model": fingerprint(self.teacher, self.project.folder), "rows": sample_fingerprint(self._timed_rows)},
+            compute=self._measure_row_s,
+            read=lambda path: float(files.read_text(path)),
+            write=lambda path, row_s: files.write_text(path, repr(row_s)),
+            survives_upgrade=True,
+        )
+
+    def _given_row_s(self) -> list[float]:
+        """Return the times that `timings` gives for the listed hardware, at every batch size."""
+        timings = stated_timings(self.project.file)
+        for profile in imported_profiles(self.project):
+            timings[profile.member, profile.accelerator] = {t.batch_size: t.latency_p50_s for t in profile.timings}
+
+        row_s = []
+        for (model, key), seconds in timings.items():
+            accelerator = CORE if key == CORE else self.pricing.hardware.resolve(key)
+            if model == self.teacher.name and accelerator is not None:
+                speedup = GPU_SPEEDUP if accelerator in self._gpus else 1.0
+                row_s += [speedup * batch_s / size for size, batch_s in seconds.items()]
+        return row_s
+
+    def _measure_row_s(self) -> float:
+        folder = self.project.folder
+        rows = as_inputs(self._timed_rows, self.inputs.pool)
+        with placed_on(CPU), closing(make_runner(self.teacher, self.inputs.pool, folder)) as runner, one_thread():
+            runner.load()
+            runner.ask(rows[:1])  # loads what the model loads lazily
+            row_s = time_call(partial(runner.ask, rows)).total_s / len(rows)
+
+        # A function chooses its own device.
+        is_opaque = self.teacher.runner not in ON_GPU and not is_cpu_only(self.teacher, folder)
+        return GPU_SPEEDUP * row_s if is_opaque and listed_gpus() else row_s
