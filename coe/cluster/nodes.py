@@ -30,6 +30,8 @@ HEAD = "node:__internal_head__"
 NODE_ID_LABEL = "ray.io/node-id"
 MARKET_LABEL = "ray.io/market-type"
 _GPU_TYPES = frozenset(kind.ray_type for kind in accelerators.ACCELERATORS if kind.ray_type)
+_RAY_UNITS = 10_000
+"""The parts into which Ray divides one CPU."""
 
 Selector = dict[str, str]
 Options = dict[str, Any]
@@ -159,7 +161,8 @@ def router_cpus(plan: Plan, node: Node, node_types: Iterable[str], scaling: Scal
     is left even if all replicas start on its node first.
     """
     left = node.free_cpus - replica_cpus(plan, node_types, scaling)
-    return round(max(0.0, min(plan.router.vcpus or 0.0, left)), 4)  # Ray's precision
+    left_each = round(left * _RAY_UNITS) // plan.router.per_node / _RAY_UNITS
+    return round(max(0.0, min(plan.router.vcpus or 0.0, left_each)), 4)
 
 
 @dataclass(frozen=True)

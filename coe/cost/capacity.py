@@ -121,9 +121,10 @@ def _calls_per_s(asked: Sequence[tuple[float, int]], wait_s: float) -> float:
     return sum(rate / min(most, 1 + rate * wait_s) for rate, most in asked)
 
 
-def routers_needed(workload: Workload, asked: Sequence[tuple[float, int]]) -> int:
-    """The fewest routers that carry the load within the target utilisation; and without any one of them, if the loss of a node
-    has to be survived.
+def routers_needed(workload: Workload, asked: Sequence[tuple[float, int]], per_node: int = 1) -> int:
+    """Return the fewest routers that carry the load within the target utilization.
+
+    If the loss of a node must be survived, they also carry it without the `per_node` routers of that node.
 
     asked: for each member, its items per second and its largest batch. Every router forms batches of its own, counted as those
     that fill while they wait.
@@ -136,10 +137,10 @@ def routers_needed(workload: Workload, asked: Sequence[tuple[float, int]]) -> in
         return time.busy(workload.rate_per_s, _calls_per_s(asked, wait_s / routers)) / routers
 
     def are_enough(routers: int) -> bool:
-        survive = not workload.survive_node_loss or busy(routers - 1) <= SURVIVING_UTILISATION
+        survive = not workload.survive_node_loss or busy(routers - per_node) <= SURVIVING_UTILISATION
         return busy(routers) <= workload.target_utilisation and survive
 
-    least = workload.router_replicas
+    least = max(workload.router_replicas, per_node + 1 if workload.survive_node_loss else 1)
     alone_per_s = time.busy(workload.rate_per_s, items_per_s)
     most = least + 1 + math.ceil(alone_per_s / min(workload.target_utilisation, SURVIVING_UTILISATION))
     return bisect_left(range(most), True, lo=least, key=are_enough)

@@ -19,6 +19,8 @@ HEAD_GIB = 2.0
 """The least memory reserved on the head node for Ray, Serve, one router and the system."""
 HEAD_PROCESSES_GIB = 1.3
 """The part of it that `python -m benchmarks.service.head_memory` measures, which excludes the system."""
+ROUTER_GIB = 0.5
+"""The memory of each further router on a node (assumed)."""
 
 _MAX_DRIVER_FRACTION = 0.25
 _EVICTION_GIB = 100 / 1024
@@ -120,8 +122,23 @@ def vcpu_room(offer: Offer, share: float, router_vcpus: float = 0.0) -> float:
     return share * int(free_vcpus / share + 1e-9)
 
 
+def room_lost_to_router(offer: Offer, share: float, router_vcpus: float, per_node: int = 1) -> float:
+    """Return the most `vcpu_room` that each router takes, on a node with up to `per_node` routers."""
+    room = vcpu_room(offer, share)
+    return max((room - vcpu_room(offer, share, count * router_vcpus)) / count for count in range(1, per_node + 1))
+
+
+def routers_by_node(routers: int, per_node: int) -> list[int]:
+    """Return the number of routers on each of the fewest nodes that hold them."""
+    return [min(per_node, routers - placed) for placed in range(0, routers, per_node)]
+
+
 def nodes_for_vcpus(
-    offer: Offer, replicas: Sequence[tuple[float, _Count]], routers: int = 0, router_vcpus: float = 0.0
+    offer: Offer,
+    replicas: Sequence[tuple[float, _Count]],
+    routers: int = 0,
+    router_vcpus: float = 0.0,
+    per_node: int = 1,
 ) -> FloatArray:
     """Return the number of nodes that CPU replicas and routers fill, before rounding up.
 
@@ -132,11 +149,12 @@ def nodes_for_vcpus(
         replicas: The share and the number of replicas of each deployment. The numbers may be arrays of one shape.
         routers: The number of routers on this instance type.
         router_vcpus: The vCPUs that each router takes.
+        per_node: The most routers on one node.
     """
     nodes = np.zeros(())
     for min_share in {share for share, _ in replicas}:
         room = vcpu_room(offer, min_share)
-        for_routers = routers * (room - vcpu_room(offer, min_share, router_vcpus))
+        for_routers = routers * room_lost_to_router(offer, min_share, router_vcpus, per_node)
         for_replicas = sum(share * np.asarray(count) for share, count in replicas if share >= min_share)
         nodes = np.maximum(nodes, (for_replicas + for_routers) / room)
     return nodes

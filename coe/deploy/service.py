@@ -111,7 +111,7 @@ def unlabelled_nodes() -> dict[str, str]:
 def routers_may_be_apart(found: Matching) -> bool:
     """True where the plan's routers may run on other machines than the head."""
     nodes = found.router_nodes(found.plan.router.replicas)
-    routers_wait_for_nodes = len(nodes) < found.plan.router.replicas and not found.missing()
+    routers_wait_for_nodes = len(nodes) < found.plan.router.nodes and not found.missing()
     return routers_wait_for_nodes or not {node.address for node in nodes} <= {_address_of_head()}
 
 

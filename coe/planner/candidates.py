@@ -25,7 +25,7 @@ from coe.planner.hosted import hosted_member, hosted_model_names
 from coe.planner.pins import Pins, pinned_elsewhere
 from coe.planner.problem import PlacementProblem, Solution, build_problem, can_run, clusters
 from coe.planner.regions import LATENCY_TOLERANCE_S
-from coe.planner.routers import router_choices, router_cores
+from coe.planner.routers import router_choices, router_cores, routers_per_node
 from coe.planner.sharing import Groups, sharing_choices, with_group_profiles, with_leads_only
 from coe.planner.wider_search import interval_relaxation, solve_widely
 from coe.types import BoolArray, Cascade, CascadeStats, Offer, Pool, PredictedCost, Prices, Profiles, Workload
@@ -266,14 +266,20 @@ def _cluster_problems(
     # The routers keep the workload's own target utilization.
     router_load = inputs.workload.model_copy(update={"router_replicas": workload.router_replicas})
     choices = router_choices(problem.routers, router_load, sum(problem.demand_per_s.values()))
-    for count, router_offers in choices.items():
-        yield without_dominated_offers(_with_routers(replace(problem, routers=router_offers), count, inputs.workload))
+    for choice in choices:
+        restricted = replace(problem, routers=choice.offers, spare_routers=choice.spare)
+        yield without_dominated_offers(_with_routers(restricted, choice.replicas, inputs.workload))
 
 
 def _with_routers(problem: PlacementProblem, routers: int, workload: Workload) -> PlacementProblem:
     """Return the problem with the workload divided among this number of routers."""
     cores = router_cores(workload.model_copy(update={"router_replicas": routers}), problem.demand_per_s.values())
-    return replace(problem, router_replicas=routers, router_cores=cores)
+    items_per_s = sum(problem.demand_per_s.values())
+    per_node = {
+        offer.node_type: routers_per_node(offer, workload, items_per_s, routers, problem.spare_routers)
+        for offer in problem.routers
+    }
+    return replace(problem, router_replicas=routers, router_cores=cores, routers_per_node=per_node)
 
 
 # --- Placing candidates ---
@@ -357,7 +363,8 @@ def routers_needed_for(placed: PlacedCandidate) -> int:
     problem = placed.problem
     batch_sizes = {problem.columns[c].member: problem.columns[c].batch_size for c in placed.solution.replicas}
     loads = [(problem.demand_per_s[member], batch_size) for member, batch_size in batch_sizes.items()]
-    return max(routers_needed(placed.workload, loads), _routers_beside_replicas(placed))
+    per_node = problem.routers_per_node.get(placed.solution.router, 1)
+    return max(routers_needed(placed.workload, loads, per_node), _routers_beside_replicas(placed))
 
 
 def _routers_beside_replicas(placed: PlacedCandidate) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 from coe.cost.capacity import expected_batch, service_s
 from coe.cost.model import SECONDS_PER_HOUR, price_factor
-from coe.cost.node_room import gpus_for, head_gib, model_vcpus, usable_gib
+from coe.cost.node_room import gpus_for, model_vcpus, routers_by_node, usable_gib
 from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem, Solution
 from coe.types import SURVIVING_UTILISATION, Offer
@@ -222,7 +222,7 @@ def out_of_memory(problem: PlacementProblem, solution: Solution) -> list[str]:
 
         has_head = offer.node_type == solution.router
         if has_head:
-            needed_gib += head_gib(offer)
+            needed_gib += problem.routers_gib(offer)
 
         overflows = any(_overflows(problem.columns[c], n, nodes, has_head=has_head) for c, n in replicas.items())
         if nodes and (overflows or needed_gib > (nodes + TOLERANCE) * usable_gib(offer)):
@@ -371,8 +371,10 @@ def _router_faults(problem: PlacementProblem, solution: Solution) -> Iterator[st
         return
 
     nodes = solution.nodes.get(offer.node_type, 0)
-    if nodes < problem.router_replicas:
-        yield f"{problem.router_replicas} routers need as many {offer.node_type} nodes, but there are {nodes}"
+    needed = problem.router_nodes(offer)
+    if nodes < needed:
+        count = "as many" if needed == problem.router_replicas else needed
+        yield f"{problem.router_replicas} routers need {count} {offer.node_type} nodes, but there are {nodes}"
 
 
 def _packing_faults(
@@ -380,7 +382,8 @@ def _packing_faults(
 ) -> Iterator[str]:
     """Yield the ways in which the replicas on one offer do not fit on its GPUs and vCPUs."""
     nodes = solution.nodes.get(offer.node_type, 0)
-    routers = min(nodes, problem.router_replicas) if offer.node_type == solution.router else 0
+    max_routers = nodes * problem.max_routers_on(offer)
+    routers = min(max_routers, problem.router_replicas) if offer.node_type == solution.router else 0
     on_vcpus = {c: count for c, count in replicas.items() if problem.columns[c].uses_vcpus}
 
     gpus = gpus_for([(problem.columns[c].share, count) for c, count in replicas.items() if c not in on_vcpus])
@@ -401,13 +404,14 @@ def _packing_faults(
 def _fits_on_vcpus(
     problem: PlacementProblem, offer: Offer, replicas: Mapping[int, int], nodes: int, routers: int
 ) -> bool:
-    """Return whether CPU replicas fit on nodes of which some have a router, counted in slots of each share in use."""
+    """Return whether CPU replicas fit on nodes of which some have routers, counted in slots of each share in use."""
     vcpus = model_vcpus(offer)
-    beside_router = max(0.0, vcpus - problem.router_vcpus(offer))
+    counts = routers_by_node(routers, problem.max_routers_on(offer))
+    beside_routers = [max(0.0, vcpus - count * problem.router_vcpus(offer)) for count in counts]
     shares = {c: problem.columns[c].share for c in replicas}
 
     for slot in set(shares.values()):
-        available = routers * (beside_router // slot) + (nodes - routers) * (vcpus // slot)
+        available = sum(free // slot for free in beside_routers) + (nodes - len(counts)) * (vcpus // slot)
         needed = sum(replicas[c] * share / slot for c, share in shares.items() if share >= slot)
         if needed > available + TOLERANCE:
             return False

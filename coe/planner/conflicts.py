@@ -146,6 +146,8 @@ def _describe_quotas(problem: PlacementProblem) -> str:
         return "this machine is the only node"
 
     quotas = ", ".join(f"{node_type} {quota}" for node_type, quota in problem.quota.items() if quota is not None)
+    if any(count > 1 for count in problem.routers_per_node.values()):
+        return f"the quotas: {quotas} (the nodes also run {problem.router_replicas} routers)"
     if problem.router_replicas > 1:
         return f"the quotas: {quotas} ({problem.router_replicas} routers need a node each)"
     return f"the quotas: {quotas}"

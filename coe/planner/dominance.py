@@ -6,7 +6,7 @@ Offer A dominates offer B if all of these hold:
 - Enough nodes of A for the devices of one node of B cost no more than that node.
 - Each column of B has a counterpart on A with as much throughput, and no higher latency or fees.
 - A is no riskier: it is spot only if B is, and its nodes are no larger if the loss of one must be survived.
-- If B can run the routers, so can A.
+- If B can run the routers, so can those nodes of A.
 - Those nodes of A have as much room on their vCPUs, with and without a router, and enough memory.
 
 The parts of a machine neither dominate nor are dominated, because the price of one depends on the others.
@@ -118,6 +118,8 @@ def _has_as_much_room(problem: PlacementProblem, a: Offer, b: Offer, a_nodes: in
     """Return whether `a_nodes` nodes of A have as much room on their vCPUs as one of B, also beside one router."""
     runs_routers = b.node_type in problem.router_types
     if runs_routers and a.node_type not in problem.router_types:
+        return False
+    if runs_routers and problem.router_nodes(a) > a_nodes * problem.router_nodes(b):
         return False
 
     shares = {share for _, _, share, on_vcpus in b_columns if on_vcpus or not b.accelerators_per_node}

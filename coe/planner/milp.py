@@ -15,8 +15,9 @@ Parameters:
     u, u'   the target utilization, and the highest utilization after the loss of a node
     p_c     the number of replicas that fit on one node
     h_c     the vCPU seconds that a GPU replica needs to decode one item
-    g_c, H  the memory that a replica takes of its node, and that of Ray's head
+    g_c, H  the memory that a replica takes of its node, and that of Ray's head and the routers
     R, v_o  the number of routers, and the vCPUs that each takes on a node of offer o
+    N_o     the fewest nodes of offer o that hold the routers
 
 Variables:
     x_c     integer     replicas
@@ -49,7 +50,7 @@ for each offer o, with sums over its columns:
                             sum_c s_c x_c + R v_o r_o <= model_vcpus_o n_o       over the columns on vCPUs
                             sum_c g_c x_c + H r_o <= memory_o n_o                if `short_of_memory`
                             x_c + lost_to_head_c r_o <= p_c n_o                  likewise, for each c
-    (10) router placement   sum_o r_o = 1,  R r_o <= n_o                         no two routers share a node
+    (10) router placement   sum_o r_o = 1,  N_o r_o <= n_o
     (11) decoding           sum_c h_c f_c / u + R v_o r_o <= vcpus_o n_o         on GPU nodes, less their CPU replicas
     (12) whole machines     n_o = n_o'                                           for the parts of one machine
     (13) quota              n_o <= quota_o                                       as a bound on the variable
@@ -79,7 +80,7 @@ import numpy as np
 
 from coe.cost.capacity import MEMORY_SHARES
 from coe.cost.model import SECONDS_PER_HOUR
-from coe.cost.node_room import gpu_slots, head_gib, usable_gib, vcpu_room, whole_slots
+from coe.cost.node_room import gpu_slots, room_lost_to_router, usable_gib, vcpu_room, whole_slots
 from coe.errors import Unavailable
 from coe.planner.problem import PlacementProblem
 from coe.planner.regions import Region, shared_batch_size, usable_columns
@@ -512,13 +513,15 @@ class Program:
         # A share needs a row of its own if it cannot fill the room that smaller shares can.
         on_vcpus = self._shares_on(offer, vcpus=True)
         router_vcpus = self._problem.router_vcpus(offer)
+        routers_per_node = self._problem.max_routers_on(offer)
         min_shares: dict[tuple[float, float], float] = {}
         for share in sorted({share for _, share in on_vcpus}):
-            min_shares.setdefault((vcpu_room(offer, share), vcpu_room(offer, share, router_vcpus)), share)
+            lost = room_lost_to_router(offer, share, router_vcpus, routers_per_node)
+            min_shares.setdefault((vcpu_room(offer, share), lost), share)
 
-        for (room, beside_router), min_share in min_shares.items():
+        for (room, lost), min_share in min_shares.items():
             replicas = [(x, share) for x, share in on_vcpus if share >= min_share]
-            for_routers = self._problem.router_replicas * (room - beside_router)
+            for_routers = self._problem.router_replicas * lost
             self._add_node_resource(offer, replicas, for_routers, per_node=room)
 
     def _add_memory(self, offer: Offer) -> None:
@@ -528,7 +531,7 @@ class Program:
 
         columns = {self._x[c]: self._columns[c] for c in self._columns_on(offer)}
         replicas = [(x, column.memory_gib) for x, column in columns.items()]
-        self._add_node_resource(offer, replicas, head_gib(offer), per_node=usable_gib(offer))
+        self._add_node_resource(offer, replicas, self._problem.routers_gib(offer), per_node=usable_gib(offer))
 
         for x, column in columns.items():
             lost = column.replicas_lost_to_head
@@ -540,8 +543,9 @@ class Program:
         if self._r:
             self._model.add_constraint([(r, 1.0) for r in self._r.values()], lower=1, upper=1)
 
-        for node_type, r in self._r.items():
-            self._model.add_constraint([(self._n[node_type], 1.0), (r, -float(self._problem.router_replicas))], lower=0)
+        for offer in self._problem.routers:
+            needed = (self._r[offer.node_type], -float(self._problem.router_nodes(offer)))
+            self._model.add_constraint([(self._n[offer.node_type], 1.0), needed], lower=0)
 
     def _add_decoding(self, offer: Offer) -> None:
         """Add constraint (11), if it can be binding."""

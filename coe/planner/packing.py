@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from coe.cost.node_room import gpus_for, head_gib, model_vcpus, nodes_for_vcpus, usable_gib
+from coe.cost.node_room import gpus_for, model_vcpus, nodes_for_vcpus, routers_by_node, usable_gib
 from coe.errors import InvalidInput, Problem
 from coe.planner.problem import PlacementProblem, Solution
 from coe.types import Offer, Placement, Plan
@@ -75,9 +75,9 @@ def _nodes_of(
     gpus = float(gpus_for([(column.share, replicas[c]) for c, column in columns.items() if not column.uses_vcpus]))
     on_vcpus = [(column.share, replicas[c]) for c, column in columns.items() if column.uses_vcpus]
     lower_bounds = [
-        float(routers),  # no two routers share a node
+        routers / problem.max_routers_on(offer),
         gpus / offer.devices_per_node,
-        float(nodes_for_vcpus(offer, on_vcpus, routers, router_vcpus)),
+        float(nodes_for_vcpus(offer, on_vcpus, routers, router_vcpus, problem.max_routers_on(offer))),
     ]
 
     decoding_vcpus = sum(sum(flows_per_s.get(c, ())) * column.host_s_per_item for c, column in columns.items())
@@ -87,7 +87,7 @@ def _nodes_of(
 
     if offer.node_type in problem.short_of_memory:
         replicas_gib = sum(replicas[c] * column.memory_gib for c, column in columns.items())
-        lower_bounds.append((replicas_gib + (head_gib(offer) if routers else 0.0)) / usable_gib(offer))
+        lower_bounds.append((replicas_gib + (problem.routers_gib(offer) if routers else 0.0)) / usable_gib(offer))
 
         for c, column in columns.items():
             lost = column.replicas_lost_to_head if routers else 0
@@ -116,19 +116,24 @@ class PackedNode:
 
     Attributes:
         offer: The node's instance type.
-        is_router: Whether a router runs on the node, alone or beside replicas.
+        routers: The number of its routers.
         devices: The free share of each device, in the order of `free_devices`.
         replicas: The placement and the first device of each replica.
     """
 
     offer: Offer
-    is_router: bool
+    routers: int
     devices: list[float]
     replicas: list[tuple[Placement, int]] = field(default_factory=list)
 
+    @property
+    def is_router(self) -> bool:
+        """Whether a router runs on the node, alone or beside replicas."""
+        return self.routers > 0
 
-def free_devices(plan: Plan, offer: Offer, *, is_router: bool) -> list[float]:
-    """Return the share of each device that replicas may use on an empty node, with or without a router.
+
+def free_devices(plan: Plan, offer: Offer, *, is_router: bool, routers: int = 1) -> list[float]:
+    """Return the share of each device that replicas may use on an empty node, with or without its routers.
 
     The GPUs come first. A GPU node's vCPUs follow only if the plan has replicas on them.
     """
@@ -137,9 +142,9 @@ def free_devices(plan: Plan, offer: Offer, *, is_router: bool) -> list[float]:
     if gpus and not any(p.on_vcpus and p.node_type == offer.node_type for p in plan.all_placements):
         return gpus
 
-    # The router takes the first vCPUs.
+    # Routers take the first vCPUs.
     end = model_vcpus(offer)
-    start = (plan.router.vcpus or end) if is_router else 0.0
+    start = routers * (plan.router.vcpus or end) if is_router else 0.0
     return gpus + [max(0.0, min(vcpu + 1.0, end) - max(vcpu, start)) for vcpu in range(math.ceil(end))]
 
 
@@ -172,9 +177,10 @@ def pack_nodes(plan: Plan) -> list[PackedNode]:
     for planned in plan.nodes:
         offer = plan.offer(planned.node_type)
         routers = plan.router.replicas if planned.node_type == plan.router.node_type else 0
-        for number in range(planned.count):
-            is_router = number < routers
-            nodes.append(PackedNode(offer, is_router, free_devices(plan, offer, is_router=is_router)))
+        counts = iter(routers_by_node(routers, plan.router.per_node))
+        for _ in range(planned.count):
+            count = next(counts, 0)
+            nodes.append(PackedNode(offer, count, free_devices(plan, offer, is_router=count > 0, routers=count)))
 
     self_hosted = [placement for placement in plan.placements if not placement.api]
     for placement in sorted(self_hosted, key=lambda placement: -placement.share):

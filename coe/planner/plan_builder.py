@@ -115,7 +115,10 @@ def _router_placement(placed: PlacedCandidate, offer: Offer) -> RouterPlacement:
     one_router_per_s = router_time.per_s(per_query, workload.batch_wait_s)
     capacity_per_s = None if one_router_per_s is None else one_router_per_s * problem.router_replicas
 
-    traffic = router_traffic(workload, items_per_s, problem.router_replicas)
+    # The routers spread over the nodes that the plan has, so that a lost node takes the fewest with it.
+    per_node = math.ceil(problem.router_replicas / solution.nodes[offer.node_type])
+
+    traffic = router_traffic(workload, items_per_s, problem.router_replicas // per_node)
     if network_utilization := max(traffic) / bandwidth_bytes_per_s(offer):
         capacity_per_s = min(capacity_per_s or math.inf, workload.rate_per_s / network_utilization)
 
@@ -134,6 +137,7 @@ def _router_placement(placed: PlacedCandidate, offer: Offer) -> RouterPlacement:
         proxy_cores=workload.rate_per_s * proxy_query_s(workload),
         capacity_per_s=capacity_per_s,
         vcpus=None if has_dedicated_nodes else problem.router_vcpus(offer),
+        per_node=per_node,
     )
 
 

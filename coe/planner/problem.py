@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 
 from coe.cost.model import without_profile
-from coe.cost.node_room import model_vcpus
+from coe.cost.node_room import ROUTER_GIB, head_gib, model_vcpus
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import HOSTED, Column, Hosted, classes_of, hosted_columns, link_items_per_s, node_columns
 from coe.planner.pins import Pins, allowed_columns, pinned_elsewhere
@@ -46,6 +46,8 @@ class PlacementProblem:
         pinned_elsewhere: The members that are pinned to the instance types of another cluster.
         short_of_memory: The node types whose memory the program constrains. The solver adds them when they overflow.
         shared: The models behind each member that stands for a shared replica; see `coe.planner.sharing`.
+        routers_per_node: The most routers on one node, by node type. The default is one.
+        spare_routers: The routers that may be lost with one node; 0 if that loss need not be survived.
     """
 
     columns: tuple[Column, ...]
@@ -72,6 +74,8 @@ class PlacementProblem:
     pinned_elsewhere: tuple[str, ...] = ()
     short_of_memory: frozenset[str] = frozenset()
     shared: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    routers_per_node: Mapping[str, int] = field(default_factory=dict)
+    spare_routers: int = 0
 
     @property
     def tiers(self) -> int:
@@ -117,7 +121,7 @@ class PlacementProblem:
         for offer in self.routers:
             by_member = decoding_s[offer.node_type]
             busy_vcpus = sum(self.demand_per_s[member] * seconds for member, seconds in by_member.items())
-            spare_vcpus = self.router_replicas * (offer.vcpus - self.router_vcpus(offer))
+            spare_vcpus = self.router_nodes(offer) * offer.vcpus - self.router_replicas * self.router_vcpus(offer)
             if busy_vcpus and busy_vcpus > self.target_utilisation * spare_vcpus:
                 node_types.add(offer.node_type)
 
@@ -143,6 +147,18 @@ class PlacementProblem:
     def router_vcpus(self, offer: Offer) -> float:
         """Return the vCPUs that a router takes on a node that it shares with models."""
         return router_vcpus(offer, self.router_cores)
+
+    def max_routers_on(self, offer: Offer) -> int:
+        """Return the most routers on one node of an offer."""
+        return self.routers_per_node.get(offer.node_type, 1)
+
+    def router_nodes(self, offer: Offer) -> int:
+        """Return the fewest nodes of an offer that hold the routers."""
+        return math.ceil(self.router_replicas / self.max_routers_on(offer))
+
+    def routers_gib(self, offer: Offer) -> float:
+        """Return the memory of Ray's head, and of the routers that may share a node with another."""
+        return head_gib(offer) + ROUTER_GIB * (self.router_replicas - self.router_nodes(offer))
 
     def capacity_per_s(self, column: Column) -> float:
         """Return the throughput of one replica at the target utilization, for the member's mix of classes."""

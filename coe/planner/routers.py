@@ -1,15 +1,34 @@
-"""The instance types that can run the routers, their number, and the vCPUs that each takes on a shared node."""
+"""The instance types that can run the routers, their number, and how they share nodes."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from coe.cost.capacity import SHARES, RouterTime, proxy_query_s
 from coe.cost.network import routers_for_bandwidth
-from coe.cost.node_room import HEAD_GIB, head_gib, usable_gib
+from coe.cost.node_room import HEAD_GIB, ROUTER_GIB, head_gib, model_vcpus, usable_gib
 from coe.errors import InvalidInput, Problem
 from coe.types import SURVIVING_UTILISATION, Offer, Prices, Workload
+from coe.types.load_limits import MAX_ROUTERS_PER_NODE
+
+_FEW_NODES = (2, 3, 4)
+"""The numbers of nodes on which spare routers are tried in place of further nodes."""
+
+
+class RouterChoice(NamedTuple):
+    """A number of routers that is worth trying.
+
+    Attributes:
+        replicas: The number of routers.
+        offers: The offers whose bandwidth is enough with that many.
+        spare: The routers that may be lost with one node; 0 if that loss need not be survived.
+    """
+
+    replicas: int
+    offers: tuple[Offer, ...]
+    spare: int
 
 
 def can_run_router(offer: Offer, workload: Workload) -> bool:
@@ -49,8 +68,8 @@ def router_offers(offers: Sequence[Offer], workload: Workload) -> tuple[Offer, .
     return tuple(sorted(roomy or suitable, key=lambda offer: (offer.usd_per_hour, offer.node_type)))
 
 
-def router_choices(offers: Sequence[Offer], workload: Workload, items_per_s: float) -> dict[int, tuple[Offer, ...]]:
-    """Return the numbers of routers that are worth trying, each with the offers whose bandwidth is then enough.
+def router_choices(offers: Sequence[Offer], workload: Workload, items_per_s: float) -> list[RouterChoice]:
+    """Return the numbers of routers that are worth trying, fewest first.
 
     Args:
         offers: The offers that can run routers, cheapest first.
@@ -66,11 +85,47 @@ def router_choices(offers: Sequence[Offer], workload: Workload, items_per_s: flo
 
     # Routers reserve whole vCPUs, so one more router may need fewer of them in total.
     fewest = min(counts)
-    with_room = (offer for offer in offers if offer.vcpus > 1 and (offer.quota is None or offer.quota > fewest))
+    with_room = (offer for offer in offers if offer.vcpus > 1)
     if any(total_vcpus(offer, fewest + 1) < total_vcpus(offer, fewest) for offer in with_room):
         counts.add(fewest + 1)
 
-    return {count: tuple(offer for offer in offers if needed[offer.node_type] <= count) for count in sorted(counts)}
+    # A node takes all of its routers with it, so fewer nodes need more spare routers.
+    survivors = workload.router_replicas - 1
+    if workload.survive_node_loss:
+        max_vcpus = max(map(model_vcpus, offers))
+        spares = (math.ceil(survivors / (nodes - 1)) for nodes in _FEW_NODES)
+        counts |= {max(fewest, survivors + spare) for spare in spares if spare <= min(max_vcpus, MAX_ROUTERS_PER_NODE)}
+
+    return [
+        RouterChoice(
+            replicas=count,
+            offers=tuple(offer for offer in offers if needed[offer.node_type] <= count),
+            spare=count - survivors if workload.survive_node_loss else 0,
+        )
+        for count in sorted(counts)
+    ]
+
+
+def routers_per_node(offer: Offer, workload: Workload, items_per_s: float, routers: int, spare: int) -> int:
+    """Return the routers on each node, if they use the fewest nodes whose vCPUs, memory and bandwidth are enough.
+
+    Args:
+        offer: The routers' instance type.
+        workload: The load as the user gave it. Its `router_replicas` run on different nodes.
+        items_per_s: The load of all models together.
+        routers: The number of routers.
+        spare: See `RouterChoice`.
+    """
+    cores = router_cores(workload.model_copy(update={"router_replicas": routers}), [items_per_s])
+    by_vcpus = int(model_vcpus(offer) / math.ceil(router_vcpus(offer, cores)))
+    by_memory = 1 + int((usable_gib(offer) - head_gib(offer)) / ROUTER_GIB)
+
+    # In the worst case, the replicas on a router's node receive all items.
+    min_nodes = routers_for_bandwidth(workload, offer, items_per_s, local_items_per_s=items_per_s)
+
+    limit = max(1, min(by_vcpus, by_memory, routers // min_nodes, spare or routers, MAX_ROUTERS_PER_NODE))
+    nodes = math.ceil(routers / limit)
+    return math.ceil(routers / nodes)
 
 
 def router_cores(workload: Workload, items_per_s: Iterable[float]) -> float:

@@ -170,9 +170,10 @@ def nodes_of_type(offer: Offer, router: RouterPlacement, placed: Sequence[tuple[
                 on_vcpus.append((placement.share, replicas))
 
     # Replicas beside GPUs take no device, and those with several vCPUs may leave some of each node's unused.
-    for_vcpus = nodes_for_vcpus(offer, on_vcpus, routers, router.vcpus or offer.vcpus)
+    for_vcpus = nodes_for_vcpus(offer, on_vcpus, routers, router.vcpus or offer.vcpus, router.per_node)
     filled = np.maximum(np.maximum(devices, gpus_for(on_gpus) + for_routers) / offer.devices_per_node, for_vcpus)
-    return np.maximum(routers, _round_up(np.maximum(filled, _nodes_for_memory(offer, routers, placed))))
+    filled = np.maximum(filled, _nodes_for_memory(offer, routers, placed))
+    return np.maximum(router.nodes if routers else 0, _round_up(filled))
 
 
 def _nodes_for_memory(offer: Offer, routers: int, placed: Sequence[tuple[Placement, IntArray]]) -> FloatArray:
@@ -203,7 +204,7 @@ def _replicas_lost_with_node(plan: Plan, placement: Placement) -> int:
 
 
 def fits_beside_router(plan: Plan, placement: Placement, scaling: Scaling, growth: float = 1.0) -> bool:
-    """Return whether a placement uses a GPU node's vCPUs, and all such replicas fit on one node with a router.
+    """Return whether a placement uses a GPU node's vCPUs, and all such replicas fit on one node with its routers.
 
     Args:
         plan: The plan.
@@ -216,7 +217,8 @@ def fits_beside_router(plan: Plan, placement: Placement, scaling: Scaling, growt
 
     neighbors = [p for p in plan.placements if p.on_vcpus and p.node_type == placement.node_type]
     replicas = [(p.share, int(growth * max_replicas(p, scaling))) for p in neighbors]
-    return bool(nodes_for_vcpus(plan.offer(placement.node_type), replicas, 1, plan.router.vcpus) <= 1)
+    router_vcpus = plan.router.per_node * plan.router.vcpus
+    return bool(nodes_for_vcpus(plan.offer(placement.node_type), replicas, 1, router_vcpus) <= 1)
 
 
 # --- The cost ceiling ---

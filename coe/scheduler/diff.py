@@ -177,7 +177,8 @@ def _format_placement(placement: Placement | None) -> str:
 
 
 def _format_routers(plan: Plan) -> str:
-    return f"{plan.router.replicas} x {plan.router.in_words}"
+    per_node = f", up to {plan.router.per_node} per node" if plan.router.per_node > 1 else ""
+    return f"{plan.router.replicas} x {plan.router.in_words}{per_node}"
 
 
 def _property_changes(before: Plan, after: Plan) -> Iterator[PlanChange]:
@@ -289,6 +290,8 @@ def reasons_to_redeploy(plan: Plan, served: Plan) -> list[str]:
         reasons.append("it has a different number of routers")
     elif (plan.router.node_type, plan.router.vcpus) != (served.router.node_type, served.router.vcpus):
         reasons.append("its routers have a different node type or number of vCPUs")
+    elif plan.router.per_node != served.router.per_node:
+        reasons.append("it has a different number of routers per node")
     return reasons
 
 

@@ -14,7 +14,7 @@ from itertools import chain, combinations, groupby
 from typing import NamedTuple
 
 from coe.cost.capacity import SHARES
-from coe.cost.node_room import vcpu_room
+from coe.cost.node_room import room_lost_to_router, vcpu_room
 from coe.planner.batch_sizes import column_series
 from coe.planner.check import member_faults
 from coe.planner.problem import PlacementProblem, Solution
@@ -195,7 +195,7 @@ class Layouts:
         """Return the devices of a fleet that the routers leave to models, or None if it has no place for them."""
         problem = self._problem
         used_pools = {pool for types in self.replica_types.values() for pool in types}
-        hosts = [offer for offer in problem.routers if nodes.get(offer.node_type, 0) >= problem.router_replicas]
+        hosts = [offer for offer in problem.routers if nodes.get(offer.node_type, 0) >= problem.router_nodes(offer)]
         if not hosts:
             return None
 
@@ -206,9 +206,9 @@ class Layouts:
         for node_type, count in nodes.items():
             offer = self._offers[node_type]
             routers = problem.router_replicas if node_type == host.node_type else 0
-            beside_router = vcpu_room(offer, SHARES[-1], problem.router_vcpus(offer))
+            lost = room_lost_to_router(offer, SHARES[-1], problem.router_vcpus(offer))
             free[Pool(node_type, False)] = float(count * offer.accelerators_per_node)
-            free[Pool(node_type, True)] = routers * beside_router + (count - routers) * vcpu_room(offer, SHARES[-1])
+            free[Pool(node_type, True)] = count * vcpu_room(offer, SHARES[-1]) - routers * lost
         return tuple(sorted(entry for entry in free.items() if entry[0] in used_pools))
 
     def _usable(self, member: str, free: _Free) -> _Free:

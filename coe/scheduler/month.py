@@ -441,13 +441,15 @@ def _without_gpu_node_vcpus(request: PlanRequest) -> PlanRequest:
 
 
 def _with_shared_router(plan: Plan, placed: PlacedCandidate) -> Plan:
-    """Let models use the routers' nodes even if the peak does not need that, so that a small fleet saves a node."""
+    """Let routers share nodes with models and each other even if the peak does not need that, so a fleet can shrink."""
+    problem = placed.problem
     offer = plan.offer(plan.router.node_type)
-    runs_models = any(p.node_type == offer.node_type and p.api is None for p in plan.placements)
-    if plan.router.shares_node or not runs_models:
+    if not any(p.node_type == offer.node_type and p.api is None for p in plan.placements):
         return plan
 
-    router = plan.router.model_copy(update={"vcpus": placed.problem.router_vcpus(offer)})
+    # Decoding needs vCPUs on every node.
+    per_node = plan.router.per_node if offer.node_type in problem.short_of_vcpus else problem.max_routers_on(offer)
+    router = plan.router.model_copy(update={"vcpus": problem.router_vcpus(offer), "per_node": per_node})
     fees = [line for line in plan.allocation_lines if line.unit != "node-h"]
     return plan.model_copy(
         update={"router": router, "allocation_lines": (*node_lines(plan.nodes, router, offer), *fees)}

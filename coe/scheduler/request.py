@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
+from coe.cost.machines import with_cpu_nodes
+from coe.errors import InvalidInput
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime
 from coe.planner.candidates import PlanningInputs
 from coe.planner.pins import without_replica_counts
@@ -33,8 +36,7 @@ class PlanRequest(PlanningInputs):
         scaling: The autoscaling settings, or None for a fixed fleet.
         has_audits: Whether a cascade of one tier gets the reference model beside it, for audits.
         is_shadow: Whether the reference model answers every query, while the cascade is only compared with it.
-        may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have too few nodes for the
-            routers.
+        may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have no room for the routers.
         is_simulated: Whether plans must meet the SLO in a simulation. If not, the analytic latency bound decides.
         is_within_bound: Whether plans must also be within that bound, which holds for any number of replicas.
         max_types: The most instance types in a fleet beyond that bound. Fewer make the search quicker.
@@ -71,6 +73,23 @@ class PlanRequest(PlanningInputs):
     python_path: str = ""
     progress: Callable[[int, int], None] | None = None
     remaining: RemainingTime | None = None
+
+    @property
+    def max_router_nodes(self) -> float:
+        """The largest quota of an instance type that can run routers; infinite if one has none."""
+        quotas = (offer.quota for offer in self.prices.offers if offer.market not in ("spot", "serverless"))
+        return max((math.inf if quota is None else quota for quota in quotas), default=0)
+
+    def with_router_type(self) -> PlanRequest | None:
+        """Return the request with an unlisted instance type for the routers, or None if it may or need not have one."""
+        if not self.may_add_router_nodes or self.max_router_nodes == math.inf:
+            return None
+
+        try:
+            prices = with_cpu_nodes(self.prices, int(self.max_router_nodes) + 1)
+        except InvalidInput:  # the region has no such type
+            return None
+        return None if prices == self.prices else replace(self, prices=prices)
 
     def for_cascades(self, *cascades: Cascade) -> PlanRequest:
         """Return the request for the cheapest plan of other cascades."""

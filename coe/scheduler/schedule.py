@@ -12,7 +12,6 @@ from coe.scheduler.infeasibility import explain_no_fleet
 from coe.scheduler.monitoring import with_monitoring
 from coe.scheduler.month import with_month
 from coe.scheduler.request import PlanRequest
-from coe.scheduler.router_nodes import with_router_nodes
 from coe.scheduler.saving_steps import saving_steps
 from coe.scheduler.sensitivity import cost_at_other_loads, sensitivities
 from coe.scheduler.standbys import with_standbys
@@ -64,18 +63,21 @@ def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, Fle
 
     If there is none, the request is widened as far as its user allows.
     """
+    utilization = request.workload.target_utilisation
     requests = [request]
     if any(pin.replicas for pin in request.pins):
-        higher = (target for target in PINNED_UTILIZATIONS if target > request.workload.target_utilisation)
-        requests += [request.with_workload(target_utilisation=target) for target in higher]
+        requests += [request.with_workload(target_utilisation=u) for u in PINNED_UTILIZATIONS if u > utilization]
 
     for widened in requests:
         fleet = cheapest_fleet(widened)
         if fleet.best is not None:
             return widened, fleet.best, fleet
 
-        if widened.may_add_router_nodes and (added := with_router_nodes(widened)) is not None:
-            return added
+    # An unlisted type is the last resort, for routers that outnumber the listed nodes and find no room on them.
+    for extended in filter(None, map(PlanRequest.with_router_type, requests)):
+        rented = cheapest_fleet(extended)
+        if rented.best is not None and rented.best.problem.router_replicas > request.max_router_nodes:
+            return extended, rented.best, rented
     raise explain_no_fleet(widened, fleet)
 
 

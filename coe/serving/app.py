@@ -104,7 +104,7 @@ def application_on(
         graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
         graceful_shutdown_timeout_s=SHUTDOWN_S,
         ray_actor_options=places.router_options(routers, args.scaling) | _environment(args, ROUTER),
-        max_replicas_per_node=1 if plan.router.shares_node and routers > 1 else None,
+        max_replicas_per_node=plan.router.per_node if plan.router.shares_node and routers > 1 else None,
         **common,
         # Audits are sized for the plan, so they change with it, and without a restart.
         user_config={

@@ -30,7 +30,8 @@ class Node:
     ordered_s: float
     devices: list[float]
     router_devices: tuple[float, ...] = ()
-    """The share of each device that a router takes; empty if the node has no router."""
+    """The share of each device that routers take; empty if the node has no router."""
+    routers: int = 0
     is_up: bool = False
     is_leaving: bool = False
     gone_s: float | None = None
@@ -52,10 +53,10 @@ class Node:
         return f"{self.offer.node_type} #{self.number}"
 
 
-def _router_devices(plan: Plan, node: Node) -> tuple[float, ...]:
-    """Return the share of each device that a router would take. It takes the emptiest devices first."""
+def _router_devices(plan: Plan, node: Node, routers: int = 1) -> tuple[float, ...]:
+    """Return the share of each device that routers would take. They take the emptiest devices first."""
     empty = free_devices(plan, node.offer, is_router=False)
-    beside_router = free_devices(plan, node.offer, is_router=True)
+    beside_router = free_devices(plan, node.offer, is_router=True, routers=routers)
     shares = [before - after for before, after in zip(empty, beside_router, strict=True)]
 
     gpus = node.offer.accelerators_per_node
@@ -70,8 +71,9 @@ def _has_room_for_router(plan: Plan, node: Node) -> bool:
     return all(free >= taken - _ROUNDING for free, taken in zip(node.devices, needed, strict=True))
 
 
-def _reserve_router(plan: Plan, node: Node) -> None:
-    node.router_devices = _router_devices(plan, node)
+def _reserve_router(plan: Plan, node: Node, routers: int = 1) -> None:
+    node.routers = routers
+    node.router_devices = _router_devices(plan, node, routers)
     node.devices = [free - taken for free, taken in zip(node.devices, node.router_devices, strict=True)]
 
 
@@ -98,7 +100,7 @@ class Machines:
         for content in pack_nodes(plan):
             node = self._ordered(content.offer)
             if content.is_router:
-                _reserve_router(plan, node)
+                _reserve_router(plan, node, content.routers)
             for placement, device in content.replicas:
                 self._put(node, by_deployment[placement.deployment], device)
             self.begin(self._life(node, 0.0 if is_running else self._scenario.start_s_of(node.offer), is_running))
@@ -171,6 +173,7 @@ class Machines:
             node = node.replacement
         node.devices = [free + taken for free, taken in zip(node.devices, node.router_devices, strict=True)]
         node.router_devices = ()
+        node.routers = 0
         node.empty_since_s = asyncio.get_running_loop().time()
 
     def remove_replica(self, station: Station) -> None:
@@ -327,6 +330,7 @@ class Machines:
         other.ordered_s += wait_s
         node.replacement = other
         if node.is_router:
+            other.routers = node.routers
             other.router_devices = node.router_devices
             other.devices = [free - taken for free, taken in zip(other.devices, node.router_devices, strict=True)]
         for replica in node.replicas:

@@ -39,7 +39,7 @@ class SimulatedService:
         stations = self.members.opened(setting.plan)
         self.machines.rent(initial_fleet(setting), stations, is_running=not setting.scenario.is_cold)
         await asyncio.sleep(0)  # replicas that are already running must be ready before the first query
-        router_nodes = [node for node in self.machines.nodes if node.is_router]
+        router_nodes = [node for node in self.machines.nodes for _ in range(node.routers)]
         for router in self.routers:
             router.start(self._new_sampler(), self._debt)
 

@@ -9,6 +9,8 @@ from coe.errors import Command
 from coe.types.base import significant
 from coe.types.plan_parts import PlanFields
 
+MAX_ROUTERS_PER_NODE = 8
+"""The routers whose traffic the four threads of a node's proxy carry."""
 MAX_NODES = 2000
 """Machines in one cluster up to which Ray is tested (its scalability envelope, in ``release/benchmarks``)."""
 
@@ -28,7 +30,7 @@ def load_limits(plan: PlanFields, connections: int | None = None) -> list[LoadLi
     """The limits, the lowest first. connections: the most of each router's proxy, where that is known."""
     found = [*_of_members(plan), *_of_routers(plan), _of_machines(plan)]
     if connections is not None:
-        count = connections * plan.router.replicas
+        count = connections * plan.router.nodes
         what = f"queries that take {plan.latency_bound_s:.2g} s occupy all {count:,} connections"
         remedy = "raise RAY_SERVE_HAPROXY_MAXCONN and the open file limit before `ray start`"
         found.append(LoadLimit(count / plan.latency_bound_s, what, remedy))
@@ -67,9 +69,10 @@ def proxy_per_s(plan: PlanFields) -> float | None:
 
     # The proxy has no reservation of its own, so on a shared node it also runs in the replicas' idle time.
     offer = plan.offer(router.node_type)
-    spare = max(1, int(offer.vcpus) - 1)
+    spare = max(1, int(offer.vcpus) - router.per_node)
     if router.vcpus is not None and not offer.accelerators_per_node:
-        spare_beside_models = router.vcpus + (1 - plan.workload.target_utilisation) * (int(offer.vcpus) - router.vcpus)
+        reserved = router.per_node * router.vcpus
+        spare_beside_models = reserved + (1 - plan.workload.target_utilisation) * (int(offer.vcpus) - reserved)
         return plan.workload.rate_per_s * min(spare, spare_beside_models) / router.proxy_cores
     return plan.workload.rate_per_s * spare / router.proxy_cores
 
@@ -86,7 +89,11 @@ def _of_machines(plan: PlanFields) -> LoadLimit:
             busy[p.node_type] += (
                 p.replicas * p.device_share * p.utilisation / (offer.accelerators_per_node or offer.vcpus)
             )
-    busy[router.node_type] = max(busy[router.node_type], busy_routers)  # no two routers share a node
+
+    # A saturated router and its proxy take two vCPUs.
+    by_vcpus = int(plan.offer(router.node_type).vcpus) // 2
+    per_node = max(router.per_node, min(by_vcpus, MAX_ROUTERS_PER_NODE))
+    busy[router.node_type] = max(busy[router.node_type], busy_routers / per_node)
     ends = [
         (
             MAX_NODES / sum(busy.values()),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Sequence
 from typing import Annotated, ClassVar, Literal, Self
 
@@ -144,9 +145,9 @@ class Placement(ExtendedModel):
 
 
 class RouterPlacement(ExtendedModel):
-    """The routers of a plan. No two routers run on the same node."""
+    """The routers of a plan."""
 
-    added: ClassVar[tuple[str, ...]] = ("utilisation", "proxy_cores", "capacity_per_s", "vcpus")
+    added: ClassVar[tuple[str, ...]] = ("utilisation", "proxy_cores", "capacity_per_s", "vcpus", "per_node")
     node_type: Name
     replicas: PositiveCount = 1
     utilisation: NotNegative | None = None
@@ -157,6 +158,13 @@ class RouterPlacement(ExtendedModel):
     """Queries per second at which all routers are busy all the time."""
     vcpus: Positive | None = None
     """The vCPUs that each router takes on a node that models may use too; None if it has its node to itself."""
+    per_node: PositiveCount = 1
+    """The most routers on one node."""
+
+    @property
+    def nodes(self) -> int:
+        """The fewest nodes that hold the routers."""
+        return math.ceil(self.replicas / self.per_node)
 
     @property
     def shares_node(self) -> bool:

@@ -99,7 +99,7 @@ def test_simulated_throughput_ends_at_the_bandwidth() -> None:
 def test_one_more_router_is_tried_only_if_it_frees_vcpus() -> None:
     def counts(rate_per_s: float, routers: int) -> list[int]:
         workload = factories.workload(rate_per_s=rate_per_s, router_replicas=routers)
-        return list(router_choices([gpu_node(None)], workload, rate_per_s))
+        return [choice.replicas for choice in router_choices([gpu_node(None)], workload, rate_per_s)]
 
     assert counts(20_000.0, 5) == [5, 6]
     assert counts(100.0, 1) == [1]

@@ -13,10 +13,12 @@ from coe.planner.check import check
 from coe.planner.packing import pack_nodes
 from coe.planner.problem import build_problem
 from coe.planner.routers import router_cores, router_vcpus
+from coe.router.scaling import node_bounds
 from coe.scheduler.diff import diff, reasons_to_redeploy
-from coe.scheduler.router_nodes import with_router_nodes
+from coe.scheduler.month import cheapest_plan
+from coe.scheduler.schedule import peak_plan
 from coe.scheduler.what_if import apply_changes
-from coe.types import Prices
+from coe.types import Prices, Scaling
 from tests import factories
 from tests.plan_case import request_for
 from tests.planner.shared_nodes_case import SINGLE_MODEL, cpu, make_plan, make_profiles
@@ -69,7 +71,7 @@ def test_machine_with_one_vcpu_holds_the_router_and_a_model():
         make_plan(cpu(vcpus=1.0, quota=1), rate_per_s=55)
 
 
-def test_no_two_routers_share_a_node():
+def test_redundant_routers_run_on_different_nodes():
     plan = make_plan(GPU, rate_per_s=10, router_replicas=2, survive_node_loss=True)
 
     assert nodes(plan) == {"gpu": 2}
@@ -155,8 +157,44 @@ def test_unlisted_type_is_rented_only_for_more_routers_than_there_are_nodes():
             make_profiles("CPU"),
             Prices(offers=(cpu(quota=1),)),
         )
-        return with_router_nodes(replace(request, is_simulated=False).with_workload(**workload))
+        return peak_plan(replace(request, is_simulated=False, may_add_router_nodes=True).with_workload(**workload))
 
-    _, placed, _ = fallback(rate_per_s=50, router_s_per_query=0.02)
-    assert placed.solution.nodes == {"cpu": 1, "c6a.large": 2}
-    assert fallback(rate_per_s=110) is None
+    assert nodes(fallback(rate_per_s=50, router_s_per_query=0.02)) == {"cpu": 1, "c6a.large": 1}
+    with pytest.raises(Infeasible):
+        fallback(rate_per_s=110)
+
+
+SERVER = factories.offer("server", "T4", 8.0, accelerators_per_node=8, vcpus=64.0, memory_gib=256.0, quota=None)
+FOUR_ROUTERS = {"rate_per_s": 100, "router_s_per_query": 0.022, "latency_s": 2.0}
+"""The routers have 2.2 cores of work."""
+
+
+@pytest.mark.parametrize("quota", [None, 1])
+def test_routers_share_a_server_that_has_room(quota):
+    prices = Prices(offers=(SERVER.model_copy(update={"quota": quota}),))
+    request = request_for(make_plan(SERVER, **FOUR_ROUTERS), factories.table(), make_profiles("T4"), prices)
+    plan = peak_plan(replace(request, may_add_router_nodes=True))
+
+    assert nodes(plan) == {"server": 1}
+    assert [node.routers for node in pack_nodes(plan)] == [4]
+
+
+def test_routers_on_one_node_each_take_their_vcpus_from_the_models():
+    assert bill(make_plan(cpu(vcpus=6.0, usd_per_hour=0.6), **FOUR_ROUTERS)) == {"router: cpu": 0.4, "nodes: cpu": 0.2}
+
+    plan = make_plan(cpu(vcpus=5.0), **FOUR_ROUTERS)
+    assert [node.routers for node in pack_nodes(plan)] == [2, 2]
+
+
+def test_routers_of_the_surviving_server_carry_the_load():
+    plan = make_plan(SERVER, router_replicas=2, survive_node_loss=True, **FOUR_ROUTERS)
+
+    assert [node.routers for node in pack_nodes(plan)] == [3, 3]
+
+
+def test_routers_do_not_keep_an_autoscaled_fleet_from_shrinking_to_one_server():
+    peak = make_plan(SERVER, rate_per_s=1200, router_s_per_query=0.0014, latency_s=2.0)
+    plan = cheapest_plan(request_for(peak, factories.table(), make_profiles("T4"), Prices(offers=(SERVER,))))
+
+    assert [node.routers for node in pack_nodes(peak)] == [1, 1, 1]
+    assert node_bounds(plan, Scaling())["server"] == (1, 3)

@@ -59,12 +59,12 @@ def settled(live: Live, answers: int, timeout_s: float = 10.0) -> tuple[Record, 
         time.sleep(0.1)
 
 
-def config_with_two_routers() -> dict:
+def plan_with_idle_router() -> Plan:
     """One model; routers of one CPU, of which two fit on the node, and that are planned to be all but idle."""
     plan = plan_of(2)
     router, t4, _ = (node.offer for node in fleet().nodes)
     last = plan.placements[-1].model_copy(update={"node_type": "t4"})
-    plan = plan.model_copy(
+    return plan.model_copy(
         update={
             "cascade": Cascade(tiers=(Tier(members=(last.member,)),)),
             "placements": (last,),
@@ -73,8 +73,12 @@ def config_with_two_routers() -> dict:
             "workload": plan.workload.model_copy(update={"target_utilisation": 0.001}),
         }
     )
+
+
+def config_with_two_routers() -> dict:
+    """A service that adds a second router under any load."""
     scaling = Scaling(max_replicas=1, max_routers=2, look_back_s=3.0, upscale_delay_s=0.0)
-    config = serve_config(plan, ledger_dir=None, scaling=scaling)
+    config = serve_config(plan_with_idle_router(), ledger_dir=None, scaling=scaling)
     return {"applications": config["applications"]}
 
 

@@ -10,8 +10,10 @@ from pathlib import Path
 
 import httpx
 import numpy as np
+import psutil
 import pytest
 
+from coe.deploy.build import APPLICATION, serve_config
 from coe.ledger import read_ledger
 from coe.report.summarise import summarise
 from coe.router.audits import AuditSampler
@@ -20,12 +22,13 @@ from coe.serving.active_plan import ActivePlan, Peers
 from coe.serving.live_totals import Told
 from coe.serving.shared_totals import TotalsRequest
 from coe.simulator.virtual_clock import run_virtually
-from coe.types import Audits, Plan
+from coe.types import Audits, Plan, RouterPlacement
 from coe.types.plan_parts import PlanCosts
+from coe.types.records import Answer
 from tests import report_case as case
 from tests.serving.active_plan_case import AUDITS, member, quick
 from tests.serving.conftest import Deployed, ServePorts
-from tests.serving.service_case import config_with_two_routers
+from tests.serving.service_case import config_with_two_routers, plan_with_idle_router, wait_until
 
 PLAN = quick(case.plan())
 
@@ -218,3 +221,39 @@ def test_a_busy_router_gets_a_second_one_on_a_cluster(ports: ServePorts, deploye
             for _ in range(4 * needs_load):
                 answered += client.post("/predict", json={"items": [{"input": [0.5, 0.5]}]}).is_success
         assert client.get("/report").status_code == 200
+
+
+@pytest.mark.serving
+def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
+    ports: ServePorts, deployed: Deployed, tmp_path: Path
+) -> None:
+    from coe.utils.private_api import get_serve_client
+
+    router = RouterPlacement(node_type="router", replicas=2, vcpus=1, per_node=2)
+    plan = plan_with_idle_router()
+    plan = plan.model_copy(update={"router": router, "workload": plan.workload.model_copy(update={"latency_s": 30.0})})
+    config = {"applications": serve_config(plan, ledger_dir=str(tmp_path))["applications"]}
+
+    def ask(queries: int) -> None:
+        for _ in range(queries):
+            reply = client.post("/predict", json={"items": [{"input": [0.5, 0.5]}]})
+            assert reply.is_success, reply.text
+
+    def recorded_answers() -> int:
+        return sum(isinstance(record, Answer) for record in read_ledger(tmp_path).records)
+
+    with deployed(config), httpx.Client(base_url=f"http://127.0.0.1:{ports.http}", timeout=60) as client:
+        deployments = get_serve_client().get_serve_details()["applications"][APPLICATION]["deployments"]
+        first, second = deployments[ROUTER]["replicas"]
+        assert first["node_id"] == second["node_id"]
+
+        wait_until(lambda: len({client.get("/live.json").json()["router"] for _ in range(8)}) == 2)
+        ask(40)
+        wait_until(lambda: recorded_answers() >= 40)
+        files = [read_ledger(path).records for path in tmp_path.rglob("*.jsonl*")]
+        assert [any(isinstance(record, Answer) for record in records) for records in files] == [True, True]
+
+        psutil.Process(first["pid"]).kill()
+        ask(20)
+
+    assert recorded_answers() == 60

@@ -215,14 +215,16 @@ def _router_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
     """Yield a note on the nodes that `max_routers` rents, or on the reason why it rents none."""
     routers = node_groups(plan, setup.max_routers)[0]
     node_type = routers.offer.node_type
+    per_node = plan.router.per_node if isinstance(plan, Plan) else 1
 
     if routers.more:
         usd = routers.more * routers.offer.usd_per_hour
         yield f"service.scaling.max_routers: up to {routers.more} more {node_type} are rented, ${usd:.3f} per hour"
-    elif router_shares_gpu_node(plan) and setup.max_routers > routers.count:
+    elif router_shares_gpu_node(plan) and setup.max_routers > per_node * routers.count:
+        each = "one" if per_node == 1 else per_node
         yield (
-            f"service.scaling.max_routers: routers are limited to the plan's {routers.count} x {node_type}, one on each, "
-            f"because another would rent a GPU node for ${routers.offer.usd_per_hour:.3f} per hour; "
+            f"service.scaling.max_routers: routers are limited to the plan's {routers.count} x {node_type}, "
+            f"{each} on each, because another would rent a GPU node for ${routers.offer.usd_per_hour:.3f} per hour; "
             "for more routers, plan for a higher load"
         )
 

@@ -117,7 +117,7 @@ def _unknown_bandwidth_warnings(plan: Plan) -> Iterator[str]:
     workload = plan.workload
     is_one_node = sum(node.count for node in plan.nodes) == 1
     items_per_s = 0.0 if is_one_node else workload.rate_per_s * items_per_query(plan)
-    gbit_per_s = max(router_traffic(workload, items_per_s, plan.router.replicas)) / BYTES_PER_GBIT
+    gbit_per_s = max(router_traffic(workload, items_per_s, plan.router.nodes)) / BYTES_PER_GBIT
 
     unknown = [offer.part_of or offer.node_type for offer in plan.offers if bandwidth_gbit_per_s(offer) is None]
     if unknown and gbit_per_s > workload.target_utilisation * SLOWEST_GBIT_PER_S:

@@ -146,7 +146,7 @@ def _notes(
 def _more_rows_note(stages: Stages, plan: Plan) -> Iterator[Tip]:
     """Yield an estimate of what twice and four times as many unlabeled rows would save, if they would save anything."""
     front = stages.cascades.front()
-    is_smallest_fleet = sum(node.count for node in plan.nodes) <= plan.router.replicas and not plan.apis
+    is_smallest_fleet = sum(node.count for node in plan.nodes) <= plan.router.nodes and not plan.apis
     if not front.path or is_smallest_fleet:
         return
 

@@ -25,6 +25,7 @@ from coe.project.on_cluster import LEDGER, remote_ledger
 from coe.project.rollout import not_served, travelling
 from coe.project.running import Where
 from coe.router.audits import with_alert_threshold
+from coe.router.scaling import node_bounds
 from coe.types import Offer, Plan
 
 if TYPE_CHECKING:
@@ -91,7 +92,7 @@ def project_serve_config(
         code=code if isinstance(code, Mapping) else None,
         name=name or project.name,
         route_prefix=settings.route_prefix,
-        is_everywhere=is_cluster and (max_routers > 1 or (is_apart and scaling is not None)),
+        is_everywhere=is_cluster and (max_routers > plan.router.per_node or (is_apart and scaling is not None)),
         logs=settings.logs,
         folder=project.folder,
         ledger_dir=ledger_dir,
@@ -115,8 +116,11 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
 
     # A single router that shares its node with models stays on the head.
     router = plan.router
-    router_nodes = next(node.count for node in plan.nodes if node.node_type == router.node_type)
-    is_apart = (router.replicas if router.shares_node else router_nodes) > 1
+    max_nodes = node_bounds(plan, project.file.service.scaling)[router.node_type].maximum
+    if router.shares_node:
+        is_apart = router.replicas > 1 and max_nodes > 1
+    else:
+        is_apart = next(node.count for node in plan.nodes if node.node_type == router.node_type) > 1
 
     def config(code: str, tokens: str | None) -> dict[str, Any]:
         return project_serve_config(project, plan, "cluster", code, is_apart=is_apart, tokens=tokens)
