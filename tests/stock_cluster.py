@@ -32,6 +32,10 @@ BUSY_MACHINE = {
     "RAY_SERVE_PROXY_HEALTH_CHECK_TIMEOUT_S": "60",
 }
 """Without these, other tests starve Ray's workers, and Ray Serve replaces a proxy that is a few seconds late."""
+START_NODE = (
+    *("ray", "start", f"--object-store-memory={OBJECT_STORE_BYTES}", "--dashboard-agent-listen-port=0"),
+    *("--min-worker-port=0", "--max-worker-port=0"),  # nodes on one machine would compete for the usual ones
+)
 
 
 @dataclass(frozen=True)
@@ -92,16 +96,14 @@ def stock_cluster(*gpus: str, head_options: Sequence[str] = ()) -> Iterator[Stoc
     own |= BUSY_MACHINE
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
     cluster = StockCluster(inherited | own)
-    start = ["ray", "start", f"--object-store-memory={OBJECT_STORE_BYTES}", "--dashboard-agent-listen-port=0"]
-    start += ["--min-worker-port=0", "--max-worker-port=0"]  # nodes on one machine would compete for the usual ones
     try:
         if Version(metadata.version("ray")) >= Version("2.61"):  # no head starts without a token
             cluster.output("ray", "get-auth-token", "--generate")
         ports = [f"--port={port}", f"--dashboard-port={dashboard}", f"--ray-client-server-port={free_port()}"]
-        cluster.output(*start, "--head", "--num-cpus=2", *ports, *head_options)
+        cluster.output(*START_NODE, "--head", "--num-cpus=2", *ports, *head_options)
         for gpu in gpus:
             labels = f"--labels=ray.io/accelerator-type={gpu}"
-            cluster.output(*start, f"--address={cluster.address}", "--num-cpus=4", "--num-gpus=1", labels)
+            cluster.output(*START_NODE, f"--address={cluster.address}", "--num-cpus=4", "--num-gpus=1", labels)
         yield cluster
     finally:
         _kill_all(root)

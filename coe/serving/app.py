@@ -92,7 +92,7 @@ def application_on(
     plan = args.plan
     routers = max(plan.router.replicas, args.max_routers)
     common = {} if logging is None else {"logging_config": logging}
-    # Serve starts replicas in this order. With the largest shares first they fit on their nodes wherever each one lands
+    # Serve starts replicas in this order. With the largest shares first, none has to be preempted.
     largest_first = sorted(deployed_placements(plan, args.scaling), key=lambda p: -p.share)
     handles = {p.deployment: _member(args, p, places, common, build_id) for p in largest_first}
     handles |= keeper_of(args.code.values(), on_head=args.scaling is not None)

@@ -27,6 +27,7 @@ from coe.router.queries import AnswersCallback, MemberReply, Unanswered
 from coe.router.scaling import deployed_placements
 from coe.serving.active_plan import ActivePlan, Peers
 from coe.serving.cluster_reader import ClusterReader
+from coe.serving.gpu_packing import GpuPacking
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.handle_api import HandleApi
 from coe.serving.http.protocol import Service
@@ -98,6 +99,7 @@ class Router(V2Methods):
         self._handles = {name: by_value(handle) for name, handle in handles.items()}
         self._self_checks = SelfCheckAlerts(self._discovery.running, self._fetch_self_check)
         self._self_check_task: asyncio.Task[None] | None = None
+        self._packing_task: asyncio.Task[None] | None = None
 
         # The other routers.
         self._peers = None
@@ -374,6 +376,10 @@ class Router(V2Methods):
         if self._self_check_task is None:
             self._self_check_task = asyncio.ensure_future(self._self_checks.run(lambda: self._active.plan))
 
+        if self._packing_task is None:
+            packing = GpuPacking(self._replica_id, self._discovery, ClusterReader(self._app_name).read_gpu_usage)
+            self._packing_task = asyncio.ensure_future(packing.run(lambda: self._active.plan))
+
         # A router that joins others gets its full load at once, and one that autoscales must follow the cluster.
         if self._peers is not None or self._scaling is not None:
             self._start_and_check_alive()
@@ -498,6 +504,8 @@ class Router(V2Methods):
             self._pool_task.cancel()
         if self._self_check_task is not None:
             self._self_check_task.cancel()
+        if self._packing_task is not None:
+            self._packing_task.cancel()
         for request in self._start_requests.values():
             request.cancel()
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from coe.planner.packing import device_shares, find_device, free_devices, pack_nodes
+from coe.router.preemption import Gpu, Resident, replicas_to_preempt
 from coe.router.scaling import node_bounds
 from coe.simulator.arrivals import stream
 from coe.simulator.stations import SimulatedReplica, Station
@@ -120,11 +122,41 @@ class Machines:
                 return self.begin(self._load(node, self._put(node, station, device)))
         offer = plan.offer(placement.node_type)
         if self.sold_out_for_s(offer.node_type) or len(self._present(offer.node_type)) >= self._max_nodes(plan, offer):
-            return None
+            return self._add_by_preemption(plan, station)
         node = self._ordered(offer)
         self._put(node, station, offer.accelerators_per_node if placement.on_vcpus else 0)
         self._tell(f"{node.name} requested for {placement.deployment}")
         return self.begin(self._life(node, self._scenario.start_s_of(node.offer), False))
+
+    def _add_by_preemption(self, plan: Plan, station: Station) -> asyncio.Task[None] | None:
+        """Add a replica in place of smaller ones that restart on other GPUs. Return None if they do not all fit."""
+        placement = station.placement
+        nodes = [node for node in self._present(placement.node_type) if not node.is_leaving]
+
+        gpus = []
+        located: dict[Resident, tuple[Node, SimulatedReplica]] = {}
+        for node, device in itertools.product(nodes, range(plan.device(placement).accelerators_per_node)):
+            residents = {
+                Resident(r.station.placement.deployment, f"{node.number}.{n}", r.station.placement.share): (node, r)
+                for n, r in enumerate(node.replicas)
+                if r.device == device and not r.is_leaving
+            }
+            gpus.append(Gpu(node.devices[device], tuple(residents)))
+            located |= residents
+
+        preempted = [located[resident] for resident in replicas_to_preempt(gpus, placement.share)]
+        if not preempted:
+            return None
+
+        for node, replica in preempted:
+            self._tell(f"a replica of {replica.station.placement.deployment} restarts to free a GPU of {node.name}")
+            replica.stop_taking()
+            self._take_off(node, replica)
+
+        started = self.add_replica(plan, station)
+        for _, replica in preempted:
+            self.add_replica(plan, replica.station)
+        return started
 
     def sold_out_for_s(self, node_type: str) -> float:
         """Return the time until a node of this type can be launched again, or 0 if it can now."""
