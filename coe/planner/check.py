@@ -392,6 +392,10 @@ def _packing_faults(
     elif not _fits_on_vcpus(problem, offer, on_vcpus, nodes, routers):
         yield f"the replicas on {offer.node_type} do not fit beside the routers"
 
+    max_gpus = problem.max_gpus.get(offer.node_type)
+    if max_gpus is not None and gpus > max_gpus + TOLERANCE:
+        yield f"the replicas on {offer.node_type} use more than {max_gpus} GPUs"
+
     reserved_vcpus = sum(count * problem.columns[c].share for c, count in on_vcpus.items())
     reserved_vcpus += routers * problem.router_vcpus(offer)
     free_vcpus = (nodes + TOLERANCE) * offer.vcpus - reserved_vcpus

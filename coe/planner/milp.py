@@ -46,7 +46,7 @@ for each member m, with sums over its columns:
 
 for each offer o, with sums over its columns:
 
-    (9)  packing            sum_c s_c x_c <= gpus_o n_o                          over the columns on GPUs
+    (9)  packing            sum_c s_c x_c <= min(gpus_o n_o, max_gpus_o)         over the columns on GPUs
                             sum_c s_c x_c + R v_o r_o <= model_vcpus_o n_o       over the columns on vCPUs
                             sum_c g_c x_c + H r_o <= memory_o n_o                if `short_of_memory`
                             x_c + lost_to_head_c r_o <= p_c n_o                  likewise, for each c
@@ -508,7 +508,10 @@ class Program:
         on_gpus = self._shares_on(offer, vcpus=False)
         for slot in gpu_slots([share for _, share in on_gpus]) if on_gpus else ():
             gpus = (self._n[offer.node_type], -float(offer.devices_per_node))
-            self._model.add_constraint([*((x, whole_slots(share, slot)) for x, share in on_gpus), gpus], upper=0)
+            taken = [(x, whole_slots(share, slot)) for x, share in on_gpus]
+            self._model.add_constraint([*taken, gpus], upper=0)
+            if offer.node_type in self._problem.max_gpus:
+                self._model.add_constraint(taken, upper=self._problem.max_gpus[offer.node_type])
 
         # A share needs a row of its own if it cannot fill the room that smaller shares can.
         on_vcpus = self._shares_on(offer, vcpus=True)

@@ -110,6 +110,15 @@ def _with_whole_machines(problem: PlacementProblem, nodes: Mapping[str, int]) ->
 # --- The devices of replicas ---
 
 
+def planned_gpus(plan: Plan) -> dict[str, int]:
+    """Return the number of GPUs that hold a replica, for each node type that has any."""
+    replicas: dict[str, list[tuple[float, int]]] = {}
+    for placement in plan.placements:
+        if placement.api is None and plan.device(placement).accelerators_per_node:
+            replicas.setdefault(placement.node_type, []).append((placement.share, placement.replicas))
+    return {node_type: math.ceil(gpus_for(shares)) for node_type, shares in replicas.items()}
+
+
 @dataclass
 class PackedNode:
     """One node of a plan, with its contents.

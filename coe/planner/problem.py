@@ -48,6 +48,7 @@ class PlacementProblem:
         shared: The models behind each member that stands for a shared replica; see `coe.planner.sharing`.
         routers_per_node: The most routers on one node, by node type. The default is one.
         spare_routers: The routers that may be lost with one node; 0 if that loss need not be survived.
+        max_gpus: The most GPUs that replicas may use, for the node types that have such a limit.
     """
 
     columns: tuple[Column, ...]
@@ -76,6 +77,7 @@ class PlacementProblem:
     shared: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     routers_per_node: Mapping[str, int] = field(default_factory=dict)
     spare_routers: int = 0
+    max_gpus: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def tiers(self) -> int:

@@ -27,6 +27,7 @@ Explanations:
     infeasibility       why there is no plan, and the nearest changes that allow one
     sensitivity         what each constraint costs, and the cost at other loads
     saving_steps        the sources of the saving
+    owned_fleet         the free GPUs and the highest load of servers that are paid for anyway
     what_if, diff       changes to the inputs, and the differences between two plans
     plot_candidates     the cascades in a plan's plot of cost and accuracy
 

@@ -7,18 +7,23 @@ placement so far. Two passes go over the candidates:
 2. `FleetSearch` tries the fleets whose price is between the lower bound and the best so far.
 
 A placement counts only if `Judge` accepts it. It is proved optimal only if it costs no more than every lower bound.
+
+A plan that will be served also takes the fewest GPUs: the same search runs on its nodes, with a limit on their GPUs.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from coe.errors import Unavailable
 from coe.planner.branch_and_bound import USD_TOLERANCE, lower_bound_usd_per_hour, solve, solve_root
 from coe.planner.candidates import Candidate, PlacedCandidate, build_candidate, describe_infeasibility, place_candidate
 from coe.planner.check import utilisation
+from coe.planner.packing import planned_gpus
+from coe.planner.plan_builder import build_plan
 from coe.planner.problem import PlacementProblem
 from coe.planner.relaxation import without_queues
 from coe.planner.wider_search import interval_relaxation
@@ -55,7 +60,7 @@ class FleetResult:
     lowest_miss_s: float | None = None
 
 
-@dataclass
+@dataclass(eq=False)
 class _Entry:
     """A candidate, with what is known about it so far.
 
@@ -86,29 +91,26 @@ class _Entry:
         return self.result.rounded_total_usd_per_hour, *self.precedence, self.result.cost.usd_per_hour_usage
 
 
-def cheapest_fleet(request: PlanRequest) -> FleetResult:
+def cheapest_fleet(request: PlanRequest, *, frees_gpus: bool = False) -> FleetResult:
     """Return the cheapest placement of any of the request's cascades, at its peak load.
 
     The cost is rent plus fees plus misclassifications. At equal cost the most accurate cascade wins, then the one with
-    the fewest models, then the lowest usage cost.
+    the fewest GPUs if `frees_gpus` is set, then the one with the fewest models, then the lowest usage cost.
 
     Raises:
         InvalidInput: The request lacks something that a cascade's problem needs.
         Unavailable: The request's time limit ran out before any placement was found.
     """
-    entries = sorted(_entries(request), key=lambda entry: (entry.total_bound_usd_per_hour, entry.precedence))
-    search = _Search(request, entries)
-
-    for done, entry in enumerate(entries, start=1):
-        search.solve(entry)
-        if request.progress:
-            request.progress(done, len(entries))
-
-    # A cascade that calls its models less often shows which fleets are too small for the others.
-    for entry in sorted(entries, key=lambda entry: (entry.total_bound_usd_per_hour, _calls_per_s(entry))):
-        if _searches_fleets(entry.candidate.problem, request):
-            search.search_fleets(entry)
+    search = _Search(request, list(_entries(request)), Judge(request))
+    search.run()
+    if frees_gpus:
+        search.free_gpus()
     return search.result()
+
+
+def may_have_fleet(request: PlanRequest) -> bool:
+    """Return whether any cascade's relaxation is feasible. If none is, `cheapest_fleet` finds nothing."""
+    return any(entry.bound_usd_per_hour < math.inf for entry in _entries(request))
 
 
 # --- The order of the candidates ---
@@ -182,11 +184,90 @@ def _searches_fleets(problem: PlacementProblem, request: PlanRequest) -> bool:
 class _Search:
     """The state of `cheapest_fleet`: the candidates, and the best of them so far."""
 
-    def __init__(self, request: PlanRequest, entries: list[_Entry]) -> None:
+    def __init__(
+        self, request: PlanRequest, entries: list[_Entry], judge: Judge, max_usd_per_hour: float = math.inf
+    ) -> None:
         self._request = request
-        self._entries = entries
-        self._judge = Judge(request)
+        self._entries = sorted(entries, key=lambda entry: (entry.total_bound_usd_per_hour, entry.precedence))
+        self._judge = judge
+        self._max_usd_per_hour = max_usd_per_hour
         self._best: _Entry | None = None
+
+    def run(self) -> _Entry | None:
+        """Make both passes over the candidates, and return the best."""
+        request = self._request
+        for done, entry in enumerate(self._entries, start=1):
+            self.solve(entry)
+            if request.progress:
+                request.progress(done, len(self._entries))
+
+        # A cascade that calls its models less often shows which fleets are too small for the others.
+        for entry in sorted(self._entries, key=lambda entry: (entry.total_bound_usd_per_hour, _calls_per_s(entry))):
+            if _searches_fleets(entry.candidate.problem, request):
+                self.search_fleets(entry)
+        return self._best
+
+    def free_gpus(self) -> None:
+        """Replace the best placement by one with the fewest GPUs, at no higher cost and with the same accuracy."""
+        if self._best is None or isinstance(self._best.result, str):
+            return
+
+        nodes = self._best.result.solution.nodes
+        offers = self._best.candidate.problem.offers
+        quota = {o.node_type: nodes.get(o.node_type, 0) if o.usd_per_hour else o.quota for o in offers}
+        gpu_offers = [offer for offer in offers if offer.accelerators_per_node and quota[offer.node_type] != 0]
+
+        # If each GPU adds to the rent, the cheapest plan has none to spare.
+        if all(offer.accelerators_per_node == 1 and offer.usd_per_hour and not offer.part_of for offer in gpu_offers):
+            return
+
+        # Each type gives up what it can, the most expensive first. Then each tries to do without the others.
+        gpu_offers.sort(key=lambda offer: -offer.usd_per_hour / offer.accelerators_per_node)
+        no_gpus = {offer.node_type: 0 for offer in gpu_offers}
+        for node_type in no_gpus:
+            self._lower_gpus(node_type, no_gpus | self._used_gpus(), quota)
+        for node_type in no_gpus:
+            if (used := self._used_gpus()).keys() - {node_type}:
+                self._lower_gpus(node_type, no_gpus | {node_type: sum(used.values())}, quota)
+
+    def _used_gpus(self) -> dict[str, int]:
+        assert self._best is not None
+        assert isinstance(self._best.result, PlacedCandidate)
+        return planned_gpus(build_plan(self._best.result, self._request))
+
+    def _lower_gpus(self, node_type: str, max_gpus: Mapping[str, int], quota: Mapping[str, int | None]) -> None:
+        """Find one type's lowest limit below that in `max_gpus`, by bisection. A plan keeps at least one GPU."""
+        has_other_gpus = sum(max_gpus.values()) > max_gpus[node_type]
+        limits = range(0 if has_other_gpus else 1, max_gpus[node_type])
+        bisect_left(limits, True, key=lambda limit: self._place_within({**max_gpus, node_type: limit}, quota))
+
+    def _place_within(self, max_gpus: Mapping[str, int], quota: Mapping[str, int | None]) -> bool:
+        """Return whether a candidate matches the best one's cost and accuracy within limits. It becomes the best."""
+        best = self._best
+        assert best is not None
+        assert isinstance(best.result, PlacedCandidate)
+        max_usd_per_hour = best.result.total_usd_per_hour + USD_TOLERANCE
+
+        originals = {}
+        for entry in self._entries:
+            problem = entry.candidate.problem
+            may_tie = entry.precedence[0] == best.precedence[0] and entry.total_bound_usd_per_hour <= max_usd_per_hour
+            if may_tie and problem.quota.keys() == quota.keys():
+                limited = replace(entry.candidate, problem=replace(problem, max_gpus=max_gpus, quota=quota))
+                bound_usd_per_hour = _lower_bound_usd_per_hour(limited.problem, self._request)
+                originals[_Entry(limited, entry.precedence, bound_usd_per_hour)] = entry
+
+        try:
+            found = _Search(replace(self._request, progress=None), list(originals), self._judge, max_usd_per_hour).run()
+        except Unavailable:  # the time limit has run out
+            return False
+        if found is None or isinstance(found.result, str):
+            return False
+
+        self._best = originals[found]
+        unlimited = replace(found.result.problem, max_gpus={}, quota=self._best.candidate.problem.quota)
+        self._best.result = replace(found.result, problem=unlimited)
+        return True
 
     def solve(self, entry: _Entry) -> None:
         """Let the solver place a candidate within the analytic latency bound."""
@@ -262,7 +343,7 @@ class _Search:
     def _budget_usd_per_hour(self, entry: _Entry) -> float:
         """Return the highest rent and fees at which a candidate could beat the best so far."""
         if self._best is None or isinstance(self._best.result, str):
-            return math.inf
+            return self._max_usd_per_hour - entry.candidate.mistakes_usd_per_hour
 
         best = self._best.result
         wins_ties = not self._loses_ties(entry) and entry.candidate.cascade is not best.cascade

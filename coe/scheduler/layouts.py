@@ -207,7 +207,8 @@ class Layouts:
             offer = self._offers[node_type]
             routers = problem.router_replicas if node_type == host.node_type else 0
             lost = room_lost_to_router(offer, SHARES[-1], problem.router_vcpus(offer))
-            free[Pool(node_type, False)] = float(count * offer.accelerators_per_node)
+            gpus = count * offer.accelerators_per_node
+            free[Pool(node_type, False)] = float(min(gpus, problem.max_gpus.get(node_type, gpus)))
             free[Pool(node_type, True)] = count * vcpu_room(offer, SHARES[-1]) - routers * lost
         return tuple(sorted(entry for entry in free.items() if entry[0] in used_pools))
 

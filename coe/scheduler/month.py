@@ -21,11 +21,12 @@ from coe.errors import Infeasible
 from coe.planner.branch_and_bound import USD_TOLERANCE
 from coe.planner.candidates import PlacedCandidate
 from coe.planner.hosted import hosted_model_names
+from coe.planner.packing import planned_gpus
 from coe.planner.pins import Pin, Pins
 from coe.planner.plan_builder import build_plan
 from coe.planner.problem import can_run
 from coe.report.money import SAME, dollars, timing_error_factors
-from coe.router.scaling import node_bounds, replica_bounds
+from coe.router.scaling import node_bounds, paid_nodes, replica_bounds
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.floors import can_choose_floor, with_floor_for_load, with_full_floor, with_simulated_floor
@@ -287,13 +288,15 @@ class _Search:
                 options.append(self._place(layout, utilization, replace(self.request, is_simulated=False)))
 
         # An option that `max_replicas` cuts is cheap only because it sheds load. Of those that cost about the same,
-        # the peak plan's cascade wins, which is the most accurate, and then the option with the fewest processes.
+        # the peak plan's cascade wins, which is the most accurate, and then the option with the fewest GPUs that are
+        # paid for anyway, and the fewest processes.
         same_usd = (1 + SAME) * min((option.shortage, option.usd) for option in options)[1]
 
-        def rank(option: _Option) -> tuple[float, float, bool, int]:
+        def rank(option: _Option) -> tuple[float, float, bool, int, int]:
             replicas = sum(placement.replicas for placement in option.plan.placements)
+            gpus = sum(planned_gpus(option.plan).get(node_type, 0) for node_type in paid_nodes(option.plan))
             is_other_cascade = option.layout.cascade is not peak_layout.cascade
-            return option.shortage, max(option.usd, same_usd), is_other_cascade, replicas
+            return option.shortage, max(option.usd, same_usd), is_other_cascade, gpus, replicas
 
         for option in sorted(options, key=rank):
             with suppress(Infeasible):
@@ -412,7 +415,7 @@ class _Search:
 
 def cheapest_plan(request: PlanRequest) -> Plan | None:
     """Return `cheapest_fleet` as a plan that can be autoscaled, or None if there is none."""
-    fleet = cheapest_fleet(request)
+    fleet = cheapest_fleet(request, frees_gpus=request.is_simulated)
     if fleet.best is None:
         return None
     return _with_shared_router(build_plan(fleet.best, request, fleet.solver), fleet.best)

@@ -69,13 +69,13 @@ def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, Fle
         requests += [request.with_workload(target_utilisation=u) for u in PINNED_UTILIZATIONS if u > utilization]
 
     for widened in requests:
-        fleet = cheapest_fleet(widened)
+        fleet = cheapest_fleet(widened, frees_gpus=True)
         if fleet.best is not None:
             return widened, fleet.best, fleet
 
     # An unlisted type is the last resort, for routers that outnumber the listed nodes and find no room on them.
     for extended in filter(None, map(PlanRequest.with_router_type, requests)):
-        rented = cheapest_fleet(extended)
+        rented = cheapest_fleet(extended, frees_gpus=True)
         if rented.best is not None and rented.best.problem.router_replicas > request.max_router_nodes:
             return extended, rented.best, rented
     raise explain_no_fleet(widened, fleet)

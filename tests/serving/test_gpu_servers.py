@@ -118,3 +118,20 @@ def test_every_planned_replica_starts_while_scaling_and_after_losses(tmp_path):
             wait_for_plan()
 
         wait_until(lambda: httpx.post(url, json={"items": [{"input": [0, 0, 0]}]}, **HTTP_OPTIONS).is_success)
+
+
+def test_second_project_runs_on_the_gpu_that_the_first_leaves(tmp_path):
+    port = free_port()
+    timings = {model: {"core": {1: "20 s"}, "T4": {1: "5 ms"}} for model in ("small", "large")}
+
+    with stock_cluster(head_options=node_options("box", "T4", 2)) as cluster:
+        for name in ("first", "second"):
+            service = {"port": port, "route_prefix": f"/{name}"}
+            folder = write_gpu_project(
+                tmp_path / name, machines=[server("box", "T4", 2)], timings=timings, service=service
+            )
+            options = ["--non-blocking", f"--name={name}", f"--route-prefix=/{name}"]
+            cluster.output("serve", "run", *options, "coe.serve:app", "project=.", cwd=folder)
+
+        assert [cluster.settled(name)["status"] for name in ("first", "second")] == ["RUNNING"] * 2
+        assert Counter(running_replicas(cluster).values()) == {"small@box": 2, "large@box": 2}

@@ -231,7 +231,8 @@ def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
 
     router = RouterPlacement(node_type="router", replicas=2, vcpus=1, per_node=2)
     plan = plan_with_idle_router()
-    plan = plan.model_copy(update={"router": router, "workload": plan.workload.model_copy(update={"latency_s": 30.0})})
+    workload = plan.workload.model_copy(update={"latency_s": 30.0})  # the first calls take long on a busy machine
+    plan = plan.model_copy(update={"router": router, "workload": workload})
     config = {"applications": serve_config(plan, ledger_dir=str(tmp_path))["applications"]}
 
     def ask(queries: int) -> None:
@@ -248,6 +249,7 @@ def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
         assert first["node_id"] == second["node_id"]
 
         wait_until(lambda: len({client.get("/live.json").json()["router"] for _ in range(8)}) == 2)
+        wait_until(lambda: all(client.get("/readyz").is_success for _ in range(20)))
         ask(40)
         wait_until(lambda: recorded_answers() >= 40)
         files = [read_ledger(path).records for path in tmp_path.rglob("*.jsonl*")]

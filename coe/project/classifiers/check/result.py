@@ -17,6 +17,7 @@ from coe.errors import Command
 from coe.planner.cpu_time import CpuTime
 from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyway_advice
 from coe.project.classifiers.check.instance_notes import CheaperTypes
+from coe.project.classifiers.check.owned_gpus import owned_fleet_lines
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines
 from coe.project.classifiers.check.simpler_option import SimplerOption
@@ -32,6 +33,7 @@ from coe.report.views.month import (
     node_ranges,
 )
 from coe.router.audit_sizing import AuditForecast
+from coe.scheduler.owned_fleet import OwnedFleet
 from coe.types import Certificate, Plan
 from coe.types.cascades import ClassFound, points
 from coe.types.loads import LoadCurve
@@ -71,6 +73,7 @@ class Check:
         audits: The cost and detection delay of the audits; None without audits, and in shadow mode.
         monitoring: How live accuracy is monitored, in words.
         refutation: The audits in the project's ledger that refute the certificate, in words; empty if none do.
+        owned_fleet: The free GPUs and the highest load, if the plan runs on owned or reserved GPU servers.
     """
 
     name: str
@@ -93,6 +96,7 @@ class Check:
     audits: AuditForecast | None = None
     monitoring: str = ""
     refutation: str = ""
+    owned_fleet: OwnedFleet | None = None
 
     def __str__(self) -> str:
         cost = monthly(self.plan)
@@ -102,7 +106,7 @@ class Check:
         tip = self.best_tip
 
         return _join_paragraphs(
-            [cost.sentence, self.placement(), cost.basis],
+            [cost.sentence, self.placement(), *owned_fleet_lines(self.owned_fleet, self.plan), cost.basis],
             self.tiers(),
             [self.accuracy(), *self.by_class(), *opportunities, self.monitoring, *self._fleet_lines(), data],
             ["Warnings", *warnings] if warnings else [],
@@ -120,7 +124,7 @@ class Check:
         data_lines = [] if self.found is None else [f"  {line}" for line in str(self.found).splitlines()]
 
         return _join_paragraphs(
-            [monthly(self.plan).sentence, self.placement()],
+            [monthly(self.plan).sentence, self.placement(), *owned_fleet_lines(self.owned_fleet, self.plan)],
             [] if breakdown is None else breakdown.text(),
             [*self.load_lines(), cpu_time],
             ["Notes", *note_lines] if note_lines else [],
@@ -162,6 +166,7 @@ class Check:
             "reach": list(plan.stats.reach),
             "tiers": [list(tier.members) for tier in plan.cascade.tiers],
             "machines": {node.node_type: node.count for node in plan.nodes},
+            "owned_fleet": None if self.owned_fleet is None else self.owned_fleet.model_dump(mode="json"),
             "cheaper_types": None if self.cheaper_types is None else self.cheaper_types.model_dump(mode="json"),
             "basis": cost.basis,
             "comparisons": list(self.comparisons),
@@ -265,9 +270,14 @@ class Check:
 
         yield constant_load_note(plan, None) if month is None else f"Load: {month.load}."
 
+    def _wins_by_gpus(self, rival: CheaperModel) -> bool:
+        """Return whether the rival is the reference model, and takes more owned GPUs for the same cost."""
+        saves_gpus = self.owned_fleet is not None and self.owned_fleet.saves_gpus
+        return saves_gpus and rival.single.member == self.plan.workload.reference and not self.is_choice_open
+
     def _warning_lines(self) -> Iterator[str]:
         """Yield what the user should decide, correct or verify."""
-        if self.cheaper_model is not None:
+        if self.cheaper_model is not None and not self._wins_by_gpus(self.cheaper_model):
             yield self.cheaper_model.describe(self.plan.workload, is_explicit=self.is_written)
         if self.is_choice_open and (advice := autoscaling_advice(self.plan, None)):
             yield advice[0]  # a fixed fleet may be the only reason why the cascade loses

@@ -20,6 +20,7 @@ from coe.project.classifiers.check.fleet_notes import fleet_notes, standby_notes
 from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
+from coe.project.classifiers.check.owned_gpus import find_owned_fleet
 from coe.project.classifiers.check.recall_text import rare_class_warnings
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
 from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
@@ -101,6 +102,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         audits=forecast,
         monitoring=monitoring_line(file, plan, forecast),
         refutation=live.refutation,
+        owned_fleet=None if refusal else find_owned_fleet(project, plan, request),
         daily_cycle=None if refusal or plan.after_shadow else stages.plans.daily_cycle_plan(plan, request),
     )
 

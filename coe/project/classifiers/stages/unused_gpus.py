@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -15,9 +14,10 @@ from coe.cost.machines import HERE
 from coe.cost.own_machines import GpuGroup
 from coe.errors import Command
 from coe.members.devices import local_hardware
+from coe.planner.packing import planned_gpus
 from coe.profiling.estimate import ON_GPU
 from coe.project.classifiers.notes import UnusedGpu
-from coe.types import Member, Offer, Placement, Plan, Profiles
+from coe.types import Member, Offer, Plan, Profiles
 from coe.types.variants import Variant
 
 
@@ -88,17 +88,14 @@ class UnusedGpus:
                 continue
 
             machine = offer.part_of or offer.node_type
-            busy = math.ceil(sum(p.replicas * p.device_share for p in self.plan.placements if self._runs_on(p, offer)))
+            busy = planned_gpus(self.plan).get(offer.node_type, 0)
             nodes = sum(node.count for node in self.plan.nodes if node.node_type == offer.node_type)
+            gpus = offer.accelerators_per_node * ((offer.quota or nodes or 1) if is_owned else 1)
             if not busy:
-                yield _note(offer.accelerators_per_node, offer.accelerator, machine, self._why_unused(offer))
-            elif is_owned and (idle := nodes * offer.accelerators_per_node - busy) > 0:
+                yield _note(gpus, offer.accelerator, machine, self._why_unused(offer))
+            elif is_owned and (idle := gpus - busy) > 0:
                 reason = "`placement` and the planned load need no more" if self.is_pinned else "the load needs no more"
                 yield _note(idle, offer.accelerator, machine, f"{reason} than {busy}")
-
-    @staticmethod
-    def _runs_on(placement: Placement, offer: Offer) -> bool:
-        return placement.node_type == offer.node_type and placement.api is None
 
     def _why_unused(self, offer: Offer) -> str:
         if offer.quota == 0:

@@ -1,0 +1,54 @@
+"""The lines of `coe check` for owners of GPU servers: the GPUs that stay free, and the fleet's capacity."""
+
+from __future__ import annotations
+
+from coe.project.folder import ProjectFolder
+from coe.scheduler.owned_fleet import FleetUse, OwnedFleet, assess_fleet, owned_offers
+from coe.scheduler.request import PlanRequest
+from coe.storage import files
+from coe.types import Plan
+from coe.types.base import significant
+
+OWNED_FLEET_FILE = "owned-fleet.json"
+
+
+def find_owned_fleet(project: ProjectFolder, plan: Plan, request: PlanRequest) -> OwnedFleet | None:
+    """Return the plan's use of the project's own GPU servers, or None if it does not run on such servers."""
+    offers = owned_offers(plan, request)
+    if not offers:
+        return None
+    if request.is_hypothetical:
+        return assess_fleet(plan, request, offers)
+
+    return project.cache.get(
+        OWNED_FLEET_FILE,
+        {"plan": plan.fingerprint()},
+        compute=lambda: assess_fleet(plan, request, offers),
+        read=lambda path: OwnedFleet.model_validate_json(files.read_text(path)),
+        write=lambda path, result: files.write_text(path, result.model_dump_json()),
+    )
+
+
+def owned_fleet_lines(fleet: OwnedFleet | None, plan: Plan) -> list[str]:
+    """Describe the free GPUs and the highest load, each beside the reference model alone."""
+    if fleet is None:
+        return []
+
+    free = f"Free GPUs: {_free_gpus(fleet, fleet.plan)}"
+    load = f"Highest load on all your servers: {_max_load(fleet.plan)}"
+
+    reference = plan.workload.reference
+    if plan.cascade.members != (reference,):
+        free += f" ({reference} alone: {_free_gpus(fleet, fleet.reference)})"
+        load += f" ({reference} alone: {_max_load(fleet.reference)})"
+    return [f"{free}.", f"{load}."]
+
+
+def _free_gpus(fleet: OwnedFleet, use: FleetUse) -> str:
+    if use.free_gpus is None:
+        return "no plan at this load"
+    return ", ".join(f"{count} of {fleet.gpus[gpu]} {gpu}" for gpu, count in use.free_gpus.items())
+
+
+def _max_load(use: FleetUse) -> str:
+    return "no plan" if use.max_load_per_s is None else f"about {significant(use.max_load_per_s, 6)}/s"
