@@ -2,7 +2,8 @@
 
     python -m benchmarks.planning.monotonicity [--pairs 500] [--first-seed 100] [--json OUT]
 
-Each pair is a seeded project and one relaxation of it. Half of the projects have an SLO within twice the fastest one.
+Each pair is a seeded project and one relaxation of it. A third of the projects have servers with four or eight GPUs and
+need several routers. Half of the others have an SLO within twice the fastest one.
 """
 
 from __future__ import annotations
@@ -16,10 +17,9 @@ import numpy as np
 
 import coe
 from benchmarks.figures import publish
-from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProject, contested_project
+from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProject, benchmark_project, scaled_profiles
 from coe.cli.console import quiet_solver
 from coe.cost.machines import name_of
-from coe.types import BatchTiming, Profiles
 
 RELAXATIONS = ("more types", "machines: aws", "looser SLO", "faster timings", "lower load")
 TOLERANCE_USD = 1e-6
@@ -37,7 +37,7 @@ def main() -> None:
     for seed in range(args.first_seed, args.first_seed + args.pairs):
         name = RELAXATIONS[seed % len(RELAXATIONS)]
         with quiet_solver():
-            before, after = rents_usd_per_hour(seed, name)
+            before, after = rents_usd_per_hour(benchmark_project(seed), seed, name)
 
         counts[name]["pairs"] += 1
         counts[name]["had no plan"] += before == math.inf
@@ -48,9 +48,8 @@ def main() -> None:
     publish("monotonicity", [{"relaxation": name, **row} for name, row in counts.items()], args.json)
 
 
-def rents_usd_per_hour(seed: int, relaxation: str) -> tuple[float, float]:
+def rents_usd_per_hour(project: SmallProject, seed: int, relaxation: str) -> tuple[float, float]:
     """Return the rent of a seeded project, and that of its relaxation."""
-    project = contested_project(seed)
     return project.rent_usd_per_hour(), relaxed(project, relaxation, seed).rent_usd_per_hour()
 
 
@@ -70,13 +69,7 @@ def relaxed(project: SmallProject, relaxation: str, seed: int) -> SmallProject:
         return replace(project, workload=workload.model_copy(update={"latency_s": factor * workload.latency_s}))
     if relaxation == "lower load":
         return replace(project, workload=workload.model_copy(update={"rate_per_s": workload.rate_per_s / factor}))
-
-    def faster(timing: BatchTiming) -> BatchTiming:
-        seconds = {"latency_p50_s": timing.latency_p50_s / factor, "latency_p99_s": timing.latency_p99_s / factor}
-        return timing.model_copy(update=seconds)
-
-    profiles = (p.model_copy(update={"timings": tuple(map(faster, p.timings))}) for p in project.profiles.profiles)
-    return replace(project, profiles=Profiles(profiles=tuple(profiles)))
+    return replace(project, profiles=scaled_profiles(project.profiles, 1 / factor))
 
 
 if __name__ == "__main__":

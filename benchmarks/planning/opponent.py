@@ -5,8 +5,8 @@
 For each seeded project, the opponent enumerates the largest fleets that cost over 5% less than the plan. On each, it
 draws a cascade, devices, shares and batch sizes at random, packs the replicas that the target utilization requires, and
 spends the spare room on more replicas. Only the simulator judges the result, with the planner's margin for estimated
-timings. Half of the projects have an SLO within twice the fastest possible. If `coe` finds no plan, the opponent may
-spend `BUDGET_WITHOUT_PLAN`.
+timings. A third of the projects have servers with four or eight GPUs and need several routers. Half of the others have
+an SLO within twice the fastest possible. If `coe` finds no plan, the opponent may spend `BUDGET_WITHOUT_PLAN`.
 
 As a control, the opponent also gets a budget of the plan's own cost. A weak search would rarely match it.
 """
@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from benchmarks.figures import publish
-from benchmarks.planning.small_projects import SmallProject, contested_project
+from benchmarks.planning.small_projects import SmallProject, benchmark_project
 from coe.cli.console import quiet_solver
 from coe.cost.capacity import routers_needed, service_s
 from coe.planner.plan_builder import build_plan
@@ -62,7 +62,7 @@ def main() -> None:
 
     counts: Counter[str] = Counter({"projects": args.projects, "no plan": 0, "opponent wins": 0})
     for seed in range(args.first_seed, args.first_seed + args.projects):
-        project = contested_project(seed)
+        project = benchmark_project(seed)
         with quiet_solver():
             best = cheapest_fleet(project.request).best
 
@@ -138,7 +138,8 @@ def draw_layout(
     project: SmallProject, template: Plan, fleet: Fleet, rng: random.Random
 ) -> tuple[Placement, ...] | None:
     """Return random placements that fit on a fleet within the target utilization, or None if the draw does not."""
-    rooms = empty_rooms(fleet, router=rng.choice(list(fleet)))
+    router_vcpus = template.router.replicas * (template.router.vcpus or 1)
+    rooms = empty_rooms(fleet, rng.choice(list(fleet)), router_vcpus)
     largest = project.profiles.profiles[0].timings[-1].batch_size
     placements = []
 
@@ -202,12 +203,13 @@ def draw_member(
     return [placement.model_copy(update={"traffic": rate / total_per_s}) for placement, rate in throughput.items()]
 
 
-def empty_rooms(fleet: Fleet, router: Offer) -> list[Room]:
-    """Return a fleet's devices. The router and each GPU take one vCPU."""
+def empty_rooms(fleet: Fleet, router: Offer, router_vcpus: float = 1) -> list[Room]:
+    """Return a fleet's devices. Each GPU takes one vCPU, and the routers share the nodes of one type."""
     rooms = []
     for offer, count in fleet.items():
         gpus = count * offer.accelerators_per_node
-        rooms.append(Room(offer, offer.cpu_side.accelerator, count * offer.vcpus - gpus - (offer is router)))
+        vcpus = count * offer.vcpus - gpus - (router_vcpus if offer is router else 0)
+        rooms.append(Room(offer, offer.cpu_side.accelerator, vcpus))
         if gpus:
             rooms.append(Room(offer, offer.accelerator, gpus))
     return rooms

@@ -16,6 +16,8 @@ from tests import factories
 
 CPU_TYPES = ("aws/c7i.large", "aws/c7i.xlarge", "aws/c7i.2xlarge")
 GPU_TYPES = ("aws/g4dn.xlarge", "aws/g6.xlarge", "aws/g5.xlarge")
+SERVER_TYPES = ("aws/g4dn.12xlarge", "aws/g6.12xlarge", "aws/g5.12xlarge", "aws/g6.48xlarge", "aws/g5.48xlarge")
+"""Instance types with four and eight GPUs."""
 GPU_SPEEDS = {"T4": 1.0, "L4": 1.7, "A10G": 2.2}
 TIMED_SIZES = ((1, 4, 16, 64), (1, 4, 32), (1, 32), (1, 8))
 TABLE = factories.table()
@@ -107,3 +109,32 @@ def contested_project(seed: int) -> SmallProject:
     fastest_s = min(profile.timings[0].latency_p99_s + profile.hop_p99_s for profile in profiles)
     workload = project.workload.model_copy(update={"latency_s": fastest_s * float(rng.uniform(1, 2))})
     return replace(project, workload=workload)
+
+
+def benchmark_project(seed: int) -> SmallProject:
+    """Return a contested project. Every third has GPU servers, and a load that needs two to four routers."""
+    project = contested_project(seed)
+    if seed % 3:
+        return project
+
+    rng = np.random.default_rng([seed, 3])
+    servers = rng.choice(SERVER_TYPES, rng.integers(1, 3), replace=False).tolist()
+    rate_per_s = float(rng.uniform(6000, 12_000))
+
+    # An item takes less time as the load grows, so that a few servers still carry it.
+    factor = min(1.0, 3 * project.workload.rate_per_s / rate_per_s)
+    workload = project.workload.model_copy(update={"rate_per_s": rate_per_s})
+    return replace(
+        project, profiles=scaled_profiles(project.profiles, factor), prices=coe.machines(servers), workload=workload
+    )
+
+
+def scaled_profiles(profiles: Profiles, factor: float) -> Profiles:
+    """Return the profiles with all times multiplied by a factor."""
+
+    def scaled(timing: BatchTiming) -> BatchTiming:
+        seconds = {"latency_p50_s": factor * timing.latency_p50_s, "latency_p99_s": factor * timing.latency_p99_s}
+        return timing.model_copy(update=seconds)
+
+    changed = (p.model_copy(update={"timings": tuple(map(scaled, p.timings))}) for p in profiles.profiles)
+    return Profiles(profiles=tuple(changed))

@@ -5,6 +5,7 @@ import math
 import pytest
 
 from benchmarks.planning.monotonicity import RELAXATIONS, rents_usd_per_hour
+from benchmarks.planning.small_projects import contested_project
 
 QUICK = [(0, "more types"), (2, "lower load"), (5, "looser SLO"), (13, "faster timings")]
 SLOW = [pytest.param(seed, name, marks=pytest.mark.slow) for seed, name in ((1, "machines: aws"), (3, "more types"))]
@@ -13,7 +14,7 @@ LONG = [pytest.param(seed, RELAXATIONS[seed % 5], marks=pytest.mark.long) for se
 
 @pytest.mark.parametrize(("seed", "relaxation"), [*QUICK, *SLOW, *LONG])
 def test_an_easier_project_never_costs_more(seed, relaxation):
-    before, after = rents_usd_per_hour(seed, relaxation)
+    before, after = rents_usd_per_hour(contested_project(seed), seed, relaxation)
 
     assert after <= before + 1e-6
     assert before < math.inf or seed >= 20, "the shorter tiers should compare real plans"
