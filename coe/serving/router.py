@@ -118,7 +118,7 @@ class Router(V2Methods):
         self._active = self._new_active_plan(plan, audits)
         self._retire_tasks: set[asyncio.Task[None]] = set()
 
-        self._starting = Starting(handles.keys() - deployments_allowed_at_zero(plan, scaling), self._running_replicas)
+        self._starting = Starting(handles.keys() - deployments_allowed_at_zero(plan, scaling), self._callable_replicas)
 
         # The interfaces for clients.
         self._service = Service(
@@ -278,6 +278,10 @@ class Router(V2Methods):
     def _running_replicas(self) -> Mapping[str, Collection[str]]:
         """Return the IDs of this application's running replicas, by deployment."""
         return running_replicas(self._app_name)
+
+    def _callable_replicas(self) -> Mapping[str, Collection[str]]:
+        """Return `_running_replicas`, without the deployments whose calls the connection pool would still reject."""
+        return {name: replicas for name, replicas in self._running_replicas().items() if self._has_replica(name)}
 
     async def _fetch_addresses(self, deployment: str) -> list[Address | None]:
         """Fetch the addresses of the replicas that are not connected yet, with None for one that reports none."""
