@@ -33,7 +33,7 @@ from coe.scheduler.floors import can_choose_floor, with_floor_for_load, with_ful
 from coe.scheduler.headroom import can_choose_headroom, choose_headroom, evaluate_headroom
 from coe.scheduler.request import PlanRequest, single_model_cascade
 from coe.simulator.month import Replay, price_month, rent_steps, replay_load, resize_for_peak
-from coe.types import Baseline, Cascade, FloatArray, Plan, Scaling
+from coe.types import Baseline, Cascade, FloatArray, Plan, RouterPlacement, Scaling
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, Headroom, LoadCurve, Month, MonthSeries
 
 MAX_PLOT_STEPS = 336
@@ -450,9 +450,14 @@ def _with_shared_router(plan: Plan, placed: PlacedCandidate) -> Plan:
     if not any(p.node_type == offer.node_type and p.api is None for p in plan.placements):
         return plan
 
-    # Decoding needs vCPUs on every node.
-    per_node = plan.router.per_node if offer.node_type in problem.short_of_vcpus else problem.max_routers_on(offer)
-    router = plan.router.model_copy(update={"vcpus": problem.router_vcpus(offer), "per_node": per_node})
+    def min_nodes(router: RouterPlacement) -> int:
+        return node_bounds(plan.model_copy(update={"router": router}), Scaling())[offer.node_type].minimum
+
+    # Routers stay spread if that costs nothing, or if decoding needs vCPUs on every node.
+    spread = plan.router.model_copy(update={"vcpus": problem.router_vcpus(offer)})
+    packed = spread.model_copy(update={"per_node": problem.max_routers_on(offer)})
+    router = spread if offer.node_type in problem.short_of_vcpus else min(spread, packed, key=min_nodes)
+
     fees = [line for line in plan.allocation_lines if line.unit != "node-h"]
     return plan.model_copy(
         update={"router": router, "allocation_lines": (*node_lines(plan.nodes, router, offer), *fees)}
