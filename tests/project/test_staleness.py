@@ -89,7 +89,7 @@ def test_model_file_is_reverified_only_after_packages_change(tmp_path: Path, mon
     )
     coe.open(tmp_path).predictions()
     assert again == ["small"]
-    monkeypatch.setattr(predictions, "_packages_fingerprint", lambda: "upgraded")
+    monkeypatch.setattr(predictions, "packages_fingerprint", lambda: "upgraded")
     coe.open(tmp_path).predictions()
     assert again == ["small", "small", "large"]
 

@@ -24,6 +24,8 @@ MORE_ROWS = 256
 """Random rows that are asked twice where the few differ, to tell a changed model from a random one."""
 ROUNDING = 1e-3
 """The change of a probability that another batch size or CPU may cause."""
+HALF_ROUNDING = 0.02
+"""The same for a network in 16 bits."""
 
 Verdict = Literal["same", "random", "changed"]
 _Outputs = tuple[IntArray, Probabilities]
@@ -41,7 +43,8 @@ def asked_again(member: Member, pool: Pool, folder: Path, data: DataSet, stored:
     shuffled = np.random.default_rng(0).permutation(len(stored))
     least_right = shuffled[np.argsort(probs[shuffled, stored.labels[shuffled]], kind="stable")]
     few, more = np.union1d(shuffled[: FEW_ROWS // 2], least_right[: FEW_ROWS // 2]), shuffled[:MORE_ROWS]
-    distances = partial(_distances, n_labels=count_labels(member))
+    rounding = ROUNDING if member.computes_in == "float32" else HALF_ROUNDING
+    distances = partial(_distances, n_labels=count_labels(member), rounding=rounding)
     with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
         changes = distances(_outputs(member, runner, data.rows(few)), (answers[few], probs[few]))
@@ -88,13 +91,13 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> _Outputs:
     return answers, np.nan_to_num(np.concatenate([reply.probs for reply in parts]))
 
 
-def _distances(one: _Outputs, other: _Outputs, n_labels: int) -> FloatArray:
+def _distances(one: _Outputs, other: _Outputs, n_labels: int, rounding: float = ROUNDING) -> FloatArray:
     """(rows,): the largest change of a probability, or 1 for another answer; 0 for what rounding explains, as in a tie."""
     (answers, probs), (other_answers, other_probs) = one, other
     change = output_changes(probs, other_probs, n_labels)
     rows = np.arange(len(answers))
     is_tie = (
-        change <= ROUNDING if n_labels else np.abs(probs[rows, answers] - probs[rows, other_answers]) <= 2 * ROUNDING
+        change <= rounding if n_labels else np.abs(probs[rows, answers] - probs[rows, other_answers]) <= 2 * rounding
     )
     is_other = (answers != other_answers) & ~(is_tie & (change > 0))
-    return np.where(is_other, 1.0, np.where(change > ROUNDING, change, 0.0))
+    return np.where(is_other, 1.0, np.where(change > rounding, change, 0.0))

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import functools
 import json
-import os
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -40,6 +38,7 @@ from coe.project.classifiers.stages.inputs import Inputs, data_settings
 from coe.project.classifiers.stages.item_sizes import item_sizes
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
+from coe.project.classifiers.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.project.folder import ProjectFolder, announce, location
 from coe.storage import files
 from coe.types import Member, Pool
@@ -50,8 +49,6 @@ from coe.utils.release import release_id
 REVISIONS_FILE = "revisions.json"
 CHECKPOINT_INTERVAL_S = 5.0
 """While models run, the finished ones' predictions are stored at most this often."""
-SELF_CONTAINED_RUNNERS = (*library_answers.RUNNERS, hub_models.RUNNER, "encoder", "overlap", "table")
-"""Runners that read only files that their fingerprint covers, unless an option lets them run code."""
 INSPECTED_ROWS = 100
 """The number of rows that are searched for zeros and for 16-bit images."""
 
@@ -179,7 +176,7 @@ class Predictions:
             self._pricing.confirm_requests(missing_pool, len(self._students.data.distinct()))
             new = self._run_models(missing_pool, self._checkpointer(table, fingerprints))
             table = new if table is None else table.beside(new)
-            for member in filter(_is_self_contained, missing):
+            for member in filter(is_self_contained, missing):
                 self._mark_verified(member)
 
         assert table is not None
@@ -296,7 +293,7 @@ class Predictions:
                     announce(self._project, _changed_model_message(member))
                 elif verdict == "random":
                     self._nondeterministic.append(member.name)
-                elif _is_self_contained(member):
+                elif is_self_contained(member):
                     self._mark_verified(member)
             if changed:
                 self._discard(changed, cached, fingerprints)
@@ -307,7 +304,7 @@ class Predictions:
         # `reference_predictions` verifies the teacher.
         if member.runner == HOSTED_RUNNER or member == self._students.teacher:
             return False
-        if not _is_self_contained(member):
+        if not is_self_contained(member):
             return True
         return not self._project.cache.is_fresh(*self._test_record("verified", member))
 
@@ -322,7 +319,7 @@ class Predictions:
         inputs = {
             "model": fingerprint(member, self._project.folder),
             "data": self._students.data_fingerprint,
-            "packages": _packages_fingerprint(),
+            "packages": packages_fingerprint(),
         }
         return f"{test}/{digest(member.name)[:16]}.txt", inputs
 
@@ -376,12 +373,6 @@ class Predictions:
         return warnings
 
 
-def _is_self_contained(member: Member) -> bool:
-    """Return whether a model's fingerprint covers everything that it reads."""
-    runs_code = member.options.get("trusted") or member.options.get("pickle")
-    return member.runner in SELF_CONTAINED_RUNNERS and not runs_code
-
-
 def _changed_model_message(member: Member) -> str:
     message = f"The outputs of {member.name} no longer match its cached predictions, so it is run again."
     if member.runner == "callable" and not member.weights:
@@ -394,11 +385,3 @@ def _has_zeros(data: DataSet, x: NDArray[Any]) -> bool:
     if data.columns:
         return any(cell == 0 for row in as_dicts(x) for cell in row.values())
     return x.ndim == 2 and x.dtype.kind == "f" and bool(np.any(x == 0))
-
-
-@functools.cache
-def _packages_fingerprint() -> str:
-    """Return a fingerprint of the names and versions of the installed packages."""
-    folders = [folder for folder in sys.path if folder.endswith("-packages") and os.path.isdir(folder)]
-    metadata = {name for folder in folders for name in os.listdir(folder) if name.endswith("-info")}
-    return digest(*sorted(metadata))

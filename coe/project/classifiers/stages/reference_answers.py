@@ -17,12 +17,14 @@ from coe.members.predict import REQUESTS, predict
 from coe.planner.hosted import HOSTED_RUNNER
 from coe.profiling.threads import thread_counts
 from coe.project.cache import Fingerprints, ProjectCache, digest
+from coe.project.classifiers.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.project.folder import Progress, ProjectFolder
 from coe.storage import files
 from coe.types import Pool
 from coe.types.tables import PredictionTable
 
 REFERENCE_FILE = "reference.npz"
+VERIFIED_FILE = "verified/reference.txt"
 PREDICTIONS_FILE = "predictions.npz"
 """The predictions of all models, from which a hosted reference model's are reused."""
 
@@ -64,6 +66,9 @@ def reference_predictions(
         project.cache.store(REFERENCE_FILE, inputs, partial(files.write_predictions, table=table))
     assert table is not None
 
+    if is_self_contained(member) and not _is_verified(project.cache, inputs):
+        project.cache.try_store_text(VERIFIED_FILE, _with_packages(inputs), member.name)
+
     order = np.argsort(table.items)
     positions = order[np.searchsorted(table.items, content, sorter=order)]
     return replace(
@@ -101,8 +106,19 @@ def _load_valid(project: ProjectFolder, pool: Pool, rows: DataSet, inputs: Finge
     if not is_current.any():
         return None
     table = table.rows(is_current)
+    if is_self_contained(member) and _is_verified(project.cache, inputs):
+        return table
+
     has_changed = asked_again(member, pool, project.folder, rows, table) == "changed"
     return None if has_changed else table
+
+
+def _is_verified(cache: ProjectCache, inputs: Fingerprints) -> bool:
+    return cache.is_fresh(VERIFIED_FILE, _with_packages(inputs))
+
+
+def _with_packages(inputs: Fingerprints) -> Fingerprints:
+    return {**inputs, "packages": packages_fingerprint()}
 
 
 def _load_from_all_predictions(cache: ProjectCache, pool: Pool, model_fingerprint: str) -> PredictionTable | None:
