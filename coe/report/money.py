@@ -422,7 +422,7 @@ def _node_count_range(plan: Plan, node: PlannedNodes, factors: Mapping[str, floa
     least = max(low.values())
     most = max(high.values())
     spare = int(plan.workload.survive_node_loss)
-    fewest_nodes = max(routers, dedicated + max(1, math.ceil(least)) + spare)
+    fewest_nodes = max(min(routers, plan.router.nodes), dedicated + max(1, math.ceil(least)) + spare)
     most_nodes = dedicated + math.ceil(most - 1e-9)
     return min(node.count, fewest_nodes), max(node.count, most_nodes)
 

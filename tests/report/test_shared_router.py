@@ -160,3 +160,14 @@ def test_cost_range_counts_a_shared_node_for_models_too(offers, factor, most_usd
 
     assert low == pytest.approx(730 * plan.cost.usd_per_hour_allocation)
     assert high == pytest.approx(730 * most_usd_per_hour)
+
+
+def test_routers_on_one_node_each_pay_for_their_vcpu_and_need_no_load_balancer():
+    plan = shared_plan(CPU.model_copy(update={"provider": "aws"}), routers=2)
+    plan = plan.model_copy(update={"router": plan.router.model_copy(update={"per_node": 2})})
+
+    report = summarise(plan, record_hour(plan))
+
+    assert usd_by_line(report)["router: c7i.xlarge"] == pytest.approx(0.10)
+    assert report.cost("allocation").usd == pytest.approx(0.20)
+    assert [line.kind for line in cloud_lines(plan, report, {}, {})] == ["disks", "addresses", "zone_traffic"]

@@ -120,7 +120,8 @@ def _rent(plan: Plan, planned: PlannedNodes, usage: Usage) -> _Rent:
 
     router_nodes = _max_router_nodes(plan, planned.node_type)
     router_node_s = recorded.node_s(router_nodes) + gap_s * min(planned.count, router_nodes)
-    router_share = plan.router.node_share(plan.offer(planned.node_type))
+    routers_per_node = plan.router.replicas / plan.router.nodes
+    router_share = routers_per_node * plan.router.node_share(plan.offer(planned.node_type))
 
     return _Rent(
         hours=node_s / SECONDS_PER_HOUR,
@@ -136,7 +137,7 @@ def _max_router_nodes(plan: Plan, node_type: str) -> float:
         return 0
 
     runs_models = any(placement.node_type == node_type and placement.api is None for placement in plan.all_placements)
-    return plan.router.replicas if runs_models else math.inf
+    return plan.router.nodes if runs_models else math.inf
 
 
 def _node_row(plan: Plan, planned: PlannedNodes, rent: _Rent, calls: Sequence[CallRow], window: TimeWindow) -> NodeRow:

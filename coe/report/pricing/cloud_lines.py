@@ -47,10 +47,11 @@ def cloud_lines(
     machine_hours = _machine_hours(plan, rented or bill.nodes)
     cluster_hours = window.clusters * window.hours
     on_kubernetes = [period for name, served in clusters.items() if name.startswith(KUBERNETES) for period in served]
+    router_type_nodes = sum(nodes.count for nodes in plan.nodes if nodes.node_type == plan.router.node_type)
     hours: dict[Overhead, float] = {
         "disks": machine_hours,
         "addresses": machine_hours,
-        "load_balancer": cluster_hours if plan.router.replicas > 1 else 0.0,
+        "load_balancer": cluster_hours if min(plan.router.replicas, router_type_nodes) > 1 else 0.0,
         "zone_traffic": cluster_hours,
         "control_plane": seconds_in(cut(on_kubernetes, window.start_s, window.end_s)) / HOUR_S,
     }

@@ -67,7 +67,7 @@ def _node_layouts(plan: Plan) -> list[tuple[PackedNode, int]]:
     counts: Counter[tuple[object, ...]] = Counter()
     for node in pack_nodes(plan):
         replicas = tuple((placement.deployment, device) for placement, device in node.replicas)
-        layout = (node.offer.node_type, node.is_router, replicas)
+        layout = (node.offer.node_type, node.routers, replicas)
         examples.setdefault(layout, node)
         counts[layout] += 1
     return [(node, counts[layout]) for layout, node in examples.items()]
@@ -85,7 +85,7 @@ def _boxes(plan: Plan, node: PackedNode) -> list[_Box]:
 
     boxes = []
     empty_shares = free_devices(plan, node.offer, is_router=False)
-    usable_shares = free_devices(plan, node.offer, is_router=node.is_router)
+    usable_shares = free_devices(plan, node.offer, is_router=node.is_router, routers=node.routers)
     for device, idle_share in enumerate(node.devices):
         router_share = empty_shares[device] - usable_shares[device]
         boxes.append(_Box("router", "router", device, router_share))
