@@ -24,7 +24,7 @@ from benchmarks.classifiers.cascades import DELTA, SPLITS, Data, loaded, tasks_o
 from coe.cascade.accuracy_bounds import bound_all, most_accurate_first, with_ladder
 from coe.cascade.certify import certify_all
 from coe.cascade.evaluate import route
-from coe.cascade.search import most_accurate, search
+from coe.cascade.search import budget_choices, most_accurate, search
 from coe.cascade.space import Space
 from coe.cost.calls import constant
 from coe.members.recorded.common import drawn_splits
@@ -125,9 +125,9 @@ def search_for_gain(data: Data, gain: float) -> Front:
     return search(data.table, data.costs, reference, -gain, DELTA, Space(most_cells=MAX_CONFIGURATIONS))
 
 
-def ladder_of(front: Front) -> Front:
+def ladder_of(front: Front, data: Data) -> Front:
     """Return the front for a budget. The search is the same as for a gain."""
-    return with_ladder(front, [(*front.points, *front.singles)])
+    return with_ladder(front, budget_choices(front, data.table, data.costs))
 
 
 def compare(data: Data, front: Front) -> tuple[str, ...]:
@@ -150,7 +150,7 @@ def compare(data: Data, front: Front) -> tuple[str, ...]:
     vote = front.alone.cascade.model_copy(update={"tiers": (Tier(members=voters),)})
 
     *with_gain, _ = certify_all(front, data.table)
-    ladder = most_accurate_first(bound_all(ladder_of(front), data.table), data.table)
+    ladder = most_accurate_first(bound_all(ladder_of(front, data), data.table), data.table)
     affordable = next(c for c in ladder if c.compared and c.compared.cost_per_1k <= front.alone.cost_per_1k)
     assert affordable.certificate is not None
 
@@ -169,7 +169,7 @@ def compare(data: Data, front: Front) -> tuple[str, ...]:
 def print_coverage(data: Data, front: Front, resamples: int) -> None:
     """Print how often a gain or a bound is wrong. The hardest gain to ask for is just above the best true one."""
     population = data.table.rows(data.table.splits != "calibration")
-    ladder = ladder_of(front)
+    ladder = ladder_of(front, data)
 
     def accuracy(cascade: Cascade) -> float:
         return population.mean(route(cascade, population).answer == population.labels)

@@ -1,6 +1,6 @@
 """Cascades for a budget: a ladder from cheap to accurate, each with a certified lower bound on its accuracy.
 
-The ladder and its order come from the calibration split alone. The certification split then bounds every step at
+The ladder comes from the calibration split alone. The certification split then bounds every step at
 once, with the Bonferroni correction. So the bound of whichever step a budget affords is valid, and another budget,
 load or price needs no new test.
 """
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from coe.cascade.candidates import by_cost, pareto_front, spread_along
 from coe.cascade.certificates import issue_error_certificate
-from coe.cascade.certify import Obstacles, held_out_sample, reference_comparison
+from coe.cascade.certify import CERTIFICATION_SPLIT, Obstacles, held_out_sample, reference_comparison
 from coe.cascade.evaluate import route
 from coe.cascade.guarantee import Guarantee, attempt_fingerprint
 from coe.cascade.search import SPLIT
@@ -19,7 +19,7 @@ from coe.types import Cascade, Front, FrontPoint, Looks
 from coe.types.tables import PredictionTable
 
 MAX_STEPS = 20
-"""The steps that one search contributes, besides its single models. More steps would loosen every bound."""
+"""The steps that one set of choices contributes, besides its single models. More steps would loosen every bound."""
 
 
 def with_ladder(front: Front, choices: Sequence[Sequence[FrontPoint]]) -> Front:
@@ -27,7 +27,7 @@ def with_ladder(front: Front, choices: Sequence[Sequence[FrontPoint]]) -> Front:
 
     Args:
         front: The result of a search.
-        choices: The cascades to take the steps from, for each way in which the searched rows were priced.
+        choices: The sets of cascades to take the steps from.
     """
     steps = {point.cascade.tiers: point for points in choices for point in _steps(points)}
     ladder = tuple(sorted(steps.values(), key=by_cost))
@@ -78,8 +78,11 @@ def bound_all(front: Front, predictions: PredictionTable, looks: Looks | None = 
 
 
 def most_accurate_first(cascades: Sequence[Cascade], predictions: PredictionTable) -> tuple[Cascade, ...]:
-    """Order cascades by their accuracy on the calibration split. Ties keep their order."""
-    sample = predictions.split(SPLIT)
+    """Order cascades by their accuracy on the searched and the certification rows. Ties keep their order.
+
+    The searched rows alone would favor lucky fits. The bounds hold together, so they allow any choice.
+    """
+    sample = predictions.rows((predictions.splits == SPLIT) | (predictions.splits == CERTIFICATION_SPLIT))
 
     def error_rate(cascade: Cascade) -> float:
         return round(sample.mean(route(cascade, sample).answer != sample.labels), 12)

@@ -141,8 +141,12 @@ class _LayoutSearch:
 
     def _ensembles(self, singles: Sequence[OpenTier]) -> Iterator[tuple[str, ...]]:
         """Yield the combinations of the best single models that together cost less than the reference model."""
+        # A model with only one answer is no second opinion.
+        ranked = [tier.tier.members[0] for tier in singles]
+        ranked = [model for model in ranked if np.ptp(self._prepared.sample.outputs([model]).answers) > 0]
+
         for size, count in _SHORTLIST_BY_SIZE.items():
-            best = {tier.tier.members[0] for tier in singles[:count]}
+            best = ranked[:count]
             for models in itertools.combinations([model for model in self._models if model in best], size):
                 is_allowed = size <= self._prepared.space.first_members
                 if is_allowed and sum(self._unit_cost[model] for model in models) < self._reference_cost:

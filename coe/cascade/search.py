@@ -19,6 +19,7 @@ from coe.cascade.candidates import (
     MAIN_SHARE,
     SAFE_MARGIN,
     by_cost,
+    evenly_spaced,
     expensive_leaders,
     min_safety_margin,
     most_promising_sequence,
@@ -47,6 +48,9 @@ from coe.types.tables import PredictionTable
 SPLIT = "calibration"
 """The split that is searched by default."""
 _MAX_CLASSES_IN_MESSAGE = 8
+_TYPICAL_LIMITS = (0.01, 0.02, 0.05)
+"""The limits on the loss whose paths are offered to a budget."""
+_STEPS_PER_PATH = 5
 
 
 def search(
@@ -143,14 +147,48 @@ def search(
             method=f"{result.method}; and {len(extra)} cascades of other origin",
         )
 
-    # The pooled path approaches the reference model, so it has no gain to offer.
-    may_pool = max_loss > 0 and label_sets(predictions.classes) is None  # the outputs for sets are no distribution
-    may_pool = may_pool and not prepared.space.requires_agreement
-    pooled = pooled_path(loss_sample, prepared.cost, reference, max_loss) if may_pool else ()
-
+    pooled = _pooled_cascades(loss_sample, prepared, max_loss)
     test = planned_test(predictions, sample, max_loss, delta)
     thresholds = best_threshold_path(prepared, claim, test)
     return _build_front(prepared, result, pooled, thresholds, test, claim, split, allow_expensive=allow_expensive)
+
+
+def budget_choices(
+    front: Front, predictions: PredictionTable, costs: CallCosts, space: Space | None = None
+) -> list[Sequence[FrontPoint]]:
+    """Return the cascades that a budget chooses among: a search's Pareto front, and the paths that limits would test.
+
+    Each point of a path is a set of its own, so that no lucky fit displaces it from the ladder.
+
+    Args:
+        front: The result of `search`.
+        predictions: Its table.
+        costs: Its costs. Per-item costs must align with all rows of the table.
+        space: Its space.
+    """
+    sample = predictions.split(front.split)
+    costs = costs.rows(predictions.splits == front.split)
+    prepared = PreparedSample.of(sample, costs, front.reference, space or Space(), {})
+
+    choices: list[Sequence[FrontPoint]] = [(*front.points, *front.singles)]
+    for max_loss in _TYPICAL_LIMITS:
+        pooled = _pooled_cascades(sample, prepared, max_loss)
+        test = planned_test(predictions, sample, max_loss, front.delta)
+        paths = (
+            path_points_to_test(pooled, partial(prepared.front_point, claim=front.claim), front.claim, max_loss),
+            best_threshold_path(prepared, front.claim, test).points,
+        )
+        for path in paths:
+            within_limit = [point for point in path if min_safety_margin(point, front.claim, max_loss) > 0]
+            choices += [[within_limit[index]] for index in evenly_spaced(len(within_limit), _STEPS_PER_PATH)]
+    return choices
+
+
+def _pooled_cascades(sample: PredictionTable, prepared: PreparedSample, max_loss: float) -> tuple[Cascade, ...]:
+    # The pooled path approaches the reference model, so it has no gain to offer. Outputs for sets are no distribution.
+    if max_loss < 0 or label_sets(sample.classes) is not None or prepared.space.requires_agreement:
+        return ()
+    return pooled_path(sample, prepared.cost, prepared.reference, max_loss)
 
 
 def planned_test(predictions: PredictionTable, sample: PredictionTable, epsilon: float, delta: float) -> PlannedTest:

@@ -154,14 +154,17 @@ def test_the_bounds_are_clopper_pearson_with_the_bonferroni_correction():
     assert bound_all(ladder_of(table), table, certificate.looks)[-1].certificate == certificate
 
 
-def test_the_ladder_and_its_order_ignore_the_certification_labels():
+def test_the_ladder_ignores_the_certification_labels_and_its_order_the_test_labels():
     table = views()
-    flipped = replace(table, labels=np.where(table.splits == "certification", 1 - table.labels, table.labels))
+
+    def flipped(split):
+        return replace(table, labels=np.where(table.splits == split, 1 - table.labels, table.labels))
 
     def order(table):
         return [cascade.tiers for cascade in most_accurate_first(bound_all(ladder_of(table), table), table)]
 
-    assert order(flipped) == order(table)
+    assert ladder_of(flipped("certification")).candidates == ladder_of(table).candidates
+    assert order(flipped("test")) == order(table)
 
 
 def test_a_raised_bound_is_detected():

@@ -12,7 +12,7 @@ from coe.cascade.evaluate import route
 from coe.cascade.forecast import PlannedTest, event_probabilities, expected_cost
 from coe.cascade.layouts import _LayoutSearch
 from coe.cascade.prepared import PreparedSample
-from coe.cascade.search import search
+from coe.cascade.search import budget_choices, search
 from coe.cascade.space import AGREEMENT_RULES, Space
 from coe.cascade.thresholds import max_disagreements, threshold_front
 from coe.cost.calls import constant
@@ -108,6 +108,17 @@ def test_a_stored_front_keeps_its_levels_and_one_without_a_share_has_the_former_
 
     assert initial_levels(stored, 1.0)[len(front.candidates)] == 0.9
     assert initial_levels(earlier, 1.0)[len(front.candidates)] == 0.75
+
+
+def test_a_budget_can_choose_cascades_on_the_path_of_a_limit():
+    table = noisy_models({"tiny": 0.8, "medium": 0.4, "large": 0.2}, labeled=True)
+    costs = constant({"tiny": 1, "medium": 10, "large": 100})
+    front = search(table, costs, "large", max_loss=0.05)
+
+    choices = budget_choices(search(table, costs, "large"), table, costs)
+
+    offered = {point.cascade.tiers for points in choices for point in points}
+    assert sum(point.cascade.tiers in offered for point in front.path) >= 5
 
 
 def test_a_student_that_suffices_is_certified_alone():

@@ -18,7 +18,7 @@ import numpy as np
 from coe.cascade.accuracy_bounds import bound_all, with_ladder
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
 from coe.cascade.rules import rule
-from coe.cascade.search import SPLIT, search
+from coe.cascade.search import SPLIT, budget_choices, search
 from coe.cascade.space import AGREEMENT_RULES, Space, last_tier_rule
 from coe.cascade.thresholds import threshold_front
 from coe.cascade.union import united_front
@@ -169,21 +169,22 @@ class Cascades:
         in_small_batches = self._call_costs(table, workload)
         in_full_batches = self._call_costs(table, workload, batch=None)
 
-        fronts = [self._search_at(table, in_small_batches, workload)]
+        prices = [in_small_batches]
         if not _are_proportional(in_small_batches, in_full_batches):
-            fronts.append(self._search_at(table, in_full_batches, workload))
+            prices.append(in_full_batches)
+        fronts = [self._search_at(table, costs, workload) for costs in prices]
 
         if workload.budget is not None:
-            return with_ladder(fronts[-1], [(*front.points, *front.singles, *front.path) for front in fronts])
+            space = Space(rules=self._searched_rules(table))
+            choices = []
+            for front, costs in zip(fronts, prices, strict=True):
+                choices += budget_choices(front, table, costs, space)
+            return with_ladder(fronts[-1], choices)
         return united_front(*fronts) if len(fronts) > 1 else fronts[0]
 
     def _search_at(self, table: PredictionTable, costs: CallCosts, workload: Workload) -> Front:
         project = self._project
-
-        # Students make the same errors, so their agreement alone is rarely certified. They must also be confident.
-        rules = self._allowed_rules
-        if rules is not None and project.file.trains_students and table.probs is not None:
-            rules = AGREEMENT_RULES
+        rules = self._searched_rules(table)
 
         gates = LogisticGateLearner(project.folder) if self._learns_gates else None
         if workload.is_label_free and (project.file.trains_students or gates is not None):
@@ -230,6 +231,12 @@ class Cascades:
     def _allowed_rules(self) -> tuple[str, ...] | None:
         """The deferral rules that `escalate_on` allows, or None for all that the predictions support."""
         return ("vote",) if self._project.file.escalate_on == "disagreement" else None
+
+    def _searched_rules(self, table: PredictionTable) -> tuple[str, ...] | None:
+        """Return the rules of a search. Students make the same errors, so they may need confidence beside agreement."""
+        if self._allowed_rules is not None and self._project.file.trains_students and table.probs is not None:
+            return AGREEMENT_RULES
+        return self._allowed_rules
 
     def _call_costs(
         self, table: PredictionTable, workload: Workload, batch: float | None = SMALL_BATCH_SIZE
