@@ -346,7 +346,7 @@ class ServiceSettings(FrozenModel):
     """
 
     host: str = "127.0.0.1"
-    """Address to listen on. `0.0.0.0` requires tokens, and is the default if routers run on several nodes."""
+    """Address to listen on. `0.0.0.0` requires tokens, and is the default for a cluster with several routers."""
     port: Annotated[int, Field(ge=1, le=65535)] = 8000
     """HTTP port."""
     route_prefix: Annotated[str, Field(pattern=r"^/([\w.~-]+(/[\w.~-]+)*)?$")] = "/"

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
 
 import coe
 from coe.cli.main import run
+from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.project.gateway.access_notes import access_notes
 from coe.project.gateway.config import complete_config
 
@@ -45,3 +47,15 @@ def test_each_note_ends_with_its_own_line(tmp_path: Path, capsys: pytest.Capture
 
 def test_where_all_is_open_nothing_is_said(tmp_path: Path) -> None:
     assert notes(tmp_path, "") == notes(tmp_path, "anyone: true") == []
+
+
+@pytest.mark.parametrize(("service", "host"), [("{}", "127.0.0.1"), ("{access: {anyone: true}}", "0.0.0.0")])
+def test_routers_on_one_node_stay_reachable_if_access_allows_it(starter, tmp_path, service, host):
+    folder = shutil.copytree(starter, tmp_path / "shop")
+    with (folder / "coe.yaml").open("a") as file:
+        file.write(f"\nservice: {service}\n")
+    project = coe.open(folder)
+    plan = project.plan()
+    plan = plan.model_copy(update={"router": plan.router.model_copy(update={"replicas": 2, "per_node": 2})})
+
+    assert project_serve_config(project, plan, "cluster", None)["http_options"]["host"] == host

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from coe.deploy.build import serve_config
 from coe.deploy.deployment_packages import file_references as file_references
-from coe.deploy.node_groups import listens_on
+from coe.deploy.node_groups import ALL_ADDRESSES, listens_on
 from coe.deploy.package import IN_IMAGE, left_out
 from coe.deploy.package_reuse import content_digests
 from coe.errors import InvalidInput, Problem
@@ -80,6 +80,8 @@ def project_serve_config(
     max_routers = max(plan.router.replicas, (scaling and scaling.max_routers) or 1)
     is_apart = is_apart or max_routers > plan.router.replicas
     host = settings.host if "host" in settings.model_fields_set else None
+    if host is None and is_cluster and plan.router.replicas > 1 and not access.is_local:
+        host = ALL_ADDRESSES  # clients must not lose the service if its routers move onto one node
     ledger_dir = remote_ledger(project) if is_cluster else str(project.cache.path(LEDGER))
 
     audits = project.audits()
