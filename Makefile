@@ -5,7 +5,7 @@ PYTHON ?= python3
 JOBS ?= 2
 BIN := .venv/bin
 
-.PHONY: setup demo demo-text demo-images serve stop test lint format docs bench bench-data bench-digits clean
+.PHONY: setup demo demo-zero-shot demo-text demo-images serve stop test lint format docs bench bench-data bench-digits clean
 
 # Install everything for development.
 setup: .venv/dev
@@ -13,6 +13,10 @@ setup: .venv/dev
 # Serve a cascade on simulated GPUs and report its cost.
 demo: .venv/demo
 	@$(BIN)/python deployments/digits/demo.py
+
+# Find a cascade for BART-large, plan it for GPUs, and serve it on CPUs. Takes SENTENCES=folder, like demo-text.
+demo-zero-shot: .venv/demo-text
+	@$(BIN)/python deployments/zero-shot/demo.py $(if $(SENTENCES),--sentences "$(SENTENCES)")
 
 # Build a cascade from DistilBERT, serve it and measure it. SENTENCES=folder replaces the download of the data.
 demo-text: .venv/demo-text

@@ -9,37 +9,28 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import shutil
-import signal
-import socket
-import statistics
-import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import httpx
 import numpy as np
-import psutil
 from scipy.stats import binomtest
 
 import coe
 from coe.cli.console import quiet_solver
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.web.load import open_loop, request_bytes
-from deployments.measuring import CpuMeter, log, log_step, serving_processes
+from deployments.local_service import URL, measure_cpu_s, require_free_port, running
+from deployments.measuring import log, log_step
 from deployments.photos import sample_images
 
 HERE = Path(__file__).resolve().parent
 DATA = HERE / "images"
 CACHE = HERE / ".cache"
-ADDRESS = ("127.0.0.1", 8000)
-URL = "http://{}:{}".format(*ADDRESS)
 
 NEW_PHOTOS = 100
 MIN_DATA_PHOTOS = 200
@@ -47,9 +38,6 @@ MAX_DATA_PHOTOS = 400
 WARM_UP_PHOTOS = 6
 RATE_PER_S = 1.2
 """The load of `coe.yaml`. One slow core can serve the large model alone at this rate."""
-IDLE_SAMPLES = 7
-START_S = 600.0
-STOP_S = 30.0
 
 
 @dataclass(frozen=True)
@@ -125,37 +113,18 @@ def write_data(paths: Sequence[Path]) -> None:
 
 def measure(command: Sequence[str], photos: Sequence[bytes]) -> Measurement:
     """Run a service, and measure the CPU time that the photos add to that of its idle replicas and proxy."""
-    with running(command) as server:
+    with running(command, CACHE / "server.log") as server:
         post(photos[:WARM_UP_PHOTOS])
-        processes = serving_processes(server.children(recursive=True))
-        if not processes:
-            raise Unavailable(
-                "the service joined a running Ray cluster, where it cannot be measured; stop that cluster"
-            )
-
-        meter = CpuMeter(processes)
-        answers = post(photos)
-        busy_cores = meter.cores()
-        elapsed_s = meter.elapsed_s()
-        idle_cores = statistics.median(cores_in_one_second(processes) for _ in range(IDLE_SAMPLES))
-
-    log(f"  {len(processes)} processes used {busy_cores:.2f} cores, and {idle_cores:.2f} while idle")
+        answers, cpu_s = measure_cpu_s(server, lambda: post(photos))
 
     if len(answers) < len(photos):
         raise Unavailable(f"the service answered only {len(answers)} of {len(photos)} queries; is this machine busy?")
 
     return Measurement(
         answers=[result["answer"] for result in answers],
-        cpu_s=(busy_cores - idle_cores) * elapsed_s / len(photos),
+        cpu_s=cpu_s / len(photos),
         escalated=sum(result.get("tier", 1) > 1 for result in answers),
     )
-
-
-def cores_in_one_second(processes: Sequence[psutil.Process]) -> float:
-    """Return the number of cores that the processes keep busy during the next second."""
-    meter = CpuMeter(processes)
-    time.sleep(1)
-    return meter.cores()
 
 
 def post(photos: Sequence[bytes]) -> list[dict[str, Any]]:
@@ -172,58 +141,6 @@ def post(photos: Sequence[bytes]) -> list[dict[str, Any]]:
     due_s = np.cumsum(np.random.default_rng(0).exponential(1 / RATE_PER_S, len(photos)))
     open_loop(URL, requests, due_s, take=record_response)
     return [results[number] for number in sorted(results)]
-
-
-@contextmanager
-def running(command: Sequence[str]) -> Iterator[psutil.Process]:
-    """Start a server, wait until all its models are ready, and stop it with all its processes afterward."""
-    require_free_port()
-    CACHE.mkdir(exist_ok=True)
-    log_path = CACHE / "server.log"
-
-    environment = os.environ | {"COE_AGREE": "1", "CUDA_VISIBLE_DEVICES": ""}
-    with log_path.open("a") as output:
-        server = psutil.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment)
-
-    try:
-        deadline_s = time.monotonic() + START_S
-        while not is_ready():
-            if server.poll() is not None or time.monotonic() > deadline_s:
-                raise Unavailable(f"the service did not start; see {log_path}")
-            time.sleep(1)
-        yield server
-    finally:
-        stop(server)
-
-
-def is_ready() -> bool:
-    """Return whether the service passes its readiness probe."""
-    try:
-        return httpx.get(f"{URL}/readyz", trust_env=False).is_success
-    except httpx.HTTPError:
-        return False
-
-
-def stop(server: psutil.Process) -> None:
-    """Interrupt a server, and kill those of its processes that do not exit."""
-    processes = [server]
-    with suppress(psutil.NoSuchProcess):
-        processes += server.children(recursive=True)
-        server.send_signal(signal.SIGINT)
-
-    _, remaining = psutil.wait_procs(processes, timeout=STOP_S)
-    for process in remaining:
-        with suppress(psutil.NoSuchProcess):
-            process.kill()
-    psutil.wait_procs(remaining, timeout=STOP_S)
-
-
-def require_free_port() -> None:
-    """Raise `Unavailable` if another program listens on the services' port."""
-    try:
-        socket.create_server(ADDRESS).close()
-    except OSError:
-        raise Unavailable(f"port {ADDRESS[1]} is in use; stop the service that listens on it") from None
 
 
 def summary(plain: Measurement, cascade: Measurement, planned_cpu_s: float, planned_reach: float) -> str:

@@ -60,12 +60,8 @@ def main() -> int:
 
     started_s = time.monotonic()
     try:
-        if folder is None:
-            folder = HERE / ".cache"
-            log(f"fetching {sentences.URL}")
-            sentences.download(folder)
-        log("sentences by Kotzias, Denil, de Freitas and Smyth (KDD 2015), CC BY 4.0")
-        run(sentences.read(folder))
+        log(sentences.CREDIT)
+        run(sentences.read(folder or sentences.fetch(HERE / ".cache")))
     except CoeError as error:
         log(str(error))
         return 1

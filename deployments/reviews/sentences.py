@@ -16,6 +16,7 @@ from pathlib import Path
 import httpx
 
 from coe.errors import InvalidInput, Problem, Unavailable
+from deployments.measuring import log
 
 URL = "https://archive.ics.uci.edu/static/public/331/sentiment+labelled+sentences.zip"
 ARCHIVE_FOLDER = "sentiment labelled sentences"
@@ -26,7 +27,8 @@ SHA256 = {
 }
 TABLE = "review_sentences.csv.gz"
 """The same data set as one table, as the benchmarks read it."""
-REMEDY = "unpack the archive into a folder yourself, and run: make demo-text SENTENCES=FOLDER"
+REMEDY = "unpack the archive into a folder yourself, and repeat the make command with SENTENCES=FOLDER"
+CREDIT = "sentences by Kotzias, Denil, de Freitas and Smyth (KDD 2015), CC BY 4.0"
 
 
 def download(folder: Path, url: str = URL) -> None:
@@ -55,8 +57,20 @@ def download(folder: Path, url: str = URL) -> None:
         (folder / name).write_bytes(content)
 
 
+def fetch(folder: Path) -> Path:
+    """Download the data set into a folder, with a progress message, and return the folder."""
+    log(f"fetching {URL}")
+    download(folder)
+    return folder
+
+
 def read(folder: Path) -> list[str]:
-    """Return the distinct sentences in a folder, without their labels.
+    """Return the sentences of `read_labeled` without their labels."""
+    return list(read_labeled(folder))
+
+
+def read_labeled(folder: Path) -> dict[str, bool]:
+    """Return the distinct sentences in a folder, each with whether it is positive.
 
     Sentences that differ only in case or spacing count as one, so that none is both trained on and served as new.
 
@@ -69,16 +83,16 @@ def read(folder: Path) -> list[str]:
     if all((folder / name).is_file() for name in SHA256):
         # Some sentences contain U+0085, which `splitlines` would take for the end of a line.
         lines = [line for name in SHA256 for line in (folder / name).read_text("utf-8-sig").split("\n")]
-        sentences = [line.rpartition("\t")[0] for line in lines]
+        sentences = [(line.rpartition("\t")[0], line.rstrip().endswith("1")) for line in lines]
     elif (folder / TABLE).is_file():
         with gzip.open(folder / TABLE, "rt", encoding="utf-8", newline="") as file:
-            sentences = [row["text"] for row in csv.DictReader(file)]
+            sentences = [(row["text"], row["label"] == "POSITIVE") for row in csv.DictReader(file)]
     else:
         rule = f"must contain {', '.join(SHA256)}"
         raise InvalidInput(Problem(str(folder), rule, remedy=f"unpack {URL} there"))
 
-    distinct = {" ".join(sentence.lower().split()): sentence.strip() for sentence in sentences if sentence.strip()}
-    return list(distinct.values())
+    distinct = {" ".join(text.lower().split()): (text.strip(), label) for text, label in sentences if text.strip()}
+    return dict(distinct.values())
 
 
 def _is_intact(name: str, content: bytes) -> bool:

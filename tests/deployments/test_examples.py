@@ -42,6 +42,7 @@ def test_there_is_an_example_for_each_kind_of_model() -> None:
         "photos",
         "reviews",
         "texts",
+        "zero-shot",
     ]
 
 

@@ -68,6 +68,7 @@ def test_the_archive_is_downloaded_once_and_read_without_labels_or_duplicates(se
     assert len(requests) == 1
     expected = ["good  case.", '"Cheap" it is not.', "A script\u0085was there one?", "The crêpe was thin."]
     assert sentences.read(tmp_path) == expected
+    assert list(sentences.read_labeled(tmp_path).values()) == [True, False, False, True]
 
 
 def test_a_damaged_file_is_downloaded_again(sentences, tmp_path):
