@@ -42,6 +42,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     ),
     "gpu_estimates": ("throughput_timm",),
     "heterogeneous": _PLACEMENT,
+    "large_models": ("text_teachers", "text_headlines", "text_goemotions"),
     "learned": ("vision_imagenet",),
     "llm_placement": ("trace_azure_llm", "llm_zeroeval"),
     "llm_speed": ("llm_speed",),
@@ -54,6 +55,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
 """The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""
 PACKAGES: Mapping[str, tuple[str, ...]] = {
     "all_labels": ("sentence_transformers",),
+    "large_models": ("transformers",),
     "llm_placement": ("pulp",),
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),
