@@ -54,6 +54,7 @@ MODEL_KEYS = {
     "prompt": "For an LLM: a template with `{item}`, `{classes}` or `{choices}`. For embeddings: a prefix for "
     "every text.",
     "normalize": "For embeddings: whether the head was trained on normalized vectors.",
+    "student_head": "Marks the GPU variant of an encoder student. `coe` sets it.",
     "input": "An endpoint's input, if it does not describe it: `{name: x, datatype: FP64, shape: [4]}`.",
     "key": "The environment variable that holds the API key or bearer token.",
     "timeout_s": "The time limit for a request, in seconds; 60 by default. For an LLM, it includes retries.",

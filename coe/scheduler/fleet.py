@@ -390,7 +390,7 @@ class _Search:
             if isinstance(reason, PlacedCandidate):
                 reason = f"{reason.describe_cost()}, versus {best.describe_cost()} for the chosen plan"
             elif abs(entry.total_bound_usd_per_hour - best.total_usd_per_hour) <= USD_TOLERANCE:
-                reason += ", and is not more accurate" if self._loses_ties(entry) else ""
+                reason += ", and its answers are no better" if self._loses_ties(entry) else ""
             reasons.setdefault(id(cascade), f"{cascade.in_words}: {reason}")
 
         del reasons[id(best.cascade)]

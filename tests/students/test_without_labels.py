@@ -74,8 +74,7 @@ def test_the_certified_cascade_keeps_its_guarantee_on_new_rows(folder):
     project = coe.open(folder)
     plan = project.plan()
     assert plan.cascade.certificate.claim == "disagreement"
-    assert plan.cascade.tiers[-1].members == ("large",)
-    assert plan.stats.reach[-1] < 0.3
+    assert plan.stats.calls.get("large", 0) < 0.3
     fresh = machines(4000, 2)[0]
     theirs = skops.io.load(folder / "large.skops", trusted=["sklearn.tree._tree.Tree"]).predict(fresh)
     fresh.assign(label=theirs).to_csv(folder / "fresh.csv", index=False)
@@ -159,17 +158,25 @@ def test_each_class_holds_for_the_references_answers(folder):
     strict = changed(folder, "p99", "each_class: {alarm: within 12 points}, p99").plan()
     (alarm,) = strict.cascade.certificate.classes
     assert alarm.upper_bound <= 0.12
-    assert strict.stats.reach[-1] > loose.stats.reach[-1]
+    assert strict.stats.calls["large"] > loose.stats.calls.get("large", 0)
 
 
 def test_audits_are_on_by_default_and_can_be_turned_off(folder):
     def audits(project):
         return project_serve_config(project, project.plan(), "local", None)["applications"][0]["args"].get("audits")
 
-    project = coe.open(folder)
+    project = changed(folder, "timings:", "cascade: [student-mlp, large]\ntimings:")
     assert audits(project)["usd_per_hour"] == pytest.approx(0.02 * project.plan().cost.usd_per_hour_allocation)
     assert "Audits: large rechecks" in str(project.check())
     assert audits(changed(folder, "timings:", "service: {audits: null}\ntimings:")) is None
+
+
+def test_a_student_alone_is_audited_on_request(folder):
+    alone = coe.open(folder).check()
+    assert alone.plan.cascade.members == ("student-mlp",)
+    assert "To detect drift, add `monitoring: audits`" in str(alone)
+
+    assert "Audits: large rechecks" in str(changed(folder, "timings:", "monitoring: audits\ntimings:").check())
 
 
 def test_only_the_students_of_the_plan_are_uploaded_and_its_keys_can_be_written(folder, tmp_path):
