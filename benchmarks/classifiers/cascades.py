@@ -39,10 +39,11 @@ from benchmarks.classifiers.opponents import (
     single,
 )
 from benchmarks.figures import publish
-from coe.cascade.candidates import is_path_worth_testing
+from coe.cascade.candidates import most_promising_sequence
 from coe.cascade.certify import POOLED_PATH_SHARE
 from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import route
+from coe.cascade.forecast import PlannedTest
 from coe.cascade.path import pooled_path
 from coe.cascade.search import search
 from coe.cascade.space import Space
@@ -333,7 +334,10 @@ class Bench:
 
         path = [(safety(cascade), cost) for cascade, _, cost in self._pooled(reference)]
         front = [(safety(cascade), both[0]) for cascade, both in zip(self.path, self.both, strict=True) if path]
-        return is_path_worth_testing(front, path, self.chosen_costs.mean()[reference], DELTA)
+
+        # The rules of this benchmark's space allow no threshold path.
+        test = PlannedTest(epsilon, DELTA, len(self.selection), len(self.selection))
+        return most_promising_sequence(front, path, np.inf, self.chosen_costs.mean()[reference], test) == "pooled"
 
     def _pooled(self, reference: str) -> list[tuple[Cascade, IntArray, float]]:
         """The path of pooled votes against a reference: cascades, their answers on the certification split, and their costs."""
