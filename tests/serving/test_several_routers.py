@@ -240,6 +240,12 @@ def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
             reply = client.post("/predict", json={"items": [{"input": [0.5, 0.5]}]})
             assert reply.is_success, reply.text
 
+    def is_ready() -> bool:
+        try:
+            return all(client.get("/readyz").is_success for _ in range(20))
+        except httpx.TransportError:
+            return False
+
     def recorded_answers() -> int:
         return sum(isinstance(record, Answer) for record in read_ledger(tmp_path).records)
 
@@ -249,13 +255,16 @@ def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
         assert first["node_id"] == second["node_id"]
 
         wait_until(lambda: len({client.get("/live.json").json()["router"] for _ in range(8)}) == 2)
-        wait_until(lambda: all(client.get("/readyz").is_success for _ in range(20)))
+        wait_until(is_ready)
         ask(40)
         wait_until(lambda: recorded_answers() >= 40)
         files = [read_ledger(path).records for path in tmp_path.rglob("*.jsonl*")]
         assert [any(isinstance(record, Answer) for record in records) for records in files] == [True, True]
 
+        # A query that reaches the dying router is lost with its connection. All later ones must be answered.
         psutil.Process(first["pid"]).kill()
+        client.headers["connection"] = "close"
+        wait_until(is_ready)
         ask(20)
 
     assert recorded_answers() == 60
