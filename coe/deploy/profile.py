@@ -36,6 +36,7 @@ from coe.cluster.labels import (
 from coe.cluster.nodes import NODE_ID_LABEL, Selector, living, possible_offers
 from coe.cost import accelerators
 from coe.cost.estimate import LARGE_BATCH_SIZES, MIN_BATCH_GAIN
+from coe.cost.fees import hosted_model
 from coe.cost.gpu_time import supports
 from coe.deploy.connection import connected
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
@@ -44,7 +45,6 @@ from coe.members.code import fingerprint
 from coe.members.devices.assignment import Device, is_out_of_memory
 from coe.members.devices.local_hardware import cpu_name, listed_gpus, visible_gpus
 from coe.members.predict import answered
-from coe.planner.hosted import hosted_model
 from coe.profiling.estimate import ON_GPU, is_cpu_only, time_batches, waiting
 from coe.profiling.measure import MIN_RUNS, forget_caches, measure
 from coe.profiling.quote import refuse_unlisted

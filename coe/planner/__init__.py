@@ -28,5 +28,5 @@ The solver:
     check             prices and validates a solution without the solver
     conflicts         the constraints that make a problem infeasible, and the nearest changes that resolve them
 
-`call_prices` gives the cascade search its costs, and `passes` plans offline scoring jobs. All functions are pure.
+`call_prices` gives the cascade search its costs. All functions are pure.
 """

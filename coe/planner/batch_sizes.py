@@ -14,7 +14,8 @@ from itertools import pairwise
 import numpy as np
 
 from coe.cost.capacity import CONTEXT_GIB, SHARES, service_s
-from coe.planner.columns import HOSTED, Column, Series
+from coe.cost.fees import HOSTED
+from coe.planner.columns import Column, Series
 from coe.planner.pins import Pins
 from coe.planner.problem import PlacementProblem
 from coe.types import BatchTiming, Cascade, Prices, Profile, Profiles

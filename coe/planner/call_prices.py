@@ -9,12 +9,12 @@ from functools import cache, partial
 import numpy as np
 
 from coe.cost.calls import CallCosts
+from coe.cost.fees import HOSTED, HOSTED_RUNNER, hosted_model_names
 from coe.cost.item_work import with_work, work_of_items
 from coe.cost.model import unit_costs
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
-from coe.planner.columns import HOSTED
-from coe.planner.hosted import HOSTED_RUNNER, call_usd_from_lengths, hosted_model_names
+from coe.planner.hosted import call_usd_from_lengths
 from coe.planner.sharing import groups_in, with_group_profiles
 from coe.types import ApiPrice, FloatArray, Offer, Pool, Prices, Profiles, Tier, Workload
 from coe.types.hardware import provenance

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from coe.cascade.evaluate import mistakes_usd, route, routing_stats, validate_cascade
 from coe.cost.capacity import routers_needed
+from coe.cost.fees import hosted_model_names
 from coe.cost.item_work import relative_work, with_work
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.cost.network import routers_for_bandwidth
@@ -21,7 +22,7 @@ from coe.planner.check import check, price, usage_usd_per_hour
 from coe.planner.columns import Hosted
 from coe.planner.conflicts import explain_unplaceable_members, format_rounded_up
 from coe.planner.dominance import without_dominated_offers
-from coe.planner.hosted import hosted_member, hosted_model_names
+from coe.planner.hosted import hosted_member
 from coe.planner.pins import Pins, pinned_elsewhere
 from coe.planner.problem import PlacementProblem, Solution, build_problem, can_run, clusters
 from coe.planner.regions import LATENCY_TOLERANCE_S

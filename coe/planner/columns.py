@@ -21,6 +21,7 @@ from coe.cost.capacity import (
     replica_throughput_per_s,
     tier_latency_s,
 )
+from coe.cost.fees import egress_usd
 from coe.cost.model import priced_vcpus, usd_per_busy_s, usd_per_item
 from coe.cost.network import within_bandwidth
 from coe.cost.node_room import (
@@ -32,12 +33,8 @@ from coe.cost.node_room import (
     without_system_reserve,
 )
 from coe.errors import InvalidInput, Problem
-from coe.types import Link, Offer, Placement, Plan, Profile, Sites, TokenLengths, TokenRate, Workload
+from coe.types import Link, Offer, Profile, Sites, TokenLengths, TokenRate, Workload
 
-HOSTED = "API"
-"""The accelerator name in the profiles of hosted models."""
-
-_BYTES_PER_GIB = 2**30
 _UNLIMITED_PER_S = 1e9
 
 
@@ -357,14 +354,7 @@ def covering_rate(profile: Profile, lengths: TokenLengths) -> TokenRate:
     return max(covering, key=lambda rate: rate.requests_per_s)
 
 
-# --- Links between sites, and fees ---
-
-
-def egress_usd(sites: Sites, link: Link) -> float:
-    """Return the price of transferring one item and its answer over a link."""
-    request = sites.bytes_per_item * link.usd_per_gib_there
-    response = sites.bytes_per_answer * link.usd_per_gib_back
-    return (request + response) / _BYTES_PER_GIB
+# --- Links between sites ---
 
 
 def link_delay_s(sites: Sites | None, link: Link | None, batch_size: int) -> float:
@@ -388,27 +378,3 @@ def link_items_per_s(sites: Sites | None, utilization: float) -> Mapping[str, fl
         for link in sites.links
         if link.bits_per_s is not None
     }
-
-
-def call_fee_usd(plan: Plan, placement: Placement) -> float:
-    """Return a placement's fee per item: the plan's mean price for a hosted model, or the price of a link's bytes."""
-    if placement.api is not None:
-        return _hosted_fee_usd(plan, placement)
-
-    link = plan.link(placement)
-    if link is None or plan.workload.sites is None:
-        return 0.0
-    return egress_usd(plan.workload.sites, link)
-
-
-def _hosted_fee_usd(plan: Plan, placement: Placement) -> float:
-    """Read the price of a hosted call from the plan's cost lines, which are priced per 1,000 calls."""
-    fees_usd = [line.unit_price_usd / 1000 for line in plan.usage_lines if line.name == f"API: {placement.api}"]
-    if not fees_usd:
-        return 0.0
-
-    # Members that share a hosted model have one line each, in the order of their placements.
-    members = [other.member for other in plan.placements if other.api == placement.api]
-    if len(fees_usd) == len(members):
-        return fees_usd[members.index(placement.member)]
-    return sum(fees_usd) / len(fees_usd)

@@ -1,31 +1,17 @@
 """Hosted members: models of a cascade that are called through a priced API instead of running on rented nodes.
 
-`hosted_model` tells whether a member is hosted. `hosted_member` gives the planner its latency and mean price per call.
+`hosted_member` gives the planner its latency and mean price per call.
 """
 
 from __future__ import annotations
 
+from coe.cost.fees import HOSTED
 from coe.cost.item_work import mean_over_calls
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
-from coe.planner.columns import HOSTED, Hosted
-from coe.types import ApiPrice, BoolArray, Member, Pool, Prices, Profiles, Workload
+from coe.planner.columns import Hosted
+from coe.types import ApiPrice, BoolArray, Profiles, Workload
 from coe.types.tables import PredictionTable
-
-HOSTED_RUNNER = "openai"
-"""The runner of members that may be hosted. Their option ``model`` is their name in the price list."""
-
-
-def hosted_model(member: Member, prices: Prices) -> str | None:
-    """Return the member's name among the price list's APIs, or None if it is not listed there."""
-    model = member.options.get("model") if member.runner == HOSTED_RUNNER else None
-    return model if any(api.model == model for api in prices.apis) else None
-
-
-def hosted_model_names(pool: Pool, prices: Prices) -> dict[str, str]:
-    """Return the name in the price list of each hosted member of the pool."""
-    models = {member.name: hosted_model(member, prices) for member in pool.members}
-    return {member: model for member, model in models.items() if model is not None}
 
 
 def hosted_member(

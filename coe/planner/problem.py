@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 
+from coe.cost.fees import HOSTED
 from coe.cost.model import without_profile
 from coe.cost.node_room import ROUTER_GIB, head_gib, model_vcpus
 from coe.errors import InvalidInput, Problem
-from coe.planner.columns import HOSTED, Column, Hosted, classes_of, hosted_columns, link_items_per_s, node_columns
+from coe.planner.columns import Column, Hosted, classes_of, hosted_columns, link_items_per_s, node_columns
 from coe.planner.pins import Pins, allowed_columns, pinned_elsewhere
 from coe.planner.routers import can_run_router, router_cores, router_offers, router_vcpus
 from coe.types import SURVIVING_UTILISATION, Cascade, CascadeStats, Offer, Prices, Profile, Profiles, Workload

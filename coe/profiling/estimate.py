@@ -33,6 +33,7 @@ from coe.cost.estimate import (
     simulated_speed,
     speed_of,
 )
+from coe.cost.fees import hosted_model
 from coe.cost.machines import HERE, with_reference_cpu
 from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch, Checked, as_inputs, make_runner
@@ -40,7 +41,6 @@ from coe.members.code import fingerprint
 from coe.members.devices.assignment import CPU, placed_on
 from coe.members.devices.local_hardware import cpu_name
 from coe.members.remote import resolved
-from coe.planner.hosted import hosted_model
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
 from coe.profiling.size_curves import COUNTED_ROWS, profile_sizes

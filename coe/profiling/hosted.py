@@ -13,11 +13,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cost.fees import HOSTED, hosted_model
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
-from coe.planner.columns import HOSTED
-from coe.planner.hosted import hosted_model
 from coe.profiling.measure import measure
 from coe.profiling.quote import WARM_UP_RUNS, SpendingLimit
 from coe.types import ApiPrice, Member, Pool, Prices, Profile, Profiles

@@ -12,11 +12,11 @@ from urllib.parse import urlsplit
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cost.fees import HOSTED_RUNNER, hosted_model
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import BatchReply, as_inputs, seen_by
 from coe.members.fees import item_fees_usd
-from coe.planner.hosted import HOSTED_RUNNER, hosted_model
 from coe.types import ApiPrice, Member, Pool, Prices
 
 BYTES_PER_TOKEN = 3.0

@@ -39,6 +39,7 @@ MODULES = {
     "coe.placement": "coe.planner",
     "coe.placement.judge": "coe.planner.check",
     **{f"coe.planner.{name}": f"coe.scheduler.{name}" for name in ("baseline", "diff", "sensitivity", "what_if")},
+    "coe.planner.passes": "coe.scoring.pass_planning",
     "coe.plugins": "coe.utils.plugins",
     "coe.prices": "coe.cost",
     "coe.profiler": "coe.members",

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from coe.cascade.change_detection import audits_to_detect
 from coe.cost.capacity import AUDIT_WAIT_S
+from coe.cost.fees import call_fee_usd
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, usd_per_busy_s
-from coe.planner.columns import call_fee_usd
 from coe.router.audits import alert_threshold, audit_dependence, usd_per_audit
 from coe.types import Audits, Placement, Plan
 

@@ -19,9 +19,9 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from coe.cascade.audit_forecast import disagreement_bound, missed_shares
+from coe.cost.fees import call_fee_usd
 from coe.cost.model import SECONDS_PER_HOUR, usd_per_busy_s
 from coe.errors import InvalidInput, Problem, did_you_mean
-from coe.planner.columns import call_fee_usd
 from coe.router.recall_audits import RecallAudits
 from coe.router.tightening import TARGET_FRACTION
 from coe.types import Audits, Cascade, Placement, Plan

@@ -8,9 +8,9 @@ from typing import Any
 
 from coe.cascade.counts import class_losses
 from coe.cascade.evaluate import collapsed_class
+from coe.cost.fees import hosted_model_names
 from coe.planner.candidates import PlacedCandidate
 from coe.planner.check import fees_usd_per_hour
-from coe.planner.hosted import hosted_model_names
 from coe.planner.packing import model_nodes
 from coe.planner.problem import can_run
 from coe.scheduler.fleet import cheapest_fleet

@@ -12,10 +12,10 @@ from dataclasses import replace
 from decimal import ROUND_CEILING, Context
 
 from coe.cascade.evaluate import route
+from coe.cost.fees import hosted_model_names
 from coe.cost.item_work import relative_work, with_work
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, unit_costs
 from coe.errors import Infeasible, InvalidInput
-from coe.planner.hosted import hosted_model_names
 from coe.report.money import dollars, monthly
 from coe.scheduler.request import PlanRequest
 from coe.types import Cascade, Plan

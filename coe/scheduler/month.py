@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 import numpy as np
 
+from coe.cost.fees import hosted_model_names
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, node_lines
 from coe.errors import Infeasible
 from coe.planner.branch_and_bound import USD_TOLERANCE
 from coe.planner.candidates import PlacedCandidate
-from coe.planner.hosted import hosted_model_names
 from coe.planner.packing import planned_gpus
 from coe.planner.pins import Pin, Pins
 from coe.planner.plan_builder import build_plan

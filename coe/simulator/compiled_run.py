@@ -9,7 +9,7 @@ from functools import cached_property
 import numpy as np
 
 from coe.cascade.evaluate import deciding_scores
-from coe.planner.columns import call_fee_usd
+from coe.cost.fees import call_fee_usd
 from coe.router.shared_calls import split_call
 from coe.simulator import compiled_engine
 from coe.simulator.arrivals import check_warm_up, stream

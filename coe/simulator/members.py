@@ -8,7 +8,7 @@ from typing import Literal
 
 import numpy as np
 
-from coe.planner.columns import call_fee_usd
+from coe.cost.fees import call_fee_usd
 from coe.router.audit_queue import is_audit_call
 from coe.router.queries import MemberReply
 from coe.simulator.arrivals import stream

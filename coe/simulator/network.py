@@ -12,11 +12,12 @@ from numpy.typing import ArrayLike
 
 from coe.cascade.evaluate import Routing, route
 from coe.cost.capacity import RouterTime, as_served, at_work, batches_in_flight, in_flight, part_of
+from coe.cost.fees import HOSTED
 from coe.cost.item_work import batch_times_s, planned_profiles, replica_work
 from coe.cost.network import within_bandwidth
 from coe.cost.shared_replicas import placement_profile
 from coe.errors import InvalidInput, Problem
-from coe.planner.columns import HOSTED, link_delay_s
+from coe.planner.columns import link_delay_s
 from coe.simulator.arrivals import stream
 from coe.types import BoolArray, FloatArray, IntArray, Placement, Plan, Profile, Profiles
 from coe.types.tables import PredictionTable

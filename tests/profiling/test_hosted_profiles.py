@@ -8,9 +8,9 @@ from typing import Any, ClassVar
 import numpy as np
 import pytest
 
+from coe.cost.fees import hosted_model
 from coe.errors import InvalidInput, Unavailable
 from coe.members.base import RUNNERS, BatchReply
-from coe.planner.hosted import hosted_model
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.quote import BYTES_PER_TOKEN, quotes, refuse_unlisted
 from coe.types import Member, Pool, Prices, Profile

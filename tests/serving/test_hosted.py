@@ -12,10 +12,10 @@ import numpy as np
 import pytest
 
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cost.fees import call_fee_usd
 from coe.errors import InvalidInput
 from coe.members.base import RUNNERS, BatchReply
 from coe.members.fees import item_fees_usd
-from coe.planner.columns import call_fee_usd
 from coe.report.summarise import summarise
 from coe.serving.app import MEMBER_QUEUE, CascadeArgs, build
 from coe.serving.member import HostedReplica, MemberReplica

@@ -33,8 +33,8 @@ def profile(
     out: Out = Path("profiles.yaml"),
 ) -> None:
     """Profile models on the nodes of a cluster, and hosted models. Superseded by coe plan --measure ADDRESS."""
+    from coe.cost.fees import hosted_model
     from coe.data.dataset import read_data
-    from coe.planner.hosted import hosted_model
     from coe.profiling.quote import refuse_unlisted
 
     sizes = _parse_batch_sizes(batch_sizes)

@@ -11,8 +11,8 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from coe.cost.fees import call_fee_usd
 from coe.cost.model import SECONDS_PER_HOUR, total_usd, usd_per_busy_s
-from coe.planner.columns import call_fee_usd
 from coe.report import formatting
 from coe.report.sums.totals import CallKey, CallTotals, NodeTime
 from coe.report.sums.usage import Usage, tiers_by_model

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from coe.cost.fees import HOSTED
 from coe.cost.machines import gpus_here, is_here
 from coe.errors import Command
 from coe.members.devices import local_hardware
-from coe.planner.columns import HOSTED
 from coe.profiling.timing_sample import SAMPLE_ROWS
 from coe.project.classifiers.check.gpu_notes import changed_decisions, float16_saving, unmeasured_gpus
 from coe.project.classifiers.notes import Note, Remark

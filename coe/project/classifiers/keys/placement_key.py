@@ -18,9 +18,10 @@ import yaml
 
 from coe.cost import accelerators, instance_types, machines
 from coe.cost.capacity import SHARES
+from coe.cost.fees import HOSTED
 from coe.cost.node_room import fits_as_written, replicas_in, usable_gib, vcpu_room
 from coe.errors import Command, InvalidInput, Problem, gathered
-from coe.planner.columns import HOSTED, writable_shares
+from coe.planner.columns import writable_shares
 from coe.planner.pins import Pin, Pins
 from coe.planner.sharing import can_share
 from coe.project.classifiers.keys.cascade_key import cascade_entries

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 
 from coe.cost import machines
 from coe.cost.capacity import fits, on_node, service_s
+from coe.cost.fees import hosted_model
 from coe.cost.machines import HERE
 from coe.data.table_reader import BLOCK_BYTES, BLOCK_ROWS
 from coe.deploy.local_cluster import default_address
@@ -21,8 +22,6 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.devices import local_hardware
 from coe.members.predict import REQUESTS
-from coe.planner.hosted import hosted_model
-from coe.planner.passes import BATCH_WINDOW_S, MAX_NODES, node_options
 from coe.profiling.estimate import ON_GPU, one_thread
 from coe.profiling.quote import check_priceable
 from coe.project.classifiers.keys.placement_key import parse_placement
@@ -33,6 +32,7 @@ from coe.project.folder import announce
 from coe.project.offers import local_offer
 from coe.scoring.hosted import HostedModel
 from coe.scoring.inventory import Inventory
+from coe.scoring.pass_planning import BATCH_WINDOW_S, MAX_NODES, node_options
 from coe.scoring.passes import PassRunner, PassWorkers
 from coe.scoring.store import OutputStore
 from coe.scoring.workers import LocalLoader, ModelCall, WorkerPool

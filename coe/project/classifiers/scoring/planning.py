@@ -20,12 +20,12 @@ from coe.cascade.table_forecast import CertificateForecast, Escalation, evidence
 from coe.cost.machines import HERE
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.errors import Infeasible
-from coe.planner.passes import BATCH_WINDOW_S, cheapest_in_one_region, required_deadline_s
 from coe.project.classifiers.scoring.backends import Backends
 from coe.project.classifiers.scoring.pilot import Pilot
 from coe.project.classifiers.scoring.population import Population
 from coe.report import formatting
 from coe.report.jobs import Estimate, estimate_of
+from coe.scoring.pass_planning import BATCH_WINDOW_S, cheapest_in_one_region, required_deadline_s
 from coe.types import BoolArray, Cascade, FloatArray, IntArray, Tier
 from coe.types.jobs import API, BATCH_API, FirstTier, Job, Pass
 

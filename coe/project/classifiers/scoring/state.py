@@ -17,10 +17,10 @@ from typing import Any
 
 import numpy as np
 
+from coe.cost.fees import HOSTED_RUNNER
 from coe.errors import Unavailable
 from coe.ledger import Ledger
 from coe.members.code import fingerprint
-from coe.planner.hosted import HOSTED_RUNNER
 from coe.project.cache import digest
 from coe.project.classifiers.scoring import records
 from coe.project.folder import ProjectFolder

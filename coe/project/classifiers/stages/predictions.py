@@ -19,6 +19,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cost.fees import HOSTED_RUNNER
 from coe.data.dataset import DataSet
 from coe.data.images import has_16_bits
 from coe.data.records import as_dicts
@@ -29,7 +30,6 @@ from coe.members.checks.staleness import asked_again, without_rounding_changes
 from coe.members.code import fingerprint
 from coe.members.packaged.mlflow_models import is_mlflow_uri
 from coe.members.predict import predict
-from coe.planner.hosted import HOSTED_RUNNER
 from coe.project.by_class import named
 from coe.project.cache import digest
 from coe.project.classifiers.stages import hub_models

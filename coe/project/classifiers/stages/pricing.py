@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from datetime import date
 
 from coe.cost import accelerators
+from coe.cost.fees import HOSTED_RUNNER
 from coe.cost.hosted import listed_price, no_price, refuse_half_price
 from coe.cost.machines import with_reference_cpu
 from coe.cost.own_machines import GpuGroup
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.code import fingerprint
-from coe.planner.hosted import HOSTED_RUNNER
 from coe.profiling.estimate import is_cpu_only
 from coe.profiling.quote import quotes
 from coe.project.classifiers.keys.timings_key import timing_keys

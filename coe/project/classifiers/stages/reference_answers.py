@@ -9,12 +9,12 @@ from typing import Any
 
 import numpy as np
 
+from coe.cost.fees import HOSTED_RUNNER
 from coe.data.dataset import DataSet, content_hashes
 from coe.members.checks.staleness import asked_again
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_threads
 from coe.members.predict import REQUESTS, predict
-from coe.planner.hosted import HOSTED_RUNNER
 from coe.profiling.threads import thread_counts
 from coe.project.cache import Fingerprints, ProjectCache, digest
 from coe.project.classifiers.stages.self_contained import is_self_contained, packages_fingerprint

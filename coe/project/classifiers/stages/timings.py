@@ -18,13 +18,12 @@ from numpy.typing import NDArray
 from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cost import accelerators
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
+from coe.cost.fees import HOSTED, hosted_model
 from coe.cost.machines import HERE, is_here
 from coe.data.lengths import item_lengths
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members.code import fingerprint
 from coe.members.devices import local_hardware
-from coe.planner.columns import HOSTED
-from coe.planner.hosted import hosted_model
 from coe.profiling.estimate import ON_GPU, core_times, library_versions, with_size_curves
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.int8 import uses_vnni

@@ -7,7 +7,13 @@ import itertools
 import numpy as np
 import pytest
 
-from coe.planner.passes import RESERVE, cheapest_in_one_region, cheapest_passes, node_options, required_deadline_s
+from coe.scoring.pass_planning import (
+    RESERVE,
+    cheapest_in_one_region,
+    cheapest_passes,
+    node_options,
+    required_deadline_s,
+)
 from tests.factories import offer
 
 

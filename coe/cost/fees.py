@@ -1,0 +1,56 @@
+"""Fees per call: which models are billed by an API, and the price of a call or of its bytes on a link."""
+
+from __future__ import annotations
+
+from coe.types import Link, Member, Placement, Plan, Pool, Prices, Sites
+
+HOSTED = "API"
+"""The accelerator name in the profiles of hosted models."""
+
+HOSTED_RUNNER = "openai"
+"""The runner of members that may be hosted. Their option ``model`` is their name in the price list."""
+
+_BYTES_PER_GIB = 2**30
+
+
+def hosted_model(member: Member, prices: Prices) -> str | None:
+    """Return the member's name among the price list's APIs, or None if it is not listed there."""
+    model = member.options.get("model") if member.runner == HOSTED_RUNNER else None
+    return model if any(api.model == model for api in prices.apis) else None
+
+
+def hosted_model_names(pool: Pool, prices: Prices) -> dict[str, str]:
+    """Return the name in the price list of each hosted member of the pool."""
+    models = {member.name: hosted_model(member, prices) for member in pool.members}
+    return {member: model for member, model in models.items() if model is not None}
+
+
+def egress_usd(sites: Sites, link: Link) -> float:
+    """Return the price of transferring one item and its answer over a link."""
+    request = sites.bytes_per_item * link.usd_per_gib_there
+    response = sites.bytes_per_answer * link.usd_per_gib_back
+    return (request + response) / _BYTES_PER_GIB
+
+
+def call_fee_usd(plan: Plan, placement: Placement) -> float:
+    """Return a placement's fee per item: the plan's mean price for a hosted model, or the price of a link's bytes."""
+    if placement.api is not None:
+        return _hosted_fee_usd(plan, placement)
+
+    link = plan.link(placement)
+    if link is None or plan.workload.sites is None:
+        return 0.0
+    return egress_usd(plan.workload.sites, link)
+
+
+def _hosted_fee_usd(plan: Plan, placement: Placement) -> float:
+    """Read the price of a hosted call from the plan's cost lines, which are priced per 1,000 calls."""
+    fees_usd = [line.unit_price_usd / 1000 for line in plan.usage_lines if line.name == f"API: {placement.api}"]
+    if not fees_usd:
+        return 0.0
+
+    # Members that share a hosted model have one line each, in the order of their placements.
+    members = [other.member for other in plan.placements if other.api == placement.api]
+    if len(fees_usd) == len(members):
+        return fees_usd[members.index(placement.member)]
+    return sum(fees_usd) / len(fees_usd)
