@@ -124,33 +124,53 @@ def search(
 
     limits = class_limits(max_class_loss, predictions, can_measure_recall(claim, predictions, reference))
     prepared = PreparedSample.of(sample, costs, reference, space or Space(), temperatures or {}, limits, delta)
-    result = exhaustive_search(prepared, claim, threads, progress)
-
-    # The sweep counts items and cannot weight them, so it also runs on a resample with the production prevalence.
-    if sample.prevalence:
-        resample_result = exhaustive_search(prepared.at_production_prevalence(), claim, threads)
-        result = result.union(resample_result, result.method)
 
     # If the claim ignores the labels, every answer that differs from the reference model's is a loss.
-    loss_sample = sample
-    if not can_measure_recall(claim, sample, reference):
-        loss_sample = _with_reference_as_labels(sample, reference)
-        loss_prepared = PreparedSample.of(loss_sample, costs, reference, prepared.space, prepared.temperatures)
-        loss_result = exhaustive_search(loss_prepared, claim, threads)
-        result = replace(result, other_candidates=loss_result.other_candidates)
-
-    if extra:
-        result = replace(
-            result,
-            accuracy_front=(*result.accuracy_front, *extra),
-            evaluated=result.evaluated + len(extra),
-            method=f"{result.method}; and {len(extra)} cascades of other origin",
-        )
+    loss_sample = (
+        sample if can_measure_recall(claim, sample, reference) else _with_reference_as_labels(sample, reference)
+    )
+    result = _with_extra(_sweep(prepared, loss_sample, claim, threads, progress), extra)
 
     pooled = _pooled_cascades(loss_sample, prepared, max_loss)
     test = planned_test(predictions, sample, max_loss, delta)
     thresholds = best_threshold_path(prepared, claim, test)
     return _build_front(prepared, result, pooled, thresholds, test, claim, split, allow_expensive=allow_expensive)
+
+
+def _sweep(
+    prepared: PreparedSample,
+    loss_sample: PredictionTable,
+    claim: Claim,
+    threads: int,
+    progress: Callable[[int, int], None] | None,
+) -> SearchResult:
+    """Run the exhaustive search. The labels of `loss_sample` define the losses of its candidates."""
+    result = exhaustive_search(prepared, claim, threads, progress)
+
+    # The sweep counts items and cannot weight them, so it also runs on a resample with the production prevalence.
+    if prepared.raw.prevalence:
+        resample_result = exhaustive_search(prepared.at_production_prevalence(), claim, threads)
+        result = result.union(resample_result, result.method)
+
+    if loss_sample is prepared.raw:
+        return result
+
+    relabeled = PreparedSample.of(
+        loss_sample, prepared.costs, prepared.reference, prepared.space, prepared.temperatures
+    )
+    return replace(result, other_candidates=exhaustive_search(relabeled, claim, threads).other_candidates)
+
+
+def _with_extra(result: SearchResult, extra: Sequence[Cascade]) -> SearchResult:
+    if not extra:
+        return result
+
+    return replace(
+        result,
+        accuracy_front=(*result.accuracy_front, *extra),
+        evaluated=result.evaluated + len(extra),
+        method=f"{result.method}; and {len(extra)} cascades of other origin",
+    )
 
 
 def budget_choices(

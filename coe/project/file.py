@@ -22,9 +22,7 @@ from pydantic import (
     AfterValidator,
     BeforeValidator,
     Field,
-    ModelWrapValidatorHandler,
     PlainValidator,
-    PrivateAttr,
     TypeAdapter,
     ValidationError,
     ValidationInfo,
@@ -34,14 +32,17 @@ from pydantic import (
 
 from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem, did_you_mean
-from coe.project.by_class import ClassLimits, MistakePrices, Prevalence
+from coe.project.by_class import MistakePrices, Prevalence
 from coe.project.entries import Places, TierEntry, as_tuple
-from coe.project.load.settings import LoadSettings, parse_load
 from coe.project.price_settings import PriceSettings
-from coe.project.quantities import seconds, share, usd_per_period
+from coe.project.promise import Accuracy as Accuracy  # the import path of earlier releases
+from coe.project.promise import Differs as Differs
+from coe.project.promise import Promise as Promise
+from coe.project.promise import Seconds
+from coe.project.quantities import share
 from coe.project.traffic import Traffic
 from coe.storage import files
-from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Tracing, Workload
+from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Tracing
 from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
@@ -50,204 +51,16 @@ from coe.types.pool import STUDENT, Preprocessing, Tokenization
 from coe.types.redis_address import RedisAddress
 from coe.types.scenarios import ScalingSettings, with_ceiling
 from coe.types.variants import with_variants
-from coe.types.workloads import LATENCIES, Budget, RequestFormat
+from coe.types.workloads import RequestFormat
 
 FILE = "coe.yaml"
 CORE = "core"
 """One CPU core, in `timings`."""
 
-Seconds = Annotated[float, BeforeValidator(seconds)]
-Share = Annotated[float, BeforeValidator(share)]
 Timings = dict[Name, dict[str, Annotated[dict[PositiveCount, Seconds], Field(min_length=1)]]]
 
 
 _PLACE_OF_CODE = re.compile(r"(s3|gs)://[^/]+.*|local:///.+|/.+")
-
-
-class Accuracy(ExtendedModel):
-    """The accuracy guarantee. Short forms: ``within 1% of large``, or ``at least 1 point above large``."""
-
-    added: ClassVar[tuple[str, ...]] = ("above",)
-    within: Share = 0.01
-    """Maximum accuracy loss against the reference model; 1% is one percentage point."""
-    above: Share | None = None
-    """Replaces `within`: the minimum gain in accuracy. The plan may then cost more than the reference model."""
-    of: Name = BEST
-    """The reference model; `best` selects the most accurate one."""
-
-    @property
-    def max_loss(self) -> float:
-        """The allowed loss, which is negative if a gain is required."""
-        return self.within if self.above is None else -self.above
-
-
-def _accuracy(value: object) -> object:
-    """Convert a short form to a mapping, and a negative `within` to `above`. Other values are left to pydantic."""
-    if isinstance(value, str):
-        value = _accuracy_keys(value)
-    if not isinstance(value, dict):
-        return value
-
-    if "within" in value and value.get("above") is not None:
-        raise ValueError("has both within and above; keep one of them")
-    within = value.get("within")
-    if isinstance(within, float | str) and str(within).startswith("-"):
-        others = {key: entry for key, entry in value.items() if key != "within"}
-        return {**others, "above": -within if isinstance(within, float) else within[1:]}
-    return value
-
-
-def _accuracy_keys(text: str) -> dict[str, str]:
-    loss = re.fullmatch(r"\s*within\s+(?P<within>.+?)(?:\s+of\s+(?P<of>\S+))?\s*", text)
-    gain = re.fullmatch(r"\s*(?:at least\s+)?(?P<above>.+?)\s+above(?:\s+(?P<of>\S+))?\s*", text)
-    found = loss or gain
-    if found is None:
-        raise ValueError("must be written like 'within 1% of MODEL' or 'at least 1 point above MODEL'")
-    return {key: part for key, part in found.groupdict().items() if part}
-
-
-class Differs(FrozenModel):
-    """A limit on disagreement with the reference model. Short form: ``at most 1% from large``."""
-
-    at_most: Share
-    """Maximum share of queries with a different answer."""
-    of: Name = BEST
-    """The reference model; required if there are several models."""
-
-
-def _differs(value: object) -> object:
-    """``at most 1% from large`` or ``1%`` as a mapping; mappings are left to pydantic."""
-    if not isinstance(value, str | float):
-        return value
-    found = re.fullmatch(r"\s*(?:(?:on\s+)?at most\s+|within\s+)?(.+?)(?:\s+(?:from|of)\s+(\S+))?\s*", str(value))
-    if found is None:
-        raise ValueError("must be written like 'at most 1% from MODEL'")
-    return {"at_most": value if isinstance(value, float) else found[1], **({"of": found[2]} if found[2] else {})}
-
-
-def _peak_load(value: object) -> float | None:
-    """Return the load to plan for, in queries/s, or None if only its file has it."""
-    load = parse_load(value)
-    return load.peak if isinstance(load, LoadSettings) else load
-
-
-class Promise(FrozenModel):
-    """The accuracy guarantee, latency SLO and load."""
-
-    accuracy: Annotated[Accuracy, BeforeValidator(_accuracy)] = Accuracy()
-    """The accuracy guarantee."""
-    differs: Annotated[Differs, BeforeValidator(_differs)] | None = None
-    """Replaces `accuracy` for unlabeled data. `each_class` then uses the reference model's answers as labels."""
-    budget: Annotated[Budget, BeforeValidator(usd_per_period, json_schema_input_type=str | Budget)] | None = None
-    """Replaces `accuracy`: plan the most accurate cascade for at most `2000 USD/month` or `0.05 USD per 1000 queries`.
-    It needs labels. `accuracy: {of: large}` may name the model to compare with.
-    """
-    each_class: ClassLimits = None
-    """Maximum loss of recall per class against the reference model: `within 5 points`, or `{fraud: within 2 points}`.
-    Use it with class imbalance.
-    """
-    load: Annotated[float | None, PlainValidator(_peak_load, json_schema_input_type=float | str | LoadSettings)]
-    """A constant load such as 150/s, 40/min or 2M/day; `{mean: 50/s, peak: 150/s}`; or a file of rates over time. The
-    plan is sized for the peak.
-    """
-    p50: Seconds | None = None
-    """See `p99`."""
-    p90: Seconds | None = None
-    """See `p99`."""
-    p95: Seconds | None = None
-    """See `p99`."""
-    p99: Seconds | None = None
-    """Latency SLO at this percentile. Set exactly one of `p50`, `p90`, `p95` and `p99`."""
-    confidence: Share = 0.95
-    """Confidence level of the certificate."""
-    survive_node_loss: bool = False
-    """Plan enough capacity to lose any one node. Losing the Ray head node also requires `service.redis`."""
-    spot: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """Share of the load that may run on spot instances."""
-    target_utilization: Share = 0.6
-    """The highest share of a replica's or router's throughput that the peak load may use, such as 80%. A higher target
-    rents fewer nodes, but leaves less room for bursts and wrong timings. With autoscaling, the replicas' target is
-    `service.scaling.target_utilization`.
-    """
-
-    _varying_load: LoadSettings | None = PrivateAttr(default=None)
-
-    @property
-    def varying_load(self) -> LoadSettings | None:
-        """The description of a load that varies; None for a constant. `load` is its peak, or None if a file has it."""
-        return self._varying_load
-
-    @model_validator(mode="wrap")
-    @classmethod
-    def _keep_varying_load(cls, fields: Any, validate: ModelWrapValidatorHandler[Self]) -> Self:
-        promise = validate(fields)
-        if isinstance(fields, dict) and isinstance(load := parse_load(fields["load"]), LoadSettings):
-            promise._varying_load = load
-        return promise
-
-    @model_validator(mode="after")
-    def _one_latency(self) -> Self:
-        if len(self._latencies()) != 1:
-            raise ValueError("needs exactly one latency SLO, such as p99: 200 ms")
-        if self.differs is not None and "accuracy" in self.model_fields_set:
-            raise ValueError(
-                "has both accuracy and differs; remove accuracy, because differs also bounds the accuracy loss"
-            )
-        return self
-
-    @model_validator(mode="after")
-    def _one_objective(self) -> Self:
-        if self.budget is None:
-            return self
-
-        if self.differs is not None:
-            raise ValueError("has both budget and differs, but a budget needs labels; remove one of them")
-        if self.accuracy.model_fields_set - {"of"}:
-            raise ValueError(
-                "has both a budget and a limit on accuracy; remove budget for the cheapest plan within that limit, or "
-                f"write `accuracy: {{of: {self.accuracy.of}}}` for the most accurate plan within the budget"
-            )
-        if self.each_class is not None:
-            raise ValueError("has both budget and each_class, but a budget certifies only accuracy; remove one of them")
-        return self
-
-    def _latencies(self) -> list[tuple[float, float]]:
-        """(quantile, seconds) of each that was given."""
-        limits = ((quantile, getattr(self, key)) for key, quantile in LATENCIES.items())
-        return [(quantile, limit) for quantile, limit in limits if limit is not None]
-
-    def workload(
-        self, reference: str, max_class_loss: dict[str, float] | None = None, peak_per_s: float | None = None
-    ) -> Workload:
-        """Return the requirements in the planner's form.
-
-        Args:
-            reference: The reference model.
-            max_class_loss: `each_class`, with the class names of the data.
-            peak_per_s: The peak load; required if `load` is a file.
-        """
-        rate_per_s = peak_per_s or self.load
-        if rate_per_s is None:
-            raise InvalidInput(
-                Problem("promise.load", "is a file", remedy="use the project's `workload()`, which reads it")
-            )
-
-        ((quantile, latency_s),) = self._latencies()
-        return Workload(
-            rate_per_s=rate_per_s,
-            latency_s=latency_s,
-            latency_quantile=quantile,
-            reference=reference,
-            budget=self.budget,
-            max_accuracy_loss=self.accuracy.max_loss if self.differs is None else self.differs.at_most,
-            is_label_free=self.differs is not None,
-            max_class_loss=max_class_loss,
-            delta=round(1 - self.confidence, 12),
-            target_utilisation=self.target_utilization,
-            on_demand_floor=1 - self.spot,
-            survive_node_loss=self.survive_node_loss,
-            router_replicas=2 if self.survive_node_loss else 1,
-        )
 
 
 def _classes(value: object) -> object:
