@@ -13,6 +13,7 @@ from coe.cascade.evaluate import route
 from coe.cascade.guarantee import Guarantee, Outcome
 from coe.errors import InvalidInput, Problem, Stale
 from coe.types import Cascade, Certificate, Claim, Looks
+from coe.types.cascades import ClassLoss
 from coe.types.tables import PredictionTable
 
 METHODS: dict[Claim, str] = {
@@ -40,22 +41,12 @@ def issue_certificate(
         delta: The error probability of all attempts together.
         looks: The attempts so far, including this one.
     """
-
-    def upper_bound(counts: PairedCounts, epsilon: float) -> float:
-        if _is_reference_alone(cascade, guarantee.reference):
-            return 0.0
-        # The test has passed, so only rounding can put the bound above epsilon.
-        return min(counts.upper_bound(outcome.level, epsilon), epsilon)
+    is_trivial = _is_reference_alone(cascade, guarantee.reference)
 
     # The reference model has no loss, but no gain either.
-    epsilon = max(0.0, guarantee.epsilon) if _is_reference_alone(cascade, guarantee.reference) else guarantee.epsilon
+    epsilon = max(0.0, guarantee.epsilon) if is_trivial else guarantee.epsilon
 
     counts = outcome.counts
-    classes = tuple(
-        loss.model_copy(update={"upper_bound": upper_bound(class_counts(loss), loss.epsilon)})
-        for loss in outcome.classes
-    )
-
     return Certificate(
         claim=counts.claim,
         reference=guarantee.reference,
@@ -65,16 +56,34 @@ def issue_certificate(
         items=counts.items,
         losses=counts.losses,
         gains=counts.gains,
-        upper_bound=upper_bound(counts, guarantee.epsilon),
+        upper_bound=0.0 if is_trivial else _upper_bound(counts, guarantee.epsilon, outcome.level),
         method=METHODS[counts.claim] if counts.groups is None else GROUPED_METHOD,
         split=str(sample.splits[0]),
         data_fingerprint=_data_fingerprint(cascade, sample, guarantee.reference),
         cascade_fingerprint=cascade.tiers_fingerprint(),
         looks=looks,
-        classes=classes,
+        classes=_bounded_classes(outcome, is_trivial=is_trivial),
         strata=counts.strata,
         groups=counts.groups,
     )
+
+
+def _upper_bound(counts: PairedCounts, epsilon: float, level: float) -> float:
+    # The test has passed, so only rounding can put the bound above epsilon.
+    return min(counts.upper_bound(level, epsilon), epsilon)
+
+
+def _bounded_classes(outcome: Outcome, *, is_trivial: bool) -> tuple[ClassLoss, ...]:
+    def bound(loss: ClassLoss) -> float:
+        return 0.0 if is_trivial else _upper_bound(class_counts(loss), loss.epsilon, outcome.level)
+
+    return tuple(loss.model_copy(update={"upper_bound": bound(loss)}) for loss in outcome.classes)
+
+
+def with_recall_limits(certificate: Certificate, cascade: Cascade, outcome: Outcome) -> Certificate:
+    """Add passed tests of recall to a bound on the error rate. Their level must be at least that of the bound."""
+    classes = _bounded_classes(outcome, is_trivial=_is_reference_alone(cascade, certificate.reference))
+    return certificate.model_copy(update={"classes": classes, "level": outcome.level})
 
 
 def issue_error_certificate(
@@ -141,7 +150,8 @@ def verify_certificate(cascade: Cascade, table: PredictionTable | None = None) -
 def _check_tests_pass(cascade: Cascade, certificate: Certificate) -> None:
     """Repeat the overall test and every class test on the counts that the certificate states."""
     bounds = [(_stated_counts(certificate), certificate.epsilon, "")]
-    bounds += [(class_counts(loss), loss.epsilon, f" of class '{loss.name}'") for loss in certificate.classes]
+    if not _is_reference_alone(cascade, certificate.reference):
+        bounds += [(class_counts(loss), loss.epsilon, f" of class '{loss.name}'") for loss in certificate.classes]
 
     for counts, epsilon, scope in bounds:
         if not counts.items or not counts.passes(epsilon, certificate.tested_at):

@@ -19,12 +19,13 @@ from dataclasses import dataclass
 
 from coe.cascade.candidates import evenly_spaced
 from coe.cascade.certificates import issue_certificate
-from coe.cascade.counts import PairedCounts, reference_answers
+from coe.cascade.counts import PairedCounts, reference_answers, with_labels_of_claim
 from coe.cascade.counts import loss_upper_bound as loss_upper_bound  # a documented import path of earlier releases
 from coe.cascade.counts import p_value as p_value  # likewise
 from coe.cascade.evaluate import collapsed_class, route, routing_stats
 from coe.cascade.guarantee import Guarantee, Outcome, attempt_fingerprint
 from coe.cascade.leakage import check_no_leakage
+from coe.cascade.rare_classes import recall_losses
 from coe.cascade.sample_size import additional_groups, additional_labels, group_shortfall, scarce_classes
 from coe.errors import InvalidInput, Problem
 from coe.types import Cascade, Front, FrontPoint, Looks, ReferenceComparison
@@ -283,7 +284,17 @@ def reference_comparison(
 ) -> ReferenceComparison:
     """Compare a point of a front with the reference model: in cost on the searched items, in accuracy on a sample."""
     cascade = point.cascade
-    stats = routing_stats(cascade, route(cascade, sample), sample)
+    routing = route(cascade, sample)
+    stats = routing_stats(cascade, routing, sample)
+
+    losses = recall_losses(
+        routing.answer,
+        with_labels_of_claim(sample, front.claim, front.reference),
+        front.reference,
+        current_model=front.current_model if front.current_model in sample.members else None,
+        limited=front.max_class_loss or (),
+        delta=front.delta,
+    )
 
     is_reference_correct = reference_answers(sample, front.reference) == sample.labels
     reference_accuracy = min(1.0, sample.mean(is_reference_correct))  # rounded weights can add up to more than 1
@@ -302,4 +313,5 @@ def reference_comparison(
         scarce=obstacles.scarce,
         few_groups=obstacles.few_groups,
         required_gain=-front.epsilon if front.epsilon < 0 else None,
+        recall_losses=losses,
     )

@@ -123,19 +123,15 @@ class PairedCounts:
             strata_limits: The limit of each stratum, if the table has strata. They must not depend on these answers.
         """
         reference_answer = reference_answers(table, reference)
-
-        if claim == "disagreement":
-            if table.prevalence:
-                rule = "needs labels, but the claim 'disagreement' does not use labels"
-                remedy = "remove it, or use the claim 'excess' or 'loss'"
-                raise InvalidInput(Problem("prevalence", rule, remedy=remedy))
-            differs = answer != reference_answer
-            return cls(claim, int(differs.sum()), 0, len(table), groups=group_losses(differs, table))
+        if claim == "disagreement" and table.prevalence and not can_measure_recall(claim, table, reference):
+            rule = "needs labels, but the claim 'disagreement' does not use labels"
+            remedy = "pass the reference model's answers as the labels, or use the claim 'excess' or 'loss'"
+            raise InvalidInput(Problem("prevalence", rule, remedy=remedy))
 
         is_loss = loss_mask(answer, reference_answer, table.labels)
         is_gain = loss_mask(reference_answer, answer, table.labels)
-        if claim == "error":
-            is_loss = answer != table.labels
+        if claim in ("error", "disagreement"):
+            is_loss = answer != (table.labels if claim == "error" else reference_answer)
             is_gain = np.zeros_like(is_loss)
         net_loss = is_loss.astype(np.int64) - (is_gain & (claim == "excess"))
 
@@ -405,6 +401,15 @@ def can_measure_recall(claim: Claim, table: PredictionTable, reference: str) -> 
     if claim != "disagreement":
         return True
     return bool(((reference_answer == table.labels) | (reference_answer < 0)).all())
+
+
+def with_labels_of_claim(sample: PredictionTable, claim: Claim, reference: str) -> PredictionTable:
+    """Return the sample, or if the claim ignores its labels, a copy with the reference model's answers as labels."""
+    if can_measure_recall(claim, sample, reference):
+        return sample
+
+    answers = reference_answers(sample, reference)
+    return replace(sample, labels=np.where(answers < 0, sample.labels, answers))
 
 
 def class_losses(

@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 import numpy as np
 
@@ -29,13 +30,15 @@ from coe.cascade.candidates import (
     path_points_to_test,
 )
 from coe.cascade.certify import CERTIFICATION_SPLIT
-from coe.cascade.counts import PairedCounts, can_measure_recall, reference_answers
+from coe.cascade.counts import PairedCounts, can_measure_recall, with_labels_of_claim
+from coe.cascade.evaluate import route
 from coe.cascade.exhaustive import SearchResult, exhaustive_search
 from coe.cascade.forecast import PlannedTest
 from coe.cascade.layouts import ThresholdPath, best_threshold_path
 from coe.cascade.leakage import check_no_leakage, item_hashes
 from coe.cascade.path import pooled_path
 from coe.cascade.prepared import PreparedSample
+from coe.cascade.rare_classes import likely_current_model, recall_losses
 from coe.cascade.recall import names_with_rows
 from coe.cascade.space import Space
 from coe.cascade.verdict import oracle_cost, verdict_in_words
@@ -43,6 +46,7 @@ from coe.cost.calls import CallCosts, call_costs, constant
 from coe.errors import InvalidInput, Problem
 from coe.types import BEST, Cascade, Claim, Costs, Front, FrontPoint
 from coe.types.label_sets import label_sets
+from coe.types.recall_losses import python_warning
 from coe.types.tables import PredictionTable
 
 SPLIT = "calibration"
@@ -61,7 +65,7 @@ def search(
     delta: float = 0.05,
     space: Space | None = None,
     *,
-    max_class_loss: float | Mapping[str, float] | None = None,
+    max_class_loss: float | Mapping[Any, float] | None = None,
     temperatures: Mapping[str, float] | None = None,
     claim: Claim = "excess",
     split: str = SPLIT,
@@ -85,7 +89,7 @@ def search(
         delta: The allowed probability of a false certificate. The confidence level is ``1 - delta``.
         space: The cascades to consider, as a `coe.cascade.space.Space`. The default has two tiers.
         max_class_loss: The largest allowed drop in recall relative to the reference model: one number for every class,
-            or a mapping from class names to numbers.
+            or a mapping from classes to numbers.
         temperatures: A mapping from model names to temperatures, for temperature scaling of their probabilities.
         claim: The risk to control. ``"excess"`` is the reference model's accuracy minus the cascade's. ``"loss"`` is
             the fraction of items on which the cascade is wrong and the reference model is correct. ``"disagreement"``
@@ -119,22 +123,35 @@ def search(
     _check_extra_for_leakage(extra, sample)
     if costs.by_item and len(costs.per_call) == len(predictions):
         costs = costs.rows(predictions.splits == split)
-    if reference == BEST and BEST not in sample.members:
+    is_reference_named = reference != BEST or BEST in sample.members
+    if not is_reference_named:
         reference = most_accurate(sample)
 
     limits = class_limits(max_class_loss, predictions, can_measure_recall(claim, predictions, reference))
     prepared = PreparedSample.of(sample, costs, reference, space or Space(), temperatures or {}, limits, delta)
 
-    # If the claim ignores the labels, every answer that differs from the reference model's is a loss.
-    loss_sample = (
-        sample if can_measure_recall(claim, sample, reference) else _with_reference_as_labels(sample, reference)
-    )
+    loss_sample = with_labels_of_claim(sample, claim, reference)
     result = _with_extra(_sweep(prepared, loss_sample, claim, threads, progress), extra)
 
     pooled = _pooled_cascades(loss_sample, prepared, max_loss)
     test = planned_test(predictions, sample, max_loss, delta)
     thresholds = best_threshold_path(prepared, claim, test)
-    return _build_front(prepared, result, pooled, thresholds, test, claim, split, allow_expensive=allow_expensive)
+    front = _build_front(prepared, result, pooled, thresholds, test, claim, split, allow_expensive=allow_expensive)
+    return _with_recall_warning(front, loss_sample, is_reference_named=is_reference_named)
+
+
+def _with_recall_warning(front: Front, sample: PredictionTable, *, is_reference_named: bool) -> Front:
+    """Add the rare classes that the proposed cascade misses to a front's verdict."""
+    current_model = None if is_reference_named else likely_current_model(front.unit_cost)
+    limits = front.max_class_loss or {}
+
+    answers = route(front.chosen.cascade, sample).answer
+    losses = recall_losses(
+        answers, sample, front.reference, current_model=current_model, limited=limits, delta=front.delta
+    )
+
+    verdict = f"{front.verdict} {python_warning(losses, front.reference, limits)}".rstrip()
+    return front.model_copy(update={"verdict": verdict, "current_model": current_model})
 
 
 def _sweep(
@@ -188,9 +205,14 @@ def budget_choices(
     """
     sample = predictions.split(front.split)
     costs = costs.rows(predictions.splits == front.split)
-    prepared = PreparedSample.of(sample, costs, front.reference, space or Space(), {})
+    prepared = PreparedSample.of(
+        sample, costs, front.reference, space or Space(), {}, front.max_class_loss, front.delta
+    )
 
     choices: list[Sequence[FrontPoint]] = [(*front.points, *front.singles)]
+    if front.max_class_loss:  # the Pareto front ignores recall
+        choices += [[point] for point in front.candidates]
+
     for max_loss in _TYPICAL_LIMITS:
         pooled = _pooled_cascades(sample, prepared, max_loss)
         test = planned_test(predictions, sample, max_loss, front.delta)
@@ -224,7 +246,7 @@ def most_accurate(sample: PredictionTable) -> str:
 
 
 def class_limits(
-    max_class_loss: float | Mapping[str, float] | None, predictions: PredictionTable, may_read_labels: bool
+    max_class_loss: float | Mapping[Any, float] | None, predictions: PredictionTable, may_read_labels: bool
 ) -> dict[str, float]:
     """Validate `max_class_loss`, and return the largest allowed drop in recall by class name.
 
@@ -235,7 +257,10 @@ def class_limits(
         return {}
 
     classes = names_with_rows(predictions)
-    limits = dict(max_class_loss) if isinstance(max_class_loss, Mapping) else dict.fromkeys(classes, max_class_loss)
+    if isinstance(max_class_loss, Mapping):
+        limits = {_class_name(label, classes): limit for label, limit in max_class_loss.items()}
+    else:
+        limits = dict.fromkeys(classes, max_class_loss)
 
     for name, limit in limits.items():
         if name not in classes:
@@ -248,6 +273,14 @@ def class_limits(
         rule = "needs labels, but the claim 'disagreement' does not use labels"
         raise InvalidInput(Problem("max_class_loss", rule, remedy="pass the reference model's answers as the labels"))
     return limits
+
+
+def _class_name(label: object, classes: Sequence[str]) -> str:
+    """Return the name of a class that may be given as its label, such as 1, 1.0 or True."""
+    spellings = [str(label)]
+    if isinstance(label, int | float | np.number | np.bool_) and float(label).is_integer():
+        spellings += [str(label).lower(), str(int(label)), str(float(label))]
+    return next((name for name in spellings if name in classes), spellings[0])
 
 
 def _check_max_loss(max_loss: float, claim: Claim) -> None:
@@ -281,12 +314,6 @@ def _check_extra_for_leakage(extra: Sequence[Cascade], sample: PredictionTable) 
         training_sets = [items for items in item_sets if items != item_hashes(sample)]
         for items in training_sets or item_sets:
             check_no_leakage(items, sample, remedy)
-
-
-def _with_reference_as_labels(sample: PredictionTable, reference: str) -> PredictionTable:
-    """Return the sample with the reference model's answers as its labels. Items without an answer keep their label."""
-    answers = reference_answers(sample, reference)
-    return replace(sample, labels=np.where(answers < 0, sample.labels, answers))
 
 
 def _build_front(

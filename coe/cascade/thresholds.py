@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from coe.cascade.candidates import MAIN_SHARE, by_cost, ordered_candidates, pareto_front
 from coe.cascade.certify import CERTIFICATION_SPLIT
-from coe.cascade.counts import p_value, reference_answers
+from coe.cascade.counts import PairedCounts, p_value, reference_answers
 from coe.cascade.evaluate import route
 from coe.cascade.layouts import best_threshold_path
 from coe.cascade.leakage import item_hashes
@@ -21,7 +21,7 @@ from coe.cascade.search import SPLIT, class_limits, planned_test
 from coe.cascade.space import Space
 from coe.cascade.verdict import verdict_in_words
 from coe.cost.calls import CallCosts
-from coe.types import Claim, Front
+from coe.types import Claim, Front, FrontPoint
 from coe.types.tables import PredictionTable
 
 _CLAIM: Claim = "disagreement"
@@ -67,7 +67,7 @@ def threshold_front(
 
     # The budget is the number of disagreements that the certificate will allow, scaled to the size of this sample.
     budget = len(sample) * max(0.5, max_disagreements(int(test.rows), epsilon, delta)) / test.rows
-    within_budget = [point for point in (*path, *cheap_singles) if (point.losses or 0) <= budget]
+    within_budget = [point for point in (*path, *cheap_singles) if _weighted_losses(point) <= budget]
     chosen = min([reference_point, *within_budget], key=by_cost)
     return Front(
         reference=reference,
@@ -75,6 +75,7 @@ def threshold_front(
         delta=delta,
         claim=_CLAIM,
         max_class_loss=limits or None,
+        strata_limits=PairedCounts.from_point(chosen, _CLAIM).best_strata_limits(epsilon),
         split=SPLIT,
         items=len(sample),
         method="confidence thresholds",
@@ -91,6 +92,11 @@ def threshold_front(
         verdict=verdict_in_words(chosen, reference_point, singles, epsilon, costs.unit, chosen, _CLAIM),
         chosen_on=item_hashes(sample),
     )
+
+
+def _weighted_losses(point: FrontPoint) -> float:
+    counts = PairedCounts.from_point(point, _CLAIM)
+    return counts.rate * counts.items if counts.strata else counts.losses
 
 
 def cost_with_more_rows(front: Front, predictions: PredictionTable, times: int) -> float:

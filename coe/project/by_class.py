@@ -2,6 +2,7 @@
 
     each_class: within 5 points                          the most that may be lost of every class
     each_class: {fraud: within 2 points, other: 10%}     or of these
+    each_class: auto                                     or of each rare class, as far as its rows allow
     prevalence: {fraud: 0.2%}                            the part of the queries that are fraud
     mistakes: {fraud: {none: 120 USD}}                   the price of answering `none` to a fraud
 
@@ -13,7 +14,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from typing import Annotated, TypeVar
+from typing import Annotated, Final, Literal, TypeVar
 
 import numpy as np
 import yaml
@@ -23,6 +24,7 @@ from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.project.quantities import share, usd
 from coe.types.tables import PredictionTable
 
+AUTO: Final = "auto"
 ABOUT_EQUAL = 0.8
 """The rarest class as a part of the most frequent one, from which on a sample counts as balanced."""
 
@@ -40,10 +42,10 @@ def _limits(value: object) -> object:
     """One limit for all classes, or one for each that is named."""
     if isinstance(value, Mapping):
         return {str(name): _limit(own) for name, own in value.items()}
-    return None if value is None else _limit(value)
+    return value if value in (None, AUTO) else _limit(value)
 
 
-ClassLimits = Annotated[float | dict[str, float] | None, BeforeValidator(_limits)]
+ClassLimits = Annotated[float | dict[str, float] | Literal["auto"] | None, BeforeValidator(_limits)]
 
 
 def _shares(value: object) -> object:

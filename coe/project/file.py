@@ -326,7 +326,7 @@ class ProjectFile(FrozenModel):
     """
     prevalence: Prevalence = Field(default_factory=dict)
     """Class shares in production, if they differ from the data, such as `{fraud: 0.2%}`. Unlisted classes split the
-    rest in proportion to the data.
+    rest in proportion to the data. With `promise.differs`, these are the shares of the reference model's answers.
     """
     mistakes: MistakePrices = Field(default_factory=dict)
     """Misclassification costs by true and predicted class, such as `{fraud: {none: 120 USD}}`; unlisted errors are
@@ -418,10 +418,8 @@ class ProjectFile(FrozenModel):
             raise ValueError(f"{keys[0]}: applies to classifiers, not to an LLM gateway; remove it")
         if self.routes and self.prices is not None and not self.machines:
             raise ValueError("prices: applies to the instance types in machines, not to hosted models; remove it")
-        if self.is_label_free and (self.prevalence or self.mistakes):
-            raise ValueError(
-                "prevalence and mistakes need labels: remove them, or use promise.accuracy instead of promise.differs"
-            )
+        if self.is_label_free and self.mistakes:
+            raise ValueError("mistakes need labels: remove them, or use promise.accuracy instead of promise.differs")
         if self.escalate_on == "learned" and self.promise is not None and not self.is_label_free:
             raise ValueError("escalate_on: learned applies only with promise.differs; remove it")
         if self.data is not None and self.data.classes and not (self.is_label_free or self.is_multi_label):

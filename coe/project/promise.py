@@ -15,7 +15,7 @@ from pydantic import (
 )
 
 from coe.errors import InvalidInput, Problem
-from coe.project.by_class import ClassLimits
+from coe.project.by_class import AUTO, ClassLimits
 from coe.project.load.settings import LoadSettings, parse_load
 from coe.project.quantities import seconds, share, usd_per_period
 from coe.types import BEST, FrozenModel, Name, Workload
@@ -101,12 +101,12 @@ class Promise(FrozenModel):
     differs: Annotated[Differs, BeforeValidator(_differs)] | None = None
     """Replaces `accuracy` for unlabeled data. `each_class` then uses the reference model's answers as labels."""
     budget: Annotated[Budget, BeforeValidator(usd_per_period, json_schema_input_type=str | Budget)] | None = None
-    """Replaces `accuracy`: plan the most accurate cascade for at most `2000 USD/month` or `0.05 USD per 1000 queries`.
-    It needs labels. `accuracy: {of: large}` may name the model to compare with.
+    """Plan the most accurate cascade for at most `2000 USD/month` or `0.05 USD per 1000 queries`.
+    Limits in `accuracy`, `differs` and `each_class` also hold. `accuracy: {of: large}` only names the reference.
     """
     each_class: ClassLimits = None
     """Maximum loss of recall per class against the reference model: `within 5 points`, or `{fraud: within 2 points}`.
-    Use it with class imbalance.
+    `auto` gives each rare class the tightest limit that its rows can certify.
     """
     load: Annotated[float | None, PlainValidator(_peak_load, json_schema_input_type=float | str | LoadSettings)]
     """A constant load such as 150/s, 40/min or 2M/day; `{mean: 50/s, peak: 150/s}`; or a file of rates over time. The
@@ -157,21 +157,14 @@ class Promise(FrozenModel):
             )
         return self
 
-    @model_validator(mode="after")
-    def _one_objective(self) -> Self:
-        if self.budget is None:
-            return self
+    @property
+    def states_class_limits(self) -> bool:
+        """Whether `each_class` has limits that the user chose."""
+        return bool(self.each_class) and self.each_class != AUTO
 
-        if self.differs is not None:
-            raise ValueError("has both budget and differs, but a budget needs labels; remove one of them")
-        if self.accuracy.model_fields_set - {"of"}:
-            raise ValueError(
-                "has both a budget and a limit on accuracy; remove budget for the cheapest plan within that limit, or "
-                f"write `accuracy: {{of: {self.accuracy.of}}}` for the most accurate plan within the budget"
-            )
-        if self.each_class is not None:
-            raise ValueError("has both budget and each_class, but a budget certifies only accuracy; remove one of them")
-        return self
+    @property
+    def _states_loss_limit(self) -> bool:
+        return self.differs is not None or bool(self.accuracy.model_fields_set - {"of"})
 
     def _latencies(self) -> list[tuple[float, float]]:
         """(quantile, seconds) of each that was given."""
@@ -201,6 +194,7 @@ class Promise(FrozenModel):
             latency_quantile=quantile,
             reference=reference,
             budget=self.budget,
+            budget_keeps_limit=self.budget is not None and self._states_loss_limit,
             max_accuracy_loss=self.accuracy.max_loss if self.differs is None else self.differs.at_most,
             is_label_free=self.differs is not None,
             max_class_loss=max_class_loss,

@@ -89,10 +89,10 @@ def proposal(folder: Path) -> str | None:
     if has_one_teacher:
         lines.append("students: true  # distills cheap models from it")
 
-    # With many labels, the reference model must be known before any model runs.
+    # `best` could be a weak model that never predicts a rare class.
     sizes = dict(zip(_names(list(models)), map(_size_bytes, models), strict=True))
     largest = max(sizes, key=sizes.__getitem__, default="large")
-    guarantee = f"accuracy: within 1% of {largest if has_one_teacher or is_multi_label else 'best'}"
+    guarantee = f"accuracy: within 1% of {largest}"
 
     # The example models do not know the user's classes.
     has_labels = has_classes or (uses_table and (texts is None or bool(texts.label_names)))
@@ -148,8 +148,9 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
     return [
         "machines: aws  # the planner picks the instance types; or gcp, here, or a list: [aws/c7i.large, aws/g6.*]",
         "monitoring: audits  # the reference rechecks a sample of answers; with shadow, clients still get its answers",
+        "# The guarantee must name the model that you run today. `each_class: auto` protects the recall of rare classes.",
         "# An example: set your own latency SLO and load. Better still, name an export of it: `load: traffic.csv`.",
-        f"promise: {{{guarantee}, p99: {latency}, load: {{mean: 30/s, peak: 100/s}}}}",
+        f"promise: {{{guarantee}, each_class: auto, p99: {latency}, load: {{mean: 30/s, peak: 100/s}}}}",
         "# Nodes follow the load. If an estimate is wrong or an instance type is sold out, the rent may reach 3 times",
         "# that of the planned peak; or write dollars, such as $5/h. Without `scaling`, the fleet is fixed.",
         "# If a model is down, the queries that need it get 503; with `degraded: answer`, an uncertified answer.",

@@ -153,10 +153,10 @@ def _certificate_problems(cascade: Cascade, certificate: Certificate, workload: 
         yield Problem(where, f"must be certified against {workload.reference}", certificate.reference)
 
     max_loss = workload.max_accuracy_loss
-    if (certificate.claim == "error") != (workload.budget is not None):
-        rule = "must have a bound on its accuracy if the workload has a budget, and only then"
+    if (certificate.claim == "error") == workload.limits_loss:
+        rule = "must have a bound on its accuracy if the workload has a budget without a limit, and only then"
         yield Problem(where, rule, f"the claim '{certificate.claim}'", "certify it for this workload")
-    elif workload.budget is None and certificate.epsilon > max_loss + _ROUNDING:
+    elif workload.limits_loss and certificate.epsilon > max_loss + _ROUNDING:
         limit = f"a gain of at least {-max_loss:.2%}" if max_loss < 0 else f"a loss of at most {max_loss:.2%}"
         rule = f"must be certified for {limit}"
         yield Problem(where, rule, f"{certificate.epsilon:.2%}", "certify it for this workload")

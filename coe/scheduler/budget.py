@@ -51,9 +51,12 @@ def affordable_cascade(request: PlanRequest, budget: Budget, plan_for: Planner) 
         plan_for(request.for_cascades(*request.cascades).for_price_only())  # raises the reason, which is not the budget
 
     smallest = _smallest_budget(budget, cheapest_usd, pricing.queries_per_month)
+    limits = "the guarantee, " if request.workload.limits_loss or request.workload.max_class_loss else ""
+    compared = request.cascades[0].compared
     conflict = [
         f"budget: {budget}",
-        f"the load and the latency SLO, which cost at least {dollars(cheapest_usd)} a month",
+        f"{limits}the load and the latency SLO, which cost at least {dollars(cheapest_usd)} a month",
+        *([] if compared is None else map(str, compared.scarce[:1])),
     ]
     raise Infeasible(conflict, [f"`budget: {smallest}`"])
 

@@ -22,6 +22,7 @@ from coe.types.base import (
     PositiveCount,
     refuse_repeats,
 )
+from coe.types.recall_losses import RecallLoss, python_warning
 from coe.types.seen import ItemHashes, Looks
 from coe.types.sizes import RelativeWork
 
@@ -180,6 +181,10 @@ def accuracy_line(max_loss: float, reference: str) -> str:
     return gain_line(-max_loss, reference) if max_loss < 0 else f"accuracy: within {100 * max_loss:.6g}% of {reference}"
 
 
+def _listed_classes(names: list[str], many: str) -> str:
+    return many.format(len(names)) if len(names) > MAX_NAMED else " and ".join(names)
+
+
 def _groups(number: int) -> str:
     return f"{number:,} group{'' if number == 1 else 's'}"
 
@@ -238,6 +243,13 @@ class Certificate(ExtendedModel):
         return f"for new groups, each weighted by its rows up to {self.groups.max_rows:,}"
 
     @property
+    def loss_rate(self) -> float:
+        """The observed share of `losses`, weighted by the prevalence in production."""
+        if not self.strata:
+            return self.losses / self.items
+        return sum(stratum.share * stratum.losses / stratum.items for stratum in self.strata)
+
+    @property
     def tested_at(self) -> float:
         """Level of the test that was passed."""
         return self.delta if self.level is None else min(self.level, self.delta)
@@ -268,24 +280,23 @@ class Certificate(ExtendedModel):
         holds = "" if self.groups is None else f" It holds {self._for_whom}."
         return f"{what}{by_class}, with {100 * (1 - self.delta):.4g}% confidence: {seen}.{holds}"
 
-    def _class_limits(self) -> list[tuple[str, str]]:
-        """Each limit on recall in words, with the classes that it applies to."""
+    def _class_limits(self, many: str) -> list[tuple[str, str]]:
+        """Each limit on recall in words, with the classes that it applies to. `many` is the format of a long list."""
         limits = dict.fromkeys(each.epsilon for each in self.classes)
         named = {limit: [f"'{each.name}'" for each in self.classes if each.epsilon == limit] for limit in limits}
-        return [
-            (points(limit), "each class" if len(names) > MAX_NAMED else " and ".join(names))
-            for limit, names in named.items()
-        ]
+        return [(points(limit), _listed_classes(names, many)) for limit, names in named.items()]
 
     @property
     def recall_limits(self) -> str:
         """The per-class recall guarantees in words; empty if there are none."""
-        return ", ".join(f"recall of {names} at most {limit} lower" for limit, names in self._class_limits())
+        covers_all = sum(loss.items for loss in self.classes) == self.items and len(self._class_limits("")) == 1
+        limits = self._class_limits("each class" if covers_all else "{} classes")
+        return ", ".join(f"recall of {names} at most {limit} lower" for limit, names in limits)
 
     @property
     def of_classes(self) -> str:
         """`recall_limits` as worded in the `certificate` field of JSON reports, which programs compare."""
-        return ", ".join(f"at most {limit} less of {names}" for limit, names in self._class_limits())
+        return ", ".join(f"at most {limit} less of {names}" for limit, names in self._class_limits("each class"))
 
     def __str__(self) -> str:
         return self.explain()
@@ -375,7 +386,14 @@ class PassedOver(FrozenModel):
 class ReferenceComparison(ExtendedModel):
     """A cascade beside the reference model alone: accuracy on the certification items, cost on the items searched."""
 
-    added: ClassVar[tuple[str, ...]] = ("passed_over", "scarce", "few_groups", "new_groups", "required_gain")
+    added: ClassVar[tuple[str, ...]] = (
+        "passed_over",
+        "scarce",
+        "few_groups",
+        "new_groups",
+        "required_gain",
+        "recall_losses",
+    )
     reference: Name
     accuracy: Fraction | None = None
     reference_accuracy: Fraction | None = None
@@ -398,6 +416,8 @@ class ReferenceComparison(ExtendedModel):
     """The number of new groups over which `new_labels` have to be spread, where rows come in groups."""
     required_gain: OpenFraction | None = None
     """The gain in accuracy that the guarantee requires, if it requires one."""
+    recall_losses: tuple[RecallLoss, ...] = ()
+    """The rare classes of which the cascade finds materially less than the user's model does."""
 
     @property
     def why_alone(self) -> str:
@@ -570,6 +590,15 @@ class Cascade(ExtendedModel):
             for tier in self.unmonitored.tiers
         )
 
+    @property
+    def recall_warning(self) -> str:
+        """The warning about rare classes that the cascade misses on the certification rows; empty if there are none."""
+        if self.compared is None or self.certificate is None:
+            return ""
+
+        limits = {loss.name: loss.epsilon for loss in self.certificate.classes}
+        return python_warning(self.compared.recall_losses, self.compared.reference, limits)
+
     def explain(self) -> str:
         """Return a summary of the cascade's cost relative to the reference model, and of its certificate."""
         is_bounded = self.certificate is not None and self.certificate.claim == "error"
@@ -578,6 +607,8 @@ class Cascade(ExtendedModel):
         )
 
         sentences = [] if compared is None else [compared.explain(self.in_words)]
+        if self.recall_warning:
+            sentences.append(self.recall_warning)
         if self.compared is not None and self.compared.passed_over is not None:
             sentences.append(str(self.compared.passed_over))
         if self.certificate is None:

@@ -116,13 +116,21 @@ class Front(ExtendedModel):
             0.1.0, which need a new search.
         is_for_budget: Whether `candidates` range from the cheapest to the most accurate, each to get a lower bound on
             its accuracy. `epsilon` then has no effect.
+        current_model: The most expensive model, if no reference was named. Recall is also compared with it.
 
     >>> front = coe.open(".").front()
     >>> front.points[0].cost_per_1k < front.points[-1].cost_per_1k
     True
     """
 
-    added: ClassVar[tuple[str, ...]] = ("max_class_loss", "path", "strata_limits", "is_for_budget", "path_share")
+    added: ClassVar[tuple[str, ...]] = (
+        "max_class_loss",
+        "path",
+        "strata_limits",
+        "is_for_budget",
+        "path_share",
+        "current_model",
+    )
     kind: Literal["front"] = "front"
     version: Literal[2] = 2
     reference: Name
@@ -148,6 +156,7 @@ class Front(ExtendedModel):
     verdict: str
     chosen_on: ItemHashes | None = None
     is_for_budget: bool = False
+    current_model: Name | None = None
 
     @property
     def alone(self) -> FrontPoint:

@@ -132,7 +132,8 @@ class Workload(ExtendedModel):
         reference: The reference model.
         max_accuracy_loss: The maximum accuracy loss against the reference; 0.01 is one percentage point. A negative
             value requires a gain.
-        budget: If set, the plan is the most accurate one within it, and `max_accuracy_loss` has no effect.
+        budget: If set, the plan is the most accurate one within it.
+        budget_keeps_limit: Whether `max_accuracy_loss` also applies with a budget.
         is_label_free: Whether `max_accuracy_loss` bounds disagreement with the reference instead. Its answers then
             serve as labels, so every accuracy in the plan is an agreement rate.
         max_class_loss: The maximum loss of recall against the reference, by class.
@@ -171,6 +172,7 @@ class Workload(ExtendedModel):
         "payload",
         "rejects_degraded",
         "budget",
+        "budget_keeps_limit",
     )
     kind: Literal["workload"] = "workload"
     version: Literal[1] = 1
@@ -180,6 +182,7 @@ class Workload(ExtendedModel):
     reference: Name
     max_accuracy_loss: LossLimit
     budget: Budget | None = None
+    budget_keeps_limit: bool = False
     is_label_free: bool = False
     max_class_loss: dict[str, OpenFraction] | None = None
     mistake_usd: dict[str, dict[str, NotNegative]] | None = None
@@ -204,6 +207,11 @@ class Workload(ExtendedModel):
         return "disagreement" if self.is_label_free else "excess"
 
     @property
+    def limits_loss(self) -> bool:
+        """Whether `max_accuracy_loss` applies."""
+        return self.budget is None or self.budget_keeps_limit
+
+    @property
     def seeks_accuracy(self) -> bool:
         """Whether the plan pays for accuracy, through a required gain or a budget. It may cost more than its baseline."""
         return self.max_accuracy_loss < 0 or self.budget is not None
@@ -219,8 +227,8 @@ class Workload(ExtendedModel):
             raise ValueError(f"tokens: the shares must add up to 1, got {sum(t.share for t in self.tokens):g}")
         if self.max_accuracy_loss == 0:
             raise ValueError("max_accuracy_loss: must be a loss above 0, or a gain below 0")
-        if self.seeks_accuracy and self.is_label_free:
-            raise ValueError("is_label_free: a gain in accuracy and a budget need labels")
+        if self.is_label_free and (self.max_accuracy_loss < 0 or not self.limits_loss):
+            raise ValueError("is_label_free: a gain in accuracy and a budget without a limit need labels")
         if self.survive_node_loss and self.router_replicas < 2:
             raise ValueError(
                 "survive_node_loss: a single router cannot survive the loss of its node; set router_replicas to 2 or more"

@@ -130,9 +130,6 @@ def test_spellings_of_a_budget(text, budget):
     [
         ({"budget": 2000}, "such as 2000 USD/month"),
         ({"budget": "0 USD/month"}, "such as 2000 USD/month"),
-        ({"budget": "5 USD/month", "differs": "1%"}, "a budget needs labels"),
-        ({"budget": "5 USD/month", "accuracy": "within 1% of large"}, "accuracy: {of: large}"),
-        ({"budget": "5 USD/month", "each_class": "within 5 points"}, "certifies only accuracy"),
         ({"accuracy": {"within": "1%", "above": "1%"}}, "keep one of them"),
         ({"accuracy": "better than large"}, "at least 1 point above MODEL"),
     ],

@@ -14,8 +14,17 @@ INFORMED = 0.1
 """The share of the way from chance to 100% from which a balanced accuracy shows that a model tells classes apart."""
 
 
-def no_better_than_majority(table: PredictionTable, pool: Pool, has_zeros: bool) -> Iterator[str]:
-    """A warning for each such model. has_zeros: the data have zeros, which a sparse matrix would have left out."""
+def no_better_than_majority(
+    table: PredictionTable, pool: Pool, has_zeros: bool, limits_recall: bool = False
+) -> Iterator[str]:
+    """Yield a warning for each such model.
+
+    Args:
+        table: The labeled predictions.
+        pool: The models.
+        has_zeros: Whether the data have zeros, which a sparse matrix would have left out.
+        limits_recall: Whether recall is already guaranteed.
+    """
     shares = np.bincount(table.labels, table.weights) / table.weights.sum()
     majority, present = int(shares.argmax()), np.flatnonzero(shares)
     for name, answers in zip(table.members, table.answers.T, strict=True):
@@ -27,10 +36,9 @@ def no_better_than_majority(table: PredictionTable, pool: Pool, has_zeros: bool)
         balanced = float(np.mean([right[table.labels == label].mean() for label in present]))
         causes = list(_causes(pool.member(name), table, answers, has_zeros))
         if balanced >= 1 / len(present) + INFORMED * (1 - 1 / len(present)):
-            causes.append(
-                f"a low decision threshold or class weights, since its balanced accuracy is {balanced:.0%} (if "
-                "that is intended, guarantee recall, too: `each_class: within 5 points`)"
-            )
+            cause = f"a low decision threshold or class weights, since its balanced accuracy is {balanced:.0%}"
+            remedy = " (if that is intended, guarantee recall, too: `each_class: within 5 points`)"
+            causes.append(cause if limits_recall else cause + remedy)
         else:
             causes.append("columns, units or preprocessing that differ from training")
         yield (

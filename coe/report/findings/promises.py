@@ -32,8 +32,8 @@ def check_promises(
     if workload.budget is not None:
         yield _budget_result(workload.budget, month, served.rate_per_s, plan.mean_rate_per_s)
 
-    # Without labels, and with a budget, the certificate's claim is the only accuracy target.
-    if not workload.is_label_free and workload.budget is None:
+    # Without labels, and with only a budget, the certificate's claim is the only accuracy target.
+    if not workload.is_label_free and workload.limits_loss:
         loss = workload.max_accuracy_loss
         limit = f"at least {formatting.points(-loss)} above" if loss < 0 else f"at most {formatting.points(loss)} below"
         yield PromiseResult(

@@ -286,7 +286,7 @@ def _course(running: RunningTotals, now_s: float) -> tuple[LiveMoment, ...]:
 
 
 def _least_accuracy(plan: Plan) -> float | None:
-    if plan.workload.budget is not None:
+    if not plan.workload.limits_loss:
         return None if plan.cascade.certificate is None else plan.cascade.certificate.min_accuracy
 
     reference = next((tried for tried in plan.tried if tried.name == plan.workload.reference), None)

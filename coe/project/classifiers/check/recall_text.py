@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.evaluate import route
+from coe.cascade.rare_classes import MIN_DIFFERING_ROWS, likely_current_model, recall_losses
+from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.file import ProjectFile
 from coe.storage.parsing import flow_yaml
-from coe.types import Plan, Workload
-from coe.types.cascades import ClassFound
-from coe.types.pool import STUDENT
+from coe.types import BEST, Plan, Workload
+from coe.types.cascades import ClassFound, accuracy_line, points
+from coe.types.recall_losses import RecallLoss, describe_losses, describe_scarcity, proposed_limits
 
 MAX_CLASSES = 5
 """The maximum number of classes to list. If more qualify, those with the largest losses are listed."""
-MIN_DIFFERING_ROWS = 4
-"""A smaller difference from the reference model may be chance, and is not reported."""
-MATERIAL_RECALL_LOSS = 0.1
-"""The share of the reference model's correct rows of a rare class that a plan may lose without a warning."""
 
 
 def recall_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
@@ -54,36 +55,41 @@ def agreement_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
     yield f"Agreement with {reference}, by the {_kind(plan)} that it predicts: {listing}."
 
 
-def rare_class_warnings(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
-    """Yield a warning if a plan with students misses much of a rare class that has no limit on its recall.
+def plan_recall_losses(file: ProjectFile, stages: Stages, plan: Plan) -> tuple[RecallLoss, ...]:
+    """Return the rare classes of which a plan finds materially less than the model that the user runs today."""
+    workload = plan.workload
+    sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
 
-    A student sees few examples of such a class, and can gain accuracy by never predicting it.
-    """
-    if not any(model.startswith(STUDENT) for model in plan.cascade.members):
-        return
-
-    reference = plan.workload.reference
-    even_share = 1 / (2 if plan.pool.labels else len(classes))
-    losses = {}
-    for counts in classes:
-        missed = counts.by_reference - counts.found
-        is_rare = counts.rows < even_share / 2 * plan.stats.items
-        is_material = missed >= max(MIN_DIFFERING_ROWS, MATERIAL_RECALL_LOSS * counts.by_reference)
-        if is_rare and is_material and counts.name not in (plan.workload.max_class_loss or {}):
-            losses[counts.name] = (
-                f"{counts.found:,} rows of '{counts.name}' where {reference} finds {counts.by_reference:,}"
-            )
-    if not losses:
-        return
-
-    names = list(losses)[:MAX_CLASSES]
-    limits = {name: f"within {100 * limit:g} points" for name, limit in (plan.workload.max_class_loss or {}).items()}
-    limits |= dict.fromkeys(names, f"within {100 * MATERIAL_RECALL_LOSS:g} points")
-    place = "replace `budget` with `accuracy`, and write" if plan.workload.budget else "write"
-    yield (
-        f"The plan misses much of a rare {_kind(plan)}: it finds {', and '.join(losses[name] for name in names)}. "
-        f"To limit that, {place} `each_class: {flow_yaml(limits)}` under `promise`."
+    return recall_losses(
+        route(plan.cascade.unmonitored, sample).answer,
+        sample,
+        workload.reference,
+        current_model=likely_current_model(stages.cascades.unit_costs()) if file.reference == BEST else None,
+        limited=workload.max_class_loss or (),
+        delta=workload.delta,
     )
+
+
+def recall_warning(workload: Workload, losses: Sequence[RecallLoss]) -> str:
+    """Return the warning about these losses, with the keys that limit them. Empty without losses."""
+    if not losses:
+        return ""
+
+    sentences = [describe_losses("Warning: the plan", losses)]
+    lines = []
+
+    model = losses[0].model
+    if model != workload.reference:
+        sentences.append(f"The reference is {workload.reference}, because it is the most accurate model.")
+        lines.append(
+            accuracy_line(workload.max_accuracy_loss, model) if workload.limits_loss else f"accuracy: {{of: {model}}}"
+        )
+    if limits := proposed_limits(losses, workload.max_class_loss or {}):
+        lines.append(f"each_class: {flow_yaml({name: f'within {points(limit)}' for name, limit in limits.items()})}")
+
+    if lines:
+        sentences.append(f"To limit the loss of recall, write `{'` and `'.join(lines)}` under `promise`.")
+    return " ".join([*sentences, describe_scarcity(losses, "`each_class`")]).rstrip()
 
 
 def _kind(plan: Plan) -> str:

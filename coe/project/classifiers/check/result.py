@@ -19,7 +19,7 @@ from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyw
 from coe.project.classifiers.check.instance_notes import CheaperTypes
 from coe.project.classifiers.check.owned_gpus import owned_fleet_lines
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
-from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines
+from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
 from coe.project.classifiers.check.simpler_option import SimplerOption
 from coe.project.classifiers.notes import Ceiling, NoStandby, Note, Opportunity, Tip, UnusedGpu
 from coe.report.money import against_cheapest_single, monthly, usd_range
@@ -37,6 +37,7 @@ from coe.scheduler.owned_fleet import OwnedFleet
 from coe.types import Certificate, Plan
 from coe.types.cascades import ClassFound, points
 from coe.types.loads import LoadCurve
+from coe.types.recall_losses import RecallLoss
 
 
 @dataclass(frozen=True)
@@ -74,6 +75,7 @@ class Check:
         monitoring: How live accuracy is monitored, in words.
         refutation: The audits in the project's ledger that refute the certificate, in words; empty if none do.
         owned_fleet: The free GPUs and the highest load, if the plan runs on owned or reserved GPU servers.
+        recall_losses: The rare classes of which the plan finds materially less than the user's model does.
     """
 
     name: str
@@ -97,6 +99,7 @@ class Check:
     monitoring: str = ""
     refutation: str = ""
     owned_fleet: OwnedFleet | None = None
+    recall_losses: tuple[RecallLoss, ...] = ()
 
     def __str__(self) -> str:
         cost = monthly(self.plan)
@@ -106,7 +109,7 @@ class Check:
         tip = self.best_tip
 
         return _join_paragraphs(
-            [cost.sentence, self.placement(), *owned_fleet_lines(self.owned_fleet, self.plan), cost.basis],
+            [*self._headline(), cost.basis],
             self.tiers(),
             [self.accuracy(), *self.by_class(), *opportunities, self.monitoring, *self._fleet_lines(), data],
             ["Warnings", *warnings] if warnings else [],
@@ -124,7 +127,7 @@ class Check:
         data_lines = [] if self.found is None else [f"  {line}" for line in str(self.found).splitlines()]
 
         return _join_paragraphs(
-            [monthly(self.plan).sentence, self.placement(), *owned_fleet_lines(self.owned_fleet, self.plan)],
+            self._headline(),
             [] if breakdown is None else breakdown.text(),
             [*self.load_lines(), cpu_time],
             ["Notes", *note_lines] if note_lines else [],
@@ -177,13 +180,14 @@ class Check:
             "cheapest_placement_usd_per_month": None if self.cheapest is None else monthly(self.cheapest).usd,
             "warnings": list(self.warnings),
             "classes": [recall.model_dump() for recall in self.classes],
+            "recall_losses": [loss.model_dump() for loss in self.recall_losses],
             "passed_over": None if rejected is None else rejected.model_dump(),
         }
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The text of all notes."""
-        return tuple(map(str, self.notes))
+        """The text of all notes, after the warning about rare classes if there is one."""
+        return tuple(filter(None, [recall_warning(self.plan.workload, self.recall_losses), *map(str, self.notes)]))
 
     @property
     def best_tip(self) -> Tip | None:
@@ -247,6 +251,15 @@ class Check:
         else:
             yield from recall_lines(self.plan, self.classes)
 
+    def _headline(self) -> list[str]:
+        """Return the saving, with the recall that it costs."""
+        return [
+            monthly(self.plan).sentence,
+            recall_warning(self.plan.workload, self.recall_losses),
+            self.placement(),
+            *owned_fleet_lines(self.owned_fleet, self.plan),
+        ]
+
     def _fleet_lines(self) -> Iterator[str]:
         """Yield the nodes, and the load that they are planned for."""
         plan = self.plan
@@ -306,8 +319,13 @@ class Check:
 
         return {
             "accuracy": None if self.on_labels is None else self.on_labels.accuracy,
-            "differs": 1 - stats.accuracy if certificate is None else certificate.losses / certificate.items,
+            "differs": 1 - stats.accuracy if certificate is None else certificate.loss_rate,
         }
+
+    @property
+    def _within_budget(self) -> str:
+        budget = self.plan.workload.budget
+        return "" if budget is None else f", the best within {budget}"
 
     def _accuracy_text(self) -> str:
         """Describe the accuracy and the certificate of a plan that was certified on labels."""
@@ -325,15 +343,15 @@ class Check:
                 else f" ({certificate.reference}: {reference_accuracy})"
             )
             guarantee = self._guarantee_text(certificate, f"at least {certificate.min_accuracy:.1%}")
-            return (
-                f"Accuracy: {comparison.accuracy:.1%}{others}, the best within {self.plan.workload.budget}. {guarantee}"
-            )
+            text = f"Accuracy: {comparison.accuracy:.1%}{others}{self._within_budget}. {guarantee}"
+            return " ".join([text, *map(str, comparison.scarce[:1])])
 
         if cascade.members != (certificate.reference,):
             epsilon = certificate.epsilon
             bound = f"at least {points(-epsilon)} higher" if epsilon < 0 else f"at most {points(epsilon)} lower"
             guarantee = self._guarantee_text(certificate, bound)
-            return f"Accuracy: {comparison.accuracy:.1%} ({certificate.reference}: {reference_accuracy}). {guarantee}"
+            accuracy = f"{comparison.accuracy:.1%} ({certificate.reference}: {reference_accuracy})"
+            return f"Accuracy: {accuracy}{self._within_budget}. {guarantee}"
 
         # The plan is the reference model alone, so explain why.
         if self.is_written:
@@ -352,9 +370,10 @@ class Check:
 
         reference = self.plan.workload.reference
         if cascade.members != (reference,):
-            disagreement_rate = certificate.losses / certificate.items
+            disagreement_rate = certificate.loss_rate
             guarantee = self._guarantee_text(certificate, f"at most {100 * certificate.epsilon:.3g}% of queries differ")
-            return f"Differs from {reference} on {disagreement_rate:.1%} of the held-out rows. {guarantee}"
+            rows = "the held-out rows, weighted by `prevalence`" if certificate.strata else "the held-out rows"
+            return f"Differs from {reference} on {disagreement_rate:.1%} of {rows}{self._within_budget}. {guarantee}"
 
         # The plan is the reference model alone, so explain why.
         if self.is_written:
@@ -390,6 +409,9 @@ class Check:
 
     def _why_no_cascade(self) -> str:
         """Explain why a single model was chosen although a cascade is certified."""
+        if self.plan.workload.budget is not None:
+            return f"this model is the best within {self.plan.workload.budget}"
+
         # If a cascade was rejected only for its cost, the reason states a dollar amount.
         reasons = self.plan.rejected
         if reasons and all("$" not in reason for reason in reasons):

@@ -21,7 +21,7 @@ from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.check.owned_gpus import find_owned_fleet
-from coe.project.classifiers.check.recall_text import rare_class_warnings
+from coe.project.classifiers.check.recall_text import plan_recall_losses
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
 from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.project.classifiers.check.simpler_option import find_simpler_option
@@ -82,12 +82,12 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         stages.students.data.found,
         has_cascade=len(cascades) > 1,
         classes=recalls,
+        recall_losses=plan_recall_losses(file, stages, plan),
         cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, request),
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
         notes=(
             *filter(None, [live.warning]),
-            *rare_class_warnings(plan, recalls),
             *_notes(project, stages, plan, request, has_audits=forecast is not None),
             *bottleneck_notes(plan, request),
             *image_notes(stages.plans, plan, request),

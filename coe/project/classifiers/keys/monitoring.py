@@ -27,7 +27,7 @@ def audits_of(file: ProjectFile, plan: Plan, predictions: PredictionTable) -> Au
     Raises:
         InvalidInput: `tighten` is on, although the plan is meant to differ from the reference model.
     """
-    if plan.workload.seeks_accuracy and file.service.audits is not None and file.service.audits.tighten:
+    if _is_meant_to_differ(plan) and file.service.audits is not None and file.service.audits.tighten:
         rule = (
             "cannot be combined with a gain or a budget: it replaces the answers that the certified accuracy rests on"
         )
@@ -53,9 +53,13 @@ def audits_of(file: ProjectFile, plan: Plan, predictions: PredictionTable) -> Au
     return Audits.model_validate(values)
 
 
+def _is_meant_to_differ(plan: Plan) -> bool:
+    return plan.workload.seeks_accuracy and not plan.workload.is_label_free
+
+
 def _default_threshold(plan: Plan, predictions: PredictionTable, settings: AuditSettings) -> float:
     """Return the allowed loss, or more if the cascade differed more often when its accuracy was certified."""
-    allowed_loss = 0.0 if plan.workload.seeks_accuracy else plan.workload.max_accuracy_loss
+    allowed_loss = 0.0 if _is_meant_to_differ(plan) else plan.workload.max_accuracy_loss
     if audits_can_refute(plan.cascade):
         return allowed_loss
 
@@ -115,7 +119,7 @@ def _audits_line(plan: Plan, forecast: AuditForecast) -> str:
 
     doubled = _percent(min(1.0, 2 * forecast.threshold))
     delay = "would go unnoticed" if forecast.delay_s is None else f"alerts in about {duration(forecast.delay_s)}"
-    limit = " Some disagreement is intended, so audits show a change in traffic." * plan.workload.seeks_accuracy
+    limit = " Some disagreement is intended, so audits show a change in traffic." * _is_meant_to_differ(plan)
     return (
         f"Audits: {auditor} rechecks {_percent(forecast.share)} of early answers, for {cost}. "
         f"Disagreement of {doubled}, twice the threshold, {delay}.{limit}"

@@ -232,7 +232,7 @@ class ScoringProject(ProjectFolder):
         """Return the guarantee for the table: `--differs`, or else the project's, with the reference model's name."""
         file = self.file
         differs = self._options.differs
-        if file.promise is not None and file.promise.each_class and differs is None:
+        if file.promise is not None and file.promise.states_class_limits and differs is None:
             remedy = f"add --certified, or {self._differs_option()} to go without it"
             raise InvalidInput(
                 Problem(location(self, "promise.each_class"), "is not certified for a table", remedy=remedy)

@@ -34,7 +34,7 @@ from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.error_budget import ErrorBudget
 from coe.project.classifiers.stages.missing_students import check_students_exist
 from coe.project.classifiers.stages.no_gain import no_gain
-from coe.project.classifiers.stages.not_certified import NotCertified, explain_failure
+from coe.project.classifiers.stages.not_certified import NotCertified, explain_failure, recall_not_certified
 from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.classifiers.stages.requirements import Requirements
@@ -99,6 +99,8 @@ class Cascades:
         front = self.candidate_front()
         if front.epsilon < 0:
             return self._with_gain(front)
+        if front.is_for_budget and is_explicit and front.max_class_loss:
+            return self._explicit_ladder(front)
         if front.is_for_budget or not is_explicit:
             return self._certify(front)
 
@@ -106,6 +108,15 @@ class Cascades:
         if front.candidates and not passed:
             raise self._not_certified(front, reference)
         return tuple(passed) or (reference,)
+
+    def _explicit_ladder(self, front: Front) -> tuple[Cascade, ...]:
+        """Return the configurations of the explicit cascade that meet the limits on recall, for a budget."""
+        certified = self._certify(front)
+        written = [point.cascade for point in front.candidates if point.cascade.members != (front.reference,)]
+        passed = tuple(cascade for cascade in certified if cascade.members != (front.reference,))
+        if written and not passed:
+            raise recall_not_certified(written[-1], front, self._predictions.table().split(CERTIFICATION_SPLIT))
+        return passed or certified
 
     def _with_gain(self, front: Front) -> tuple[Cascade, ...]:
         *passed, reference = self._certify(front)
@@ -160,7 +171,7 @@ class Cascades:
         workload = self._requirements.workload()
         written = self._explicit_cascade()
         front = written.front(workload.max_accuracy_loss)
-        return front if workload.budget is None else with_ladder(front, [written.settings])
+        return front if workload.limits_loss else with_ladder(front, [written.settings])
 
     # --- Search -------------------------------------------------------------------------------------------------------
 
@@ -174,7 +185,7 @@ class Cascades:
             prices.append(in_full_batches)
         fronts = [self._search_at(table, costs, workload) for costs in prices]
 
-        if workload.budget is not None:
+        if not workload.limits_loss:
             space = Space(rules=self._searched_rules(table))
             choices = []
             for front, costs in zip(fronts, prices, strict=True):
@@ -200,7 +211,7 @@ class Cascades:
             )
 
         # A cascade that costs more than the reference model alone saves nothing, unless accuracy is worth money.
-        pays_for_accuracy = workload.seeks_accuracy or workload.mistake_usd is not None
+        pays_for_accuracy = (workload.seeks_accuracy or workload.mistake_usd is not None) and not workload.is_label_free
         is_searched = table.splits == SPLIT
         reference_cost = costs.rows(is_searched).of([workload.reference], int(is_searched.sum())).mean()
         space = Space(
@@ -220,7 +231,7 @@ class Cascades:
             max_class_loss=workload.max_class_loss,
             claim=workload.claim,
             progress=lambda done, total: project.progress("searching cascades", done, total),
-            allow_expensive=workload.mistake_usd is not None,
+            allow_expensive=pays_for_accuracy and workload.limits_loss,
         )
 
     @property
@@ -237,6 +248,12 @@ class Cascades:
         if self._allowed_rules is not None and self._project.file.trains_students and table.probs is not None:
             return AGREEMENT_RULES
         return self._allowed_rules
+
+    def unit_costs(self) -> dict[str, float]:
+        """Return the mean cost of a call to each model."""
+        table = self._predictions.table()
+        costs = self._call_costs(table, self._requirements.workload(), batch=None).of(table.members, len(table))
+        return dict(zip(table.members, costs.mean(axis=0).tolist(), strict=True))
 
     def _call_costs(
         self, table: PredictionTable, workload: Workload, batch: float | None = SMALL_BATCH_SIZE
@@ -262,6 +279,8 @@ class Cascades:
         inputs = {**self._certificate_inputs(), _COSTS: hashlib.sha256(b"".join(costs)).hexdigest(), **extra_inputs}
         if self._project.file.escalate_on != "uncertainty":
             inputs["escalate_on"] = self._project.file.escalate_on
+        if workload.budget_keeps_limit and not workload.is_label_free:
+            inputs["budget"] = "allows expensive cascades"
         if self._learns_gates:
             make_importable(self._project.folder)  # the files of gates are looked up on the import path
 
@@ -293,7 +312,7 @@ class Cascades:
 
     def _test(self, front: Front, looks: Looks) -> tuple[Cascade, ...]:
         test = bound_all if front.is_for_budget else certify_all
-        return test(front, self._predictions.table(), looks)
+        return tuple(map(_without_recall_losses, test(front, self._predictions.table(), looks)))
 
     def _error_budget(self) -> ErrorBudget:
         sample = self._predictions.table().split(CERTIFICATION_SPLIT)
@@ -305,8 +324,8 @@ class Cascades:
         workload = self._requirements.workload()
         class_limits = sorted((workload.max_class_loss or {}).items())
         guarantee = digest(workload.reference, workload.max_accuracy_loss, workload.delta, *class_limits)
-        if workload.budget is not None:  # the amount changes neither the search nor the certificates
-            guarantee = digest(workload.reference, "budget", workload.delta)
+        if not workload.limits_loss:  # the amount of a budget changes neither the search nor the certificates
+            guarantee = digest(workload.reference, "budget", workload.delta, *class_limits)
         return {"predictions": self._predictions.table().fingerprint(), f"{workload.measure} promised": guarantee}
 
     # --- Explicit cascades --------------------------------------------------------------------------------------------
@@ -371,6 +390,12 @@ class Cascades:
             is_label_free=self._project.file.is_label_free,
         )
         return NotCertified(reason, front.candidates[0].cascade)
+
+
+def _without_recall_losses(cascade: Cascade) -> Cascade:
+    """Keep a warning out of plans, whose fingerprints decide what is redeployed. `coe check` reports it."""
+    assert cascade.compared is not None
+    return cascade.model_copy(update={"compared": cascade.compared.model_copy(update={"recall_losses": ()})})
 
 
 def _are_proportional(first: CallCosts, second: CallCosts) -> bool:

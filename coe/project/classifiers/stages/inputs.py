@@ -176,6 +176,11 @@ class Inputs:
                 notes.append(score_scale_note(member, project.folder))
         if self.pool.labels:
             notes += multi_label.label_notes(project, self.pool, self._file_rows)
+        if project.file.is_label_free and project.file.prevalence and (self.rows.y >= 0).any():
+            notes.append(
+                "With `differs`, `prevalence` weights rows by the reference model's answers, and not by their labels. "
+                "If you oversampled rows by label, the certificate may not hold: use `accuracy` instead."
+            )
         notes += self.long_row_notes(self.pool.members)
         return [note for note in notes if note] + self.input_option_notes()
 

@@ -94,6 +94,13 @@ def explain_failure(
     return " ".join(sentences)
 
 
+def recall_not_certified(cascade: Cascade, front: Front, sample: PredictionTable) -> NotCertified:
+    """Return the error for an explicit cascade with a budget, which only its limits on recall can fail."""
+    failed = _failed_classes(route(cascade, sample).answer, sample, front, front.delta)[:MAX_CLASSES]
+    remedy = _remedies(front.reference, None, is_label_free=False)
+    return NotCertified(" ".join([f"{cascade.in_words} is not certified for `each_class`.", *failed, remedy]), cascade)
+
+
 def _round_up(bound: float) -> float:
     """Round an upper bound up to the three significant digits that are printed."""
     return float(Context(prec=3, rounding=ROUND_CEILING).create_decimal(repr(float(bound))))

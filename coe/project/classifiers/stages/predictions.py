@@ -122,7 +122,9 @@ class Predictions:
                 yield f"{member.name}: {member.description}."
 
         if not file.is_label_free:
-            yield from no_better_than_majority(table.only(list(file.models)), pool, _has_zeros(data, first_rows))
+            limits_recall = file.promise is not None and bool(file.promise.each_class)
+            own_models = table.only(list(file.models))
+            yield from no_better_than_majority(own_models, pool, _has_zeros(data, first_rows), limits_recall)
 
         for name in self._nondeterministic:
             yield (

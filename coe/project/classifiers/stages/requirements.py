@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from functools import cached_property
 
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.rare_classes import automatic_limits
 from coe.cascade.recall import names_with_rows
 from coe.cascade.search import SPLIT, most_accurate
 from coe.data.labels import in_yaml
 from coe.errors import InvalidInput, Problem
-from coe.project.by_class import is_balanced, named
+from coe.project.by_class import AUTO, is_balanced, named
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.inputs import Inputs, promise_settings
 from coe.project.classifiers.stages.payloads import payload_of
@@ -19,6 +21,7 @@ from coe.project.load.curve import project_load
 from coe.project.quantities import per_second
 from coe.types import BEST, Workload
 from coe.types.loads import LoadCurve
+from coe.types.tables import PredictionTable
 from coe.types.workloads import Payload
 
 
@@ -32,6 +35,7 @@ class Requirements:
         self._inputs = inputs
         self._students = students
         self._predictions = predictions
+        self._last_limits: tuple[PredictionTable, dict[str, float]] | None = None
 
     @cached_property
     def load(self) -> LoadCurve:
@@ -68,7 +72,7 @@ class Requirements:
         """Return whether per-class guarantees rest on balanced data, without a `prevalence` that confirms it."""
         file = self._project.file
         if (
-            not promise_settings(self._project).each_class
+            not promise_settings(self._project).states_class_limits
             or file.prevalence
             or file.is_label_free
             or file.is_multi_label
@@ -81,12 +85,22 @@ class Requirements:
         limits = promise_settings(self._project).each_class
         if limits is None:
             return None
+        if limits == AUTO:
+            return self._automatic_limits() or None
+
         pool = self._students.pool
         if isinstance(limits, dict):
             return named(location(self._project, "promise.each_class"), limits, pool.labels or pool.classes)
 
         # A single limit applies to every class that occurs in the data.
         return dict.fromkeys(names_with_rows(self._predictions.table()), limits)
+
+    def _automatic_limits(self) -> dict[str, float]:
+        table = self._predictions.table()
+        if self._last_limits is None or self._last_limits[0] is not table:
+            delta = 1 - promise_settings(self._project).confidence
+            self._last_limits = (table, automatic_limits(table.split(CERTIFICATION_SPLIT), delta))
+        return self._last_limits[1]
 
     def _error_costs_usd(self) -> dict[str, dict[str, float]] | None:
         """Return the cost of each wrong answer by true class and answer, or None without `mistakes`."""
