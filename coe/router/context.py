@@ -110,7 +110,13 @@ class RouterContext:
     free_deployments: Collection[str] = ()
     """Deployments of hosted models that charge no fees. All others may charge even for an interrupted call."""
     item_length: Callable[[Item], int] | None = None
-    """Measures an item for `Placement.work_by_length`. None if no placement needs that."""
+    """Measures an item for `Placement.work_by_length` and `certified_length`. None if neither needs that."""
+    certified_length: int | None = None
+    """The length of the longest text that the certificate covers. None if it has no such limit."""
+    skips_early_tiers: bool = False
+    """Whether longer texts go straight to the last tier."""
+    on_long_texts: Callable[[int], None] = lambda _count: None
+    """Receives the number of such texts in a request."""
     decoding_s: Callable[[Item], float] | None = None
     """Estimates the time that one thread needs to decode an item. None if the items are not image files."""
     decoding_threads: Mapping[str, int] = field(default_factory=dict)

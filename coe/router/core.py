@@ -153,8 +153,23 @@ class RouterCore:
 
         if self._context.listener is not None:
             self._context.listener.on_arrival(queries)
-        self.tiers[0].put(queries)
+        if self._context.certified_length is None:
+            self.tiers[0].put(queries)
+        else:
+            self._put_by_length(queries, self._context.certified_length)
         return queries
+
+    def _put_by_length(self, queries: Sequence[Query], certified_length: int) -> None:
+        """Queue the texts that the certificate covers for the first tier, and the longer ones for the last."""
+        too_long = [query for query in queries if (query.length or 0) > certified_length]
+        if too_long:
+            self._context.on_long_texts(len(too_long))
+
+        if too_long and self._context.skips_early_tiers:
+            self._escalate(len(self.tiers) - 2, too_long)
+            queries = [query for query in queries if (query.length or 0) <= certified_length]
+        if queries:
+            self.tiers[0].put(queries)
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:

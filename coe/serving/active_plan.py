@@ -27,6 +27,7 @@ from coe.ledger import LedgerLimits
 from coe.ledger.input_sample import InputSampler, SampleExpiry
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
+from coe.router.certified_length import certified_length, skips_early_tiers
 from coe.router.cold_start import ColdTiers
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
@@ -36,7 +37,7 @@ from coe.router.scaling import deployed_placements
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
 from coe.serving.drift_state import DriftMemory, DriftStore, FolderStore
-from coe.serving.http.text_counts import TRUNCATED_TEXTS
+from coe.serving.http.text_counts import LONG_TEXTS, TRUNCATED_TEXTS
 from coe.serving.ledgers import open_ledger
 from coe.serving.live_totals import AskRouter, LiveTotals
 from coe.serving.readiness import Readiness
@@ -198,6 +199,7 @@ class ActivePlan:
         prices = {p.deployment: usd_per_busy_s(plan.offer(p.node_type), p.billed_share) for p in plan.all_placements}
         free_deployments = [p.deployment for p in plan.all_placements if p.api is not None and plan.api(p.api).is_free]
         has_work_curves = any(p.work_by_length for p in plan.all_placements)
+        max_length = certified_length(plan)
 
         return RouterContext(
             plan.pool.classes,
@@ -212,7 +214,10 @@ class ActivePlan:
             rejects_degraded=plan.workload.rejects_degraded,
             batch_bytes=_max_batch_bytes(),
             round_trip_s=plan.round_trip_s,
-            item_length=length_function(plan.pool) if has_work_curves else None,
+            item_length=length_function(plan.pool) if has_work_curves or max_length else None,
+            certified_length=max_length,
+            skips_early_tiers=bool(max_length) and skips_early_tiers(plan),
+            on_long_texts=lambda count: LONG_TEXTS.update({plan.workload.reference: count}),
             decoding_s=_decoding_estimate(plan),
             decoding_threads=_decoding_threads(plan),
             call=call,

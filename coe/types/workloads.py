@@ -85,6 +85,8 @@ class Payload(ExtendedModel):
         tokenized_chars: The characters that a router tokenizes, to reject texts that are too long.
         mean_tokens: The tokens of a text, if a model scores it in windows; otherwise 0.
         p99_tokens: Their 99th percentile.
+        certified_length: The characters of the longest text that the certificate covers, if a model scores texts in
+            windows; otherwise 0. For rows with several columns, the bytes of their JSON.
     """
 
     encoding: Literal["binary", "base64", "json"] = "binary"
@@ -93,8 +95,9 @@ class Payload(ExtendedModel):
     tokenized_chars: Count = 0
     mean_tokens: Count = 0
     p99_tokens: Count = 0
+    certified_length: Count = 0
 
-    added: ClassVar[tuple[str, ...]] = ("tokenized_chars", "mean_tokens", "p99_tokens")
+    added: ClassVar[tuple[str, ...]] = ("tokenized_chars", "mean_tokens", "p99_tokens", "certified_length")
 
 
 class Budget(FrozenModel):

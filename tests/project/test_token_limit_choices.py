@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +23,9 @@ from coe.members.runners.encoder_runner import HEAD, TABLE, save_tokenizer
 from coe.members.token_limits import LengthGuard
 from coe.project.classifiers.stages.long_texts import window_limit_notes
 from coe.router.balancing import ROUTER
+from coe.router.queries import MemberReply
+from coe.serving.active_plan import ActivePlan
+from coe.serving.http.text_counts import LONG_TEXTS
 from coe.types import Member, Pool
 from tests.text_case import save_bert, sentences
 
@@ -191,3 +196,40 @@ def test_a_job_reports_truncated_rows_and_gives_rejected_ones_an_error(folder: P
     _, result = score("long_texts: reject")
     assert result["answer"].isna().tolist() == [False] * 60 + [True] * 3
     assert "must have at most 30 tokens" in result["error"].iloc[-1]
+
+
+@pytest.mark.parametrize(
+    ("keys", "effect", "tiers"),
+    [
+        ("cascade: [{ask: [small], answer_if: confidence >= 0.9}, large]", "go straight to large", [0, 1, 0]),
+        ("cascade: [small]", "add `monitoring: audits`", [0, 0, 0]),
+        ("cascade: [small]\nmonitoring: audits", "go straight to large", [0, 1, 0]),
+    ],
+)
+def test_a_text_beyond_the_certified_length_goes_to_the_last_tier(folder: Path, keys, effect, tiers) -> None:
+    texts = sentences(300)
+    pd.DataFrame({"text": [*texts, words(10 * ROOM)]}).to_csv(folder / "rows.csv", index=False)
+    (folder / "sure_model.py").write_text("def small(x):\n    return [[0.99, 0.01]] * len(x)\n")
+
+    models = CLASSIFIER.replace("0.5", "0.999999") + ', small: "sure_model:small"'
+    timings = "timings: {small: {core: {1: 1 ms}}, large: {core: {1: 10 ms}}}"
+    open_project(folder, f"long_texts: windows\n{timings}\n{keys}", models)
+    settings = folder / "coe.yaml"
+    settings.write_text(settings.read_text().replace("10%", "10% from large"))
+
+    check = coe.open(folder).check()
+    length = int(re.search(f"covers texts of up to ([0-9]+) characters.*{effect}", str(check))[1])
+    assert max(map(len, texts)) < length <= 2 * max(map(len, texts))
+
+    async def call(_placement, batch):
+        return MemberReply(np.array([[0.99, 0.01]] * len(batch), dtype=np.float32), 0.001, node="node")
+
+    async def serve():
+        router = ActivePlan(check.plan, None, call, "router")
+        answers = await router.predict({str(size): np.array(["a" * size]) for size in (length, length + 1, 1)}, 30)
+        await router.close()
+        return answers
+
+    counted = LONG_TEXTS["large"]
+    assert [answer.tier for answer in asyncio.run(serve())] == tiers
+    assert LONG_TEXTS["large"] == counted + 1

@@ -19,7 +19,7 @@ from prometheus_client.core import HistogramMetricFamily, Metric
 from coe.ledger import LedgerState
 from coe.report.live.types import LiveView, ObservedStartup
 from coe.report.sums.running_totals import RunningTotals
-from coe.serving.http.text_counts import REJECTED_TEXTS, TRUNCATED_TEXTS
+from coe.serving.http.text_counts import LONG_TEXTS, REJECTED_TEXTS, TRUNCATED_TEXTS
 from coe.serving.pending_alerts import OverdueReplicas
 from coe.web.prometheus import Readings, as_text, counter, families, gauge
 
@@ -64,6 +64,7 @@ METRICS = {
     "coe_rejected_texts_total": counter(
         "Texts that `long_texts` rejected, by the model whose limit they exceed.", "member"
     ),
+    "coe_long_texts_total": counter("Texts longer than the certificate covers, by reference model.", "member"),
     "coe_busy_seconds_total": counter("Time that replicas were busy, in seconds.", *OF_CALLS),
     "coe_member_cost_usd_total": counter("Usage cost in USD by model: busy time and API fees.", *OF_CALLS),
     # Nodes
@@ -312,6 +313,7 @@ def _process(tasks: int, calls: Mapping[str, int], proc: Path) -> Readings:
     yield "coe_router_calls_total", calls
     yield "coe_truncated_texts_total", TRUNCATED_TEXTS
     yield "coe_rejected_texts_total", REJECTED_TEXTS
+    yield "coe_long_texts_total", LONG_TEXTS
     yield "coe_router_cpu_seconds_total", time.process_time()
 
 

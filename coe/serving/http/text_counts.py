@@ -6,3 +6,5 @@ from collections import Counter
 
 TRUNCATED_TEXTS: Counter[str] = Counter()
 REJECTED_TEXTS: Counter[str] = Counter()
+LONG_TEXTS: Counter[str] = Counter()
+"""Texts beyond the certified length, by reference model."""

@@ -31,7 +31,7 @@ from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, m
 from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.project.classifiers.stages import hub_models
-from coe.project.classifiers.stages.long_texts import window_limit_notes
+from coe.project.classifiers.stages.long_texts import certified_length_notes, window_limit_notes
 from coe.project.classifiers.stages.not_certified import NotCertified
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.folder import ProjectFolder
@@ -125,6 +125,7 @@ def _notes(
     encoders = [model for model in plan.pool.members if model.runner == "encoder" or "student_head" in model.options]
     yield from stages.inputs.long_row_notes(encoders)
     yield from window_limit_notes(plan)
+    yield from certified_length_notes(plan, stages.inputs.rows.x)
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)
     yield from size_notes(plan)

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cost.window_limits import served_token_limits
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput, Problem
@@ -24,10 +25,12 @@ from coe.project.cache import digest
 from coe.project.classifiers.stages.hub_models import RUNNER
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder, location
+from coe.router.certified_length import certified_length, covered_length, skips_early_tiers
 from coe.storage import files
-from coe.types import Member, Plan, Pool
+from coe.types import IntArray, Member, Plan, Pool
 from coe.types.pool import STUDENTS
 from coe.types.token_limits import TokenLimit
+from coe.types.workloads import Payload
 
 TOKENIZERS = f"{STUDENTS}/tokenizers"
 """The folder of the copies that routers read. Like a learned gate, they are deployed with the project."""
@@ -136,6 +139,17 @@ def without_long_rows(project: ProjectFolder, rows: DataSet, limits: Sequence[To
     return replace(accepted, found=replace(rows.found, splits=splits, notes=(*rows.found.notes, note)))
 
 
+def with_certified_length(payload: Payload, rows: DataSet) -> Payload:
+    """Add the length that the certification rows cover to a payload, if its texts are scored in windows."""
+    if not payload.mean_tokens:
+        return payload
+    return payload.model_copy(update={"certified_length": covered_length(_lengths(rows.split(CERTIFICATION_SPLIT).x))})
+
+
+def _lengths(items: NDArray[Any]) -> IntArray:
+    return np.fromiter(map(len, items[:, 0]), dtype=np.int64)
+
+
 # --- Notes ------------------------------------------------------------------------------------------------------------
 
 
@@ -184,6 +198,38 @@ def window_limit_notes(plan: Plan) -> Iterator[str]:
             )
         elif served.window_tokens:
             yield f"{note}, which need more than {MAX_WINDOWS} windows."
+
+
+def certified_length_notes(plan: Plan, items: NDArray[Any]) -> Iterator[str]:
+    """Yield a note on the length that the certificate covers, and on what the service does with longer texts."""
+    length = certified_length(plan)
+    if length is None:
+        return
+
+    if skips_early_tiers(plan):
+        effect = f"Longer ones go straight to {' + '.join(plan.cascade.tiers[-1].members)}."
+        if count := int((_lengths(items) > length).sum()):
+            effect += f" That applies to {count:,} of {len(items):,} rows, which the planned cost does not reflect."
+    else:
+        effect = "Longer ones get uncertified answers, because no later tier has windows."
+        if plan.workload.reference not in plan.cascade.members:
+            effect += f" To send them to {plan.workload.reference}, add `monitoring: audits`."
+    yield f"{_coverage(plan, length)} {effect} If you expect many, add such texts to the data."
+
+
+def uncertified_row_notes(plan: Plan, items: NDArray[Any]) -> Iterator[str]:
+    """Yield a warning if a sample of a table to score has texts that the plan's certificate does not cover."""
+    length = certified_length(plan)
+    if length is not None and (count := int((_lengths(items) > length).sum())):
+        yield (
+            f"{_coverage(plan, length)} {count:,} of {len(items):,} sampled rows are longer, and may get wrong answers "
+            "from an early tier. To certify on this table instead, use --differs."
+        )
+
+
+def _coverage(plan: Plan, length: int) -> str:
+    size = f"rows of up to {length:,} bytes" if plan.pool.is_record else f"texts of up to {length:,} characters"
+    return f"The certificate covers {size}."
 
 
 def _consequence(project: ProjectFolder, member: Member) -> str:

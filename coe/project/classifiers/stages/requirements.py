@@ -13,6 +13,7 @@ from coe.errors import InvalidInput, Problem
 from coe.project.by_class import AUTO, is_balanced, named
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.inputs import Inputs, promise_settings
+from coe.project.classifiers.stages.long_texts import with_certified_length
 from coe.project.classifiers.stages.payloads import payload_of
 from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.folder import ProjectFolder, location
@@ -47,7 +48,8 @@ class Requirements:
     def payload(self) -> Payload | None:
         """The size of a query. It needs the data, so `workload` leaves it out, but it runs no model."""
         request_format = self._project.file.service.request_format
-        return payload_of(self._inputs.rows, request_format, self._inputs.token_limits, self._project.folder)
+        payload = payload_of(self._inputs.rows, request_format, self._inputs.token_limits, self._project.folder)
+        return None if payload is None else with_certified_length(payload, self._inputs.rows)
 
     def workload(self, load: Load = None) -> Workload:
         """Return the requirements, with the reference model resolved to its name and optionally another load."""
