@@ -409,7 +409,7 @@ def with_labels_of_claim(sample: PredictionTable, claim: Claim, reference: str) 
         return sample
 
     answers = reference_answers(sample, reference)
-    return replace(sample, labels=np.where(answers < 0, sample.labels, answers))
+    return replace(sample, labels=np.where(answers < 0, sample.labels, answers), true_sets=None)
 
 
 def class_losses(
@@ -468,7 +468,7 @@ def _label_losses(
         is_loss = has_label & loss_mask(own, references, np.ones_like(answer))
         is_gain = has_label & loss_mask(references, own, np.ones_like(answer))
 
-        classes = np.flatnonzero(sets.contains[:, column] | (np.arange(len(table.classes)) == sets.other))
+        classes = np.flatnonzero(sets.contains[:, column] | (np.arange(len(table.classes)) >= sets.other))
         yield ClassLoss(
             name=name,
             epsilon=epsilon,

@@ -11,11 +11,19 @@ from coe.types.label_sets import label_sets, recall_names
 from coe.types.tables import PredictionTable
 
 
-def label_indicators(table: PredictionTable, answers: IntArray) -> BoolArray:
-    """Return the labels of answers to the items of a multi-label table, of shape (items, labels)."""
+def label_indicators(table: PredictionTable, answers: IntArray, rows: IntArray | None = None) -> BoolArray:
+    """Return the labels of answers to some rows (by default, all) of a multi-label table, of shape (rows, labels)."""
     sets = label_sets(table.classes)
     assert sets is not None
-    return sets.indicators(answers, table.answers, table.probs if table.top is None else None)
+
+    selected = slice(None) if rows is None else rows
+    probs = None if table.probs is None or table.top is not None else table.probs[selected]
+    indicators = sets.indicators(answers, table.answers[selected], probs)
+    if table.true_sets is None:
+        return indicators
+
+    is_correct = answers == table.labels[selected]
+    return np.where(is_correct[:, np.newaxis], table.true_sets[selected], indicators)
 
 
 def includes(table: PredictionTable, answers: IntArray, name: str) -> BoolArray:

@@ -385,6 +385,12 @@ def read_data(
     return replace(data, found=found)
 
 
+def positions_of(items: NDArray[np.str_], data: DataSet) -> IntArray:
+    """Return the position of each of these ids in a data set that has all of them."""
+    order = np.argsort(data.items)
+    return order[np.searchsorted(data.items, items, sorter=order)]
+
+
 def _counted_once(content: NDArray[np.str_], data: DataSet) -> CountedOnce:
     """Each distinct content once. A copy without a label takes that of another copy."""
     y = data.y

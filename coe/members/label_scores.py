@@ -79,7 +79,8 @@ class SetCodec:
         self._sets = sets
         self._columns = [outputs.names.index(label) for label in pool.labels]
         self._thresholds = np.array([outputs.thresholds[label] for label in pool.labels])
-        self._max_size = len(pool.labels) if outputs.answers_any_set else max_set_size(len(pool.labels))
+        answers_any_set = outputs.answers_any_set or sets.has_checksums
+        self._max_size = len(pool.labels) if answers_any_set else max_set_size(len(pool.labels))
 
     def encode(self, outputs: Probabilities) -> Probabilities:
         """Return the class probabilities for scores of shape (items, outputs).

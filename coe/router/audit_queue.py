@@ -107,6 +107,7 @@ class AuditQueue:
         now_s = self._context.clock()
         audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=early_answer)
         audit.length = query.length
+        audit.early_votes = query.deciding_votes
         self._set_weight(audit, 1)
 
         if query.withheld_answer is not None:
@@ -208,7 +209,8 @@ class AuditQueue:
             self._record_outcome(audit, "failed")
             return
 
-        is_same = audit.audited_answer is not None and last_tier_answer.answer == audit.audited_answer.answer
+        early = audit.audited_answer
+        is_same = early is not None and self.sampler.recall.is_same(early.answer, last_tier_answer.answer, audit)
         self._record_outcome(audit, "same" if is_same else "differs", last_tier_answer.answer)
 
     def close(self) -> None:
@@ -271,7 +273,7 @@ class AuditQueue:
             audit.query_id, early.tier, early.answer, last_tier_label, audit.arrival_s, now_s, outcome, weight
         )
         self._context.record(record)
-        for label_record in self.sampler.recall.of_comparison(record, audit.deciding_votes):
+        for label_record in self.sampler.recall.of_comparison(record, audit.deciding_votes, audit.early_votes):
             self._context.record(label_record)
 
         # The last tier may fail on just those queries that differ.

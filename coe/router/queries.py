@@ -233,6 +233,8 @@ class Query:
     """The early answer that `tighten` withheld, if it did."""
     deciding_votes: VoteRow | None = None
     """The votes behind the latest tier's decision."""
+    early_votes: VoteRow | None = None
+    """The votes behind `audited_answer` or `shadow_answer`, which have the labels of a large set."""
     shadow_answer: Answer | None = None
     """In shadow mode, the answer that the cascade would have given."""
     reference_vote: VoteRow | None = None

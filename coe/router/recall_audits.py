@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 import numpy as np
 
-from coe.router.queries import VoteRow
+from coe.router.queries import Query, VoteRow
 from coe.types.label_sets import label_sets
 from coe.types.records import Answer, Audit
 
@@ -41,12 +41,18 @@ class RecallAudits:
             if index in self._limited
         ]
 
-    def of_comparison(self, audit: Audit, votes: VoteRow | None) -> list[Audit]:
+    def is_same(self, early: int, last: int, query: Query) -> bool:
+        """Return whether an early answer to a query equals the last tier's. Checksums alone cannot tell."""
+        if self._sets is None or not self._sets.has_checksums or min(early, last) < self._sets.other:
+            return early == last
+        return self._label_indices(early, query.early_votes) == self._label_indices(last, query.deciding_votes)
+
+    def of_comparison(self, audit: Audit, votes: VoteRow | None, early_votes: VoteRow | None = None) -> list[Audit]:
         """Return a record for each label in the last tier's answer to an audit, which says if the early one had it."""
         if self._sets is None or audit.outcome not in ("same", "differs"):
             return []
 
-        early = self._label_indices(audit.answer, votes)
+        early = self._label_indices(audit.answer, early_votes or votes)
         return [
             audit._replace(last=index, outcome="label_same" if index in early else "label_differs")
             for index in self._label_indices(audit.last, votes)
@@ -55,7 +61,7 @@ class RecallAudits:
     def _label_indices(self, answer: int, votes: VoteRow | None) -> list[int]:
         assert self._sets is not None
         indicators = self._sets.contains[max(answer, 0)]
-        if answer == self._sets.other and votes is not None:
+        if answer >= self._sets.other and votes is not None:
             row = slice(votes.row, votes.row + 1)
             (indicators,) = self._sets.indicators(np.array([answer]), votes.answers[row], votes.probs[row])
 

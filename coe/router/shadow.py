@@ -30,6 +30,7 @@ class ShadowMode:
         """Note a tier's decision on a query, and return whether the query needs no further tier."""
         if is_accepted and query.shadow_answer is None:
             query.shadow_answer = answer
+            query.early_votes = query.deciding_votes
 
         if answer.tier == self._tier:
             query.reference_vote = self._reference_vote(query)
@@ -59,13 +60,18 @@ class ShadowMode:
         if shadow is None or served.status != "ok":
             return
 
-        outcome = "same" if shadow.answer == served.answer else "differs"
+        is_same = shadow.answer == served.answer
+        if self._recall is not None:
+            is_same = self._recall.is_same(shadow.answer, served.answer, query)
+
+        outcome = "same" if is_same else "differs"
         now_s = served.done_s
         votes = query.deciding_votes
 
         if shadow.tier < self._tier or outcome == "differs":
             audit = Audit(query.query_id, shadow.tier, shadow.answer, served.answer, now_s, now_s, outcome)
-            records = [audit] if self._recall is None else [audit, *self._recall.of_comparison(audit, votes)]
+            by_label = [] if self._recall is None else self._recall.of_comparison(audit, votes, query.early_votes)
+            records = [audit, *by_label]
         else:
             records = [] if self._recall is None else self._recall.of_escalated(served, votes)
 

@@ -24,6 +24,7 @@ from coe.router.large_images import LargeImageQueue
 from coe.router.pending_batch import PendingBatch
 from coe.router.queries import Query, VoteRow, holds_files, item_bytes
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, IntArray, Placement, Probabilities
+from coe.types.label_sets import label_sets
 from coe.types.records import BatchRun
 from coe.types.tables import Decision, ItemDecision, Outputs
 
@@ -96,6 +97,7 @@ class TierQueue:
         """Whether clients get the vote of one of the members, which an early decision could skip."""
         self._tiers_left = len(cascade.tiers) - number
         self._later_tier_carries = any(later.carry for later in cascade.tiers[number + 1 :])
+        self._label_sets = label_sets(context.class_names) if len(self._voters) > 1 else None
         self._decision_cache: dict[tuple[int, ...], ItemDecision] = {}
 
         # Capacity
@@ -459,6 +461,11 @@ class TierQueue:
         if len(rows) < len(batch.queries):
             answers = answers[rows]
             probs = probs[rows]
+
+        if self._label_sets is not None and self._label_sets.has_checksums:
+            self._label_sets.separate(answers, probs)
+            batch.answers[rows] = answers
+            batch.probs[rows] = probs
 
         decision = self._decide_with_cache(answers, probs)
 

@@ -23,10 +23,11 @@ def with_label_columns(table: Any, cascade: Cascade, outputs: OutputView, result
     scores = np.full((len(outputs), len(pool.labels)), np.nan)
 
     for tier in range(len(cascade.tiers)):
-        for name in cascade.voters(tier):
+        votes = outputs.outputs(cascade.voters(tier)).answers
+        for name, own_votes in zip(cascade.voters(tier), votes.T, strict=True):
             voter = outputs[name]
             is_open = (results.tier == tier) & (results.answer >= 0) & np.isnan(scores[:, 0])
-            rows = np.flatnonzero(is_open & (voter.answers == results.answer))
+            rows = np.flatnonzero(is_open & (own_votes == results.answer))
             if voter.probs is None or not len(rows):
                 continue
 

@@ -17,6 +17,7 @@ import numpy as np
 
 from coe.errors import CoeError, Unavailable, check_version
 from coe.types import MISSING_VOTE, BoolArray, IntArray, Probabilities
+from coe.types.label_sets import label_sets
 from coe.types.tables import Outputs
 
 VERSION = 1
@@ -248,6 +249,8 @@ class OutputView:
         stored = [self[name] for name in members]
         answers = np.stack([outputs.answers for outputs in stored], axis=1)
         probs = np.stack([self._probabilities(outputs) for outputs in stored], axis=1)
+        if (sets := label_sets(self._classes)) is not None:
+            sets.separate(answers, probs)
         return Outputs(answers, probs, None, probs.shape[2], self._classes)
 
     def _probabilities(self, outputs: StoredOutputs) -> Probabilities:

@@ -45,16 +45,15 @@ def _labelled(plan: Plan, asked: CompactQueries, table: PredictionTable | None) 
     recorded = table if table is not None and reference in table.members and asked.are_recorded() else None
     queries, found, theirs = (np.zeros(len(names), dtype=np.int64) for _ in range(3))
 
-    # The ledger does not have the labels of large sets, but the recorded predictions do.
-    large_sets = None
-    if sets is not None and recorded is not None:
-        large_sets = label_indicators(recorded, np.full(len(recorded), sets.other))
-
     def labels_of(answers: IntArray, rows: IntArray) -> BoolArray:
         assert sets is not None
         indicators = sets.contains[np.maximum(answers, 0)]
-        if large_sets is not None:
-            indicators[answers == sets.other] = large_sets[rows[answers == sets.other]]
+        if recorded is None:
+            return indicators
+
+        # The ledger does not have the labels of large sets, but the recorded predictions do.
+        is_large = answers >= sets.other
+        indicators[is_large] = label_indicators(recorded, answers[is_large], rows[is_large])
         return indicators
 
     def count_recalled(answers: IntArray, labels: IntArray, rows: IntArray) -> IntArray:
@@ -65,7 +64,7 @@ def _labelled(plan: Plan, asked: CompactQueries, table: PredictionTable | None) 
     for block in asked.blocks():
         is_counted = block.judged
         if sets is not None and recorded is None:
-            is_counted = is_counted & (block.answers != sets.other)
+            is_counted = is_counted & (block.answers < sets.other)
         labels = block.labels[is_counted]
         rows = block.rows[is_counted]
 

@@ -46,6 +46,7 @@ class PredictionTable:
         caps: The `group_caps` of the groups outside the certification split, set by `split`; empty in a complete table.
         sizes: The length and the tokens of each item, or None if they are unknown or about equal. Plans price each tier
             on the sizes of the items that reach it. They are not stored, and are no part of the fingerprint.
+        true_sets: Whether each item has each label, shape (n, labels), if the classes do not list all true sets.
 
     >>> predictions = coe.open(".").predictions()
     >>> predictions.answers.shape, predictions.probs.shape
@@ -68,6 +69,7 @@ class PredictionTable:
     groups: NDArray[np.str_] | None = None
     caps: tuple[int, ...] = ()
     sizes: ItemSizes | None = None
+    true_sets: BoolArray | None = None
 
     def __post_init__(self) -> None:
         problems = table_problems(self)
@@ -212,6 +214,7 @@ class PredictionTable:
             content=None if self.content is None else self.content[mask],
             groups=None if self.groups is None else self.groups[mask],
             sizes=None if self.sizes is None else self.sizes.rows(mask),
+            true_sets=None if self.true_sets is None else self.true_sets[mask],
         )
 
     def as_in_service(self) -> tuple[IntArray, PredictionTable]:
@@ -235,6 +238,7 @@ class PredictionTable:
             groups=None,
             caps=(),
             sizes=None if self.sizes is None else self.sizes.rows(positions),
+            true_sets=None if self.true_sets is None else self.true_sets[positions],
         )
         return positions, resample
 
@@ -345,6 +349,9 @@ class PredictionTable:
             digest.update(json.dumps(sorted(self.prevalence.items())).encode())
         if self.groups is not None:
             digest.update(json.dumps([self.groups.tolist(), self._caps]).encode())
+
+        if self.true_sets is not None:
+            digest.update(self.true_sets.tobytes())
 
         digest.update(self.labels.tobytes())
         for array in (self.answers, self.probs, self.top, self.tokens):

@@ -237,9 +237,10 @@ class JobExecutor:
         accepted = np.zeros(len(tier.thresholds), dtype=np.int64)
         differing = np.zeros(len(tier.thresholds), dtype=np.int64)
         for outputs in self._runner.stored_outputs():
-            answers, scores = answers_and_scores(tier.members, tier.rule, outputs.outputs(tier.members))
+            votes = outputs.outputs([*tier.members, reference])  # together, so that equal classes mean equal sets
+            answers, scores = answers_and_scores(tier.members, tier.rule, votes.columns(range(len(tier.members))))
             is_sampled = in_sample(outputs.rows, sample)
-            differs = answers != outputs[reference].answers
+            differs = answers != votes.answers[:, -1]
 
             accepted += count_reaching(scores[~outputs[reference].is_stored], tier.thresholds)
             differing += count_reaching(scores[is_sampled & differs], tier.thresholds)

@@ -31,6 +31,7 @@ from coe.project.folder import ProjectFolder, location
 from coe.storage import files
 from coe.storage.proposed_keys import DataKeys
 from coe.types import BEST, Member, Pool
+from coe.types.tables import PredictionTable
 from coe.types.token_limits import TokenLimit
 
 REFERENCE_CLASSES_FILE = "reference-classes.json"
@@ -159,6 +160,12 @@ class Inputs:
             parts += self.rows.classes or ()
         parts += [limit.model_dump_json() for limit in self.token_limits]
         return digest(*parts)
+
+    def complete(self, table: PredictionTable) -> PredictionTable:
+        """Add what the data file says about the rows of some predictions, beyond their classes."""
+        if self._project.file.is_multi_label:
+            table = multi_label.with_exact_sets(self._project, self.pool, self._file_rows, table)
+        return table
 
     def notes(self) -> list[str]:
         """Return the warnings about the data, and about the options that were inferred."""

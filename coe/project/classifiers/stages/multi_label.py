@@ -4,21 +4,33 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 
-from coe.data.dataset import DataSet
+from coe.data.dataset import DataSet, positions_of
 from coe.data.labels import folded, listed, spelled
-from coe.errors import InvalidInput, Problem, did_you_mean, model_location
+from coe.errors import CoeError, InvalidInput, Problem, did_you_mean, model_location
 from coe.members import label_scores
 from coe.members.hub.source import CONFIG, Source
+from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.file import Promise
 from coe.project.folder import ProjectFolder, location
-from coe.types import BEST, Member, Pool
-from coe.types.label_sets import max_set_size, set_classes, set_name
+from coe.storage import files
+from coe.types import BEST, BoolArray, Member, Pool
+from coe.types.label_sets import (
+    OTHER_SET,
+    checksum_classes,
+    label_sets,
+    max_set_size,
+    needs_checksums,
+    set_classes,
+    set_name,
+)
 from coe.types.pool import LabelOutputs
+from coe.types.tables import PredictionTable
 
 DEFAULT_THRESHOLD = 0.5
 
@@ -45,16 +57,55 @@ def with_labels(project: ProjectFolder, pool: Pool, rows: DataSet) -> Pool:
         members.append(member.model_copy(update={"label_outputs": settings, "threshold": None}))
 
     classes = set_classes(labels, _true_sets(project, rows, labels, all_labels))
+
+    # Other classes would need a new certificate, and an upgrade must not spend error budget.
+    if needs_checksums(len(labels)) and (file.reference == BEST or _stored_classes(project) != classes):
+        classes = checksum_classes(labels)
     return pool.model_copy(update={"labels": labels, "classes": classes, "members": tuple(members)})
 
 
 def in_sets(project: ProjectFolder, pool: Pool, rows: DataSet) -> DataSet:
     """Return the rows with the pool's classes. Labels that the project does not name are dropped."""
-    outputs = _reference_outputs(project, pool)
-    number_of = {name: number for number, name in enumerate(pool.classes)}
-    numbers = [number_of[name] for name in _true_sets(project, rows, pool.labels, outputs)]
+    sets = label_sets(pool.classes)
+    assert sets is not None
+
+    numbers = sets.classes_of(_labels_by_file_class(project, pool, rows))
     y = np.array([*numbers, -1])[rows.y]  # an unlabeled row keeps its -1
     return replace(rows, y=y, classes=pool.classes)
+
+
+def with_exact_sets(project: ProjectFolder, pool: Pool, file_rows: DataSet, table: PredictionTable) -> PredictionTable:
+    """Return predictions in which a row's answers and its label have the same class only if they are the same set."""
+    sets = label_sets(table.classes)
+    if sets is None or not sets.has_checksums or table.probs is None:
+        return table
+
+    answers = table.answers.copy()
+    probs = table.probs.copy()
+    sets.separate(answers, probs)
+
+    if project.file.is_label_free:
+        reference_answers = answers[:, table.members.index(project.file.reference)]
+        labels = np.where(reference_answers < 0, table.labels, reference_answers)
+        return replace(table, answers=answers, probs=probs, labels=labels)
+
+    file_classes = file_rows.y[positions_of(table.items, file_rows)]
+    truth = _labels_by_file_class(project, pool, file_rows)[file_classes]
+    return replace(
+        table, answers=answers, probs=probs, labels=sets.true_classes(truth, answers, probs), true_sets=truth
+    )
+
+
+def _stored_classes(project: ProjectFolder) -> tuple[str, ...]:
+    with suppress(CoeError):
+        return files.read_predictions(project.cache.path(PREDICTIONS_FILE)).classes
+    return ()
+
+
+def _labels_by_file_class(project: ProjectFolder, pool: Pool, rows: DataSet) -> BoolArray:
+    sets = label_sets(pool.classes)
+    assert sets is not None
+    return sets.indicators_of_names(_true_sets(project, rows, pool.labels, _reference_outputs(project, pool)))
 
 
 def _true_sets(project: ProjectFolder, rows: DataSet, labels: Sequence[str], outputs: Sequence[str]) -> list[str]:
@@ -145,6 +196,12 @@ def label_notes(project: ProjectFolder, pool: Pool, file_rows: DataSet) -> Itera
         remedy = "To confirm or change it, set `data.classes`."
         yield f"The outputs of {models} are taken as {listed(labels)}, in this order. {remedy}"
 
+    if needs_checksums(len(pool.labels)) and pool.classes[-1] == OTHER_SET:
+        yield (
+            "Every answer with two or more labels escalates, as in the release that certified this project. To certify "
+            f"it again without that rule, delete .coe/{PREDICTIONS_FILE}."
+        )
+
     outputs = _reference_outputs(project, pool)
     if unknown := [name for name in _model_spellings(file_rows, outputs).values() if name not in outputs]:
         yield f"The data's labels {listed(unknown)} are ignored, because the models have {listed(outputs)}."
@@ -193,7 +250,7 @@ def _check_keys(project: ProjectFolder, labels: Sequence[str]) -> None:
         where = location(project, "escalate_on")
         raise InvalidInput(Problem(where, "cannot be `learned` with `multi_label`", remedy="remove it"))
 
-    if file.reference == BEST and max_set_size(len(labels)) < len(labels):
+    if file.reference == BEST and max_set_size(len(labels)) < len(labels) and not needs_checksums(len(labels)):
         rule = f"must name the reference model, because only that model answers with large sets of {len(labels)} labels"
         entry = _with_reference(file.promise, list(file.models)[-1])
         remedy = f"write `{entry}`, or name fewer labels in `multi_label`"
@@ -204,6 +261,9 @@ def _with_reference(promise: Promise | None, model: str) -> str:
     """Return the entry of a guarantee with a model as its reference."""
     if promise is not None and promise.differs is not None:
         return f"differs: at most {100 * promise.differs.at_most:g}% from {model}"
+
+    if promise is not None and not promise.workload(model, peak_per_s=1.0).limits_loss:
+        return f"accuracy: {{of: {model}}}"
 
     max_loss = 0.01 if promise is None else promise.accuracy.max_loss
     if max_loss < 0:

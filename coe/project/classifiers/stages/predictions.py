@@ -90,7 +90,8 @@ class Predictions:
             write=files.write_predictions,
         )
         if self._last_completed is None or self._last_completed[0] is not table:
-            self._last_completed = (table, self._with_sizes(self._with_prevalence(table), fingerprints))
+            completed = self._with_prevalence(self._inputs.complete(table))
+            self._last_completed = (table, self._with_sizes(completed, fingerprints))
         return self._last_completed[1]
 
     @property

@@ -1,0 +1,146 @@
+"""With 120 labels, every model answers with any set, and sets with equal checksums still count as different."""
+
+from __future__ import annotations
+
+import json
+from itertools import combinations
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import coe
+from coe.cascade.evaluate import recall_by_class
+from coe.ledger import LedgerReader
+from coe.project.classifiers.stages import multi_label
+from coe.types.label_sets import OTHER_SET, checksum_classes, label_sets
+from coe.types.records import Audit
+from tests.journeys.commands import run
+from tests.project.test_multi_label_service import start
+
+pytestmark = pytest.mark.slow
+
+LABELS = tuple(f"t{number:03}" for number in range(120))
+SETS = label_sets(checksum_classes(LABELS))
+MODELS = """
+import numpy as np
+
+def scores(tags):
+    return np.where((tags[:, :, None] == np.arange(120)).any(axis=1), 0.99, 0.01)
+
+def small(x): return scores(x[:, 0:3])
+def other(x): return scores(x[:, 3:6])
+def large(x): return scores(x[:, 6:9])
+"""
+AGREE = "cascade: [{ask: [small, other], answer_if: all agree}, large]\n"
+
+
+def indicators(tags):
+    return (np.asarray(tags)[:, :, None] == np.arange(120)).any(axis=1)
+
+
+def names(tags):
+    return [json.dumps([LABELS[tag] for tag in sorted(set(row))]) for row in tags]
+
+
+def tagged(count, seed=0):
+    """Return three tags each for `small`, `other`, `large` and the truth. Every mistake has the right checksum."""
+    rng = np.random.default_rng(seed)
+    candidates = np.array([rng.choice(120, 3, replace=False) for _ in range(4000)])
+    checksums = SETS.classes_of(indicators(candidates))
+    twins = np.array([candidates[checksums == checksum][-1] for checksum in checksums[:count]])
+
+    tags = np.tile(candidates[:count], 4)
+    for first_row, copies in enumerate([[0], [0, 1], [3], [2]]):
+        for copy in copies:
+            tags[first_row::50, 3 * copy : 3 * copy + 3] = twins[first_row::50]
+    return tags
+
+
+def project(folder, guarantee, more="", count=1000):
+    tags = tagged(count)
+    pd.DataFrame(tags[:, :9]).add_prefix("x").assign(labels=names(tags[:, 9:])).to_csv(folder / "rows.csv", index=False)
+    (folder / "tag_models.py").write_text(MODELS)
+    (folder / "coe.yaml").write_text(
+        'models: {small: "tag_models:small", other: "tag_models:other", large: "tag_models:large"}\n'
+        "timings: {small: {core: {1: 1 ms}}, other: {core: {1: 1 ms}}, large: {core: {1: 100 ms}}}\n"
+        "data: {file: rows.csv, sample: traffic}\nmulti_label: true\nmachines: [aws/c7i.large]\n"
+        f"promise: {{{guarantee}, p99: 5 s, load: 100/s}}\n{more}"
+    )
+    return coe.open(folder)
+
+
+def are_equal(tags, first, second):
+    return (indicators(tags[:, 3 * first :][:, :3]) == indicators(tags[:, 3 * second :][:, :3])).all(axis=1)
+
+
+def test_sets_that_differ_in_up_to_three_labels_have_different_checksums():
+    base = indicators([[0, 1, 2, 3, 4]])
+    for size in (1, 2, 3):
+        changed = base ^ indicators(list(combinations(range(0, 120, size), size)))
+        assert SETS.classes_of(base)[0] not in SETS.classes_of(changed)
+
+
+@pytest.mark.parametrize(("guarantee", "truth"), [("accuracy: within 10% of best", 3), ("differs: 10% from large", 2)])
+def test_large_sets_are_answered_early_and_compared_exactly(tmp_path, guarantee, truth):
+    opened = project(tmp_path, guarantee)
+    table = opened.predictions()
+    tags = tagged(1000)
+
+    assert table.probs.shape[2] < 4 * len(LABELS) < len(set(names(tags[:, 9:])))
+    assert opened.check().plan.stats.calls.get("large", 0) < 0.1
+    for model in range(3):
+        assert list(table.answers[:, model] == table.labels) == list(are_equal(tags, model, truth))
+
+    found = (indicators(tags[:, :3]) & indicators(tags[:, 3 * truth :][:, :3])).sum(axis=0)
+    recalls = recall_by_class(table.answers[:, 0], table, "large")
+    assert {recall.name: recall.found for recall in recalls} == dict(zip(LABELS, found, strict=True))
+
+
+@pytest.mark.parametrize("mode", ["audits", "shadow"])
+def test_the_router_and_its_audits_tell_sets_with_one_checksum_apart(tmp_path, mode):
+    keys = f"{AGREE}monitoring: {mode}\nservice: {{audits: {{share: 1, usd_per_hour: 100}}}}\n"
+    service = start(project(tmp_path, "differs: 10% from large", keys))
+    tags = tagged(300, seed=1)
+    service.send(tags[:, :9])
+    service.stop()
+
+    agree = are_equal(tags, 0, 1)
+    is_same = are_equal(tags, 0, 2)
+    audits = [record for record in LedgerReader(tmp_path / ".coe/ledger") if isinstance(record, Audit)]
+    outcomes = {
+        (audit.outcome, is_same[int(audit.query_id[1:])]) for audit in audits if audit.outcome in ("same", "differs")
+    }
+    assert outcomes == {("same", True), ("differs", False)}
+    if mode == "audits":
+        escalated = {served.answer.query_id for served in service.served if served.answer.tier}
+        assert escalated == {f"q{row}" for row in np.flatnonzero(~agree)}
+
+    labels = pd.DataFrame({"id": [f"q{row}" for row in range(4, 50)], "labels": names(tags[4:50, 9:])})
+    labels.to_csv(tmp_path / "late.csv", index=False)
+    live = run(tmp_path, "report", "--labels", "late.csv", "--json").json()["live_accuracy"]
+    assert live["correct"] == 46
+    assert sum(label["found"] for label in live["classes"]) == 3 * 46
+
+
+def test_a_scored_table_has_the_sets_of_the_answering_models(tmp_path):
+    project(tmp_path, "accuracy: within 10% of large", AGREE)
+    run(tmp_path, "score", "rows.csv", "-o", "scored.csv", "--yes")
+
+    tags = tagged(1000)
+    expected = np.where(are_equal(tags, 0, 1)[:, None], tags[:, :3], tags[:, 6:9])
+    assert list(pd.read_csv(tmp_path / "scored.csv").answer) == names(expected)
+
+
+def test_a_project_of_an_earlier_release_keeps_its_classes_until_told_otherwise(tmp_path, monkeypatch):
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(multi_label, "needs_checksums", lambda _count: False)
+        before = project(tmp_path, "differs: 10% from large").predictions()
+
+    upgraded = coe.open(tmp_path)
+    assert before.classes[-1] == OTHER_SET
+    assert upgraded.predictions().fingerprint() == before.fingerprint()
+    assert "delete .coe/predictions.npz" in " ".join(upgraded.stages.inputs.notes())
+
+    (tmp_path / ".coe/predictions.npz").unlink()
+    assert "large" not in coe.open(tmp_path).plan().cascade.tiers[0].members
