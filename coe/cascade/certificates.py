@@ -65,6 +65,7 @@ def issue_certificate(
         classes=_bounded_classes(outcome, is_trivial=is_trivial),
         strata=counts.strata,
         groups=counts.groups,
+        blocks=counts.blocks,
     )
 
 
@@ -118,6 +119,7 @@ def issue_error_certificate(
         looks=looks,
         strata=counts.strata,
         groups=counts.groups,
+        blocks=counts.blocks,
     )
 
 
@@ -201,6 +203,7 @@ def _stated_counts(certificate: Certificate) -> PairedCounts:
         items=certificate.items,
         strata=certificate.strata,
         groups=certificate.groups,
+        blocks=certificate.blocks,
     )
 
 

@@ -14,7 +14,8 @@ A rebalanced sample has strata with known shares of the queries (`coe.types.stra
 its rows are seen, and the limits, weighted by the shares, add up to epsilon. If the overall risk exceeds epsilon, some
 stratum exceeds its limit. So testing every stratum at the full level is an intersection-union test.
 
-If the rows are grouped, every test is replaced by the betting test of `coe.cascade.groups` on the same rows.
+If the rows are grouped, every test is replaced by the betting test of `coe.cascade.groups` on the same rows. If they
+are in time order, every limit must also be above the bound of `coe.cascade.time_blocks`.
 """
 
 from __future__ import annotations
@@ -38,9 +39,10 @@ from coe.cascade.groups import (
 )
 from coe.cascade.paired import excess_p_value, excess_upper_bound
 from coe.cascade.recall import label_indicators
+from coe.cascade.time_blocks import block_losses, block_upper_bound
 from coe.errors import InvalidInput, Problem
 from coe.types import MISSING_VOTE, BoolArray, Claim, FloatArray, FrontPoint, IntArray
-from coe.types.cascades import ClassLoss, GroupLosses, StratumLoss
+from coe.types.cascades import BlockLosses, ClassLoss, GroupLosses, StratumLoss
 from coe.types.label_sets import LabelSets, label_sets
 from coe.types.tables import PredictionTable
 from coe.utils.bisection import bisect
@@ -95,6 +97,7 @@ class PairedCounts:
         items: The sample size.
         strata: The counts and the limit of each stratum. Empty unless the sample is rebalanced.
         groups: The losses by group. None if the rows are independent.
+        blocks: The losses by block. Empty unless the rows are in time order.
     """
 
     claim: Claim
@@ -103,6 +106,7 @@ class PairedCounts:
     items: int
     strata: tuple[StratumLoss, ...] = ()
     groups: GroupLosses | None = None
+    blocks: BlockLosses = ()
 
     @classmethod
     def from_answers(
@@ -141,6 +145,7 @@ class PairedCounts:
             gains=int(is_gain.sum()),
             items=len(table),
             groups=group_losses(net_loss, table),
+            blocks=block_losses(net_loss, table),
             strata=_stratum_losses(is_loss, is_gain, net_loss, table),
         )
         return counts.with_limits(strata_limits) if counts.strata else counts
@@ -165,6 +170,8 @@ class PairedCounts:
 
         if epsilon >= 1:
             return True
+        if block_upper_bound(self.blocks, level) > epsilon:
+            return False
         if self.strata:
             return self._all_strata_pass(epsilon, level)
         if self.groups is not None:
@@ -178,6 +185,9 @@ class PairedCounts:
 
         The bound is tuned for the test of `epsilon`: if that test passes, the bound is at most `epsilon`.
         """
+        return max(self._exact_upper_bound(delta, epsilon), block_upper_bound(self.blocks, delta))
+
+    def _exact_upper_bound(self, delta: float, epsilon: float) -> float:
         if self.strata:
             # All limits shift by the same amount, until every stratum just passes.
             shift = max(counts.upper_bound(delta, limit) - limit for counts, limit in self._tested_strata(epsilon))
@@ -198,7 +208,7 @@ class PairedCounts:
         strata = self._weighted_strata()
         bounds = [min(1.0, counts.upper_bound(delta / len(strata), 1.0) + _ROUNDING) for _, counts in strata]
         total = min(1.0, sum(share * bound for (share, _), bound in zip(strata, bounds, strict=True)))
-        return self.with_limits(bounds if self.strata else ()), total
+        return self.with_limits(bounds if self.strata else ()), max(total, block_upper_bound(self.blocks, delta))
 
     def safety_margin(self, epsilon: float) -> float:
         """Return how far the observed risk is below epsilon, in standard errors."""
@@ -444,7 +454,13 @@ def class_losses(
         groups = group_losses(net_loss, table, [name])
         results.append(
             ClassLoss(
-                name=name, epsilon=epsilon, items=rows[label], losses=losses[label], gains=gains[label], groups=groups
+                name=name,
+                epsilon=epsilon,
+                items=rows[label],
+                losses=losses[label],
+                gains=gains[label],
+                groups=groups,
+                blocks=block_losses(net_loss, table, table.labels == label),
             )
         )
     return tuple(results)
@@ -476,12 +492,13 @@ def _label_losses(
             losses=int(is_loss.sum()),
             gains=int(is_gain.sum()),
             groups=selected_group_losses(is_loss.astype(np.int64) - is_gain, table, has_label, classes.tolist()),
+            blocks=block_losses(is_loss.astype(np.int64) - is_gain, table, has_label),
         )
 
 
 def class_counts(loss: ClassLoss) -> PairedCounts:
     """Return the counts on which a class's recall target is tested."""
-    return PairedCounts("excess", loss.losses, loss.gains, loss.items, groups=loss.groups)
+    return PairedCounts("excess", loss.losses, loss.gains, loss.items, groups=loss.groups, blocks=loss.blocks)
 
 
 def class_passes(loss: ClassLoss, level: float) -> bool:
@@ -518,6 +535,13 @@ def required_labels(observed: PairedCounts, epsilon: float, level: float) -> int
     """
     if observed.rate >= epsilon:
         return None
+
+    if observed.blocks:
+        # The bound's distance from the rate shrinks with the square root of the period.
+        distance = block_upper_bound(observed.blocks, level) - observed.rate
+        by_blocks = math.ceil(observed.items * (distance / (epsilon - observed.rate)) ** 2)
+        by_rows = required_labels(replace(observed, blocks=()), epsilon, level)
+        return None if by_rows is None or by_blocks > _MAX_SAMPLE_SIZE else max(by_rows, by_blocks)
 
     if observed.groups is not None:
         multiple = observed.required_multiple(epsilon, level)

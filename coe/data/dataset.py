@@ -13,6 +13,7 @@ requests. Leave them out of the data, or name their files with `trained_on`.
 The splits. Search chooses among thousands of cascades on `calibration`, the certificate tests the few best on `certification`,
 and nothing is decided on `test`. A row's split depends on its content and the seed alone, so that no row changes its split when
 others are added, removed or sorted. Where rows come in groups, such as the visits of a patient, it depends on the group instead.
+Rows with a time are split by it (`coe.data.time_order`).
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from coe.data.item_column import ModelInputs
 from coe.data.labels import alike, folded, spelled
 from coe.data.rounding import joined
 from coe.data.rows import Rows
+from coe.data.time_order import first_times_of_groups, splits_by_time, time_blocks
 from coe.errors import InvalidInput, Problem
 from coe.types import BoolArray, FloatArray, IntArray
 from coe.types.pool import Column
@@ -97,6 +99,10 @@ class DataSummary:
     """Warnings about files that were left out, and about features that are suddenly empty."""
     labels: tuple[str, ...] = ()
     """All labels, if rows have any number of them. The classes are then their sets."""
+    time: str = ""
+    """The column of times by which the rows are split; empty if they are split at random."""
+    sorted_by: str = ""
+    """Otherwise, a column of dates by which they are sorted."""
 
     @property
     def headline(self) -> str:
@@ -146,6 +152,8 @@ class DataSummary:
             )
         if self.group:
             lines.append(f"{self.groups:,} groups in column '{self.group}', each in one split")
+        if self.time:
+            lines.append(f"split by the times in column '{self.time}': the latest rows certify")
         parts = ", ".join(f"{count:,} {name}" for name, count in self.splits.items())
         left = sum(self.splits.values())
         return "\n".join([*lines, f"{left:,} rows remain: {parts}" if left < self.rows else parts])
@@ -166,6 +174,7 @@ class DataSet:
         features: The names of the numeric features in `x`, in order. Empty if they have no names.
         columns: The columns of the table records in `x`. Empty for other inputs.
         groups: The group of each item, such as a patient id, of shape (n,). None if the items are independent.
+        blocks: The block in time of each certification item and -1 for the others, of shape (n,). None without times.
 
     Examples:
         >>> data = coe.read_data("points.csv")
@@ -183,6 +192,7 @@ class DataSet:
     features: tuple[str, ...] = ()
     columns: tuple[Column, ...] = ()
     groups: NDArray[np.str_] | None = None
+    blocks: IntArray | None = None
 
     def __len__(self) -> int:
         return len(self.items)
@@ -208,7 +218,13 @@ class DataSet:
         """
         groups = None if self.groups is None else self.groups[which]
         return replace(
-            self, x=self.x[which], y=self.y[which], items=self.items[which], splits=self.splits[which], groups=groups
+            self,
+            x=self.x[which],
+            y=self.y[which],
+            items=self.items[which],
+            splits=self.splits[which],
+            groups=groups,
+            blocks=None if self.blocks is None else self.blocks[which],
         )
 
     def split(self, name: str) -> DataSet:
@@ -283,6 +299,7 @@ def read_data(
     group: str | None = None,
     needs_labels: bool = True,
     inputs: ModelInputs | None = None,
+    time: str | None = None,
 ) -> DataSet:
     """Read labeled data from a file or folder, and assign each row to a split.
 
@@ -303,6 +320,7 @@ def read_data(
             single split, and certificates then apply to new groups. Groups that occur in `trained_on` are excluded.
         needs_labels: If False, labels may be missing, and unlabeled rows have -1 in `y`.
         inputs: Further information about the models' inputs, such as the name of the text column.
+        time: The column of each row's date or time. The latest rows then certify, in consecutive blocks.
 
     Returns:
         A `DataSet`. Print its `found` attribute for a summary.
@@ -318,7 +336,14 @@ def read_data(
     """
     path = Path(path)
     rows = read_rows(
-        path, label, read_by=read_by, as_files=as_files, group=group, needs_labels=needs_labels, inputs=inputs
+        path,
+        label,
+        read_by=read_by,
+        as_files=as_files,
+        group=group,
+        needs_labels=needs_labels,
+        inputs=inputs,
+        time=time,
     )
     content = content_hashes(rows.x)
     given = rows.splits is not None
@@ -352,7 +377,11 @@ def read_data(
     if not len(data):
         remedy = f"hold out {'whole groups' if group else 'labeled rows'} from training"
         raise InvalidInput(Problem(str(path), "has no held-out rows: a model was trained on every row", remedy=remedy))
-    if not given:
+    if rows.times is not None:
+        times = first_times_of_groups(rows.times[kept], data.groups)
+        splits = data.splits if given else splits_by_time(times)
+        data = replace(data, splits=splits, blocks=time_blocks(times, splits, f"{path}: {time}"))
+    elif not given:
         data = replace(data, splits=drawn_splits(content[kept], seed, groups=data.groups))
     by_class = dict(zip(rows.classes or (), np.bincount(rows.y[is_labelled]).tolist(), strict=False))
     repeated = (repeated_id(name, cells, kept, np.maximum(data.y, 0)) for name, cells in rows.possible_ids.items())
@@ -381,6 +410,8 @@ def read_data(
         image_paths=rows.image_paths,
         notes=rows.notes,
         labels=rows.labels,
+        time=time or "",
+        sorted_by="" if rows.sorted_by == rows.group else rows.sorted_by,
     )
     return replace(data, found=found)
 

@@ -33,8 +33,10 @@ from coe.data.rows import Rows, groups_of
 from coe.data.table import Cells, Table, cell_place
 from coe.data.table_files import is_table, read_table
 from coe.data.table_formats import FORMATS, ending_of
+from coe.data.time_order import holds_dates, row_times, sorted_time_column
 from coe.errors import InvalidInput, Problem
 from coe.storage.files import read_text
+from coe.types import FloatArray
 from coe.types.pool import Column
 from coe.types.tables import SPLITS
 
@@ -55,6 +57,7 @@ def read_rows(
     group: str | None = None,
     needs_labels: bool = True,
     inputs: ModelInputs | None = None,
+    time: str | None = None,
 ) -> Rows:
     """The rows of a file or folder of any known format. `label` names the column of the labels.
 
@@ -63,6 +66,7 @@ def read_rows(
     group: the column of the groups, or their array in an NPZ file. It is a feature only where `read_by` has it.
     needs_labels: if False, rows without a label get `UNLABELLED`, and only a column with a plain name is taken for the labels.
     inputs: what else is known about the models' inputs.
+    time: the column of the rows' times. It is a feature only if a model may read it.
 
     With `like`, only the features of those rows are read, in their order, and labels may be missing.
     Raises `InvalidInput` that names file, row and column, and `Unavailable` where a format needs a package that is missing.
@@ -70,21 +74,34 @@ def read_rows(
     group = None if group is None else spelled(group)
     inputs = inputs or ModelInputs()
     as_files = as_files or (like is not None and like.x.dtype.kind == "O")
+    time = None if time is None else spelled(time)
+    if time is not None and path.exists() and not is_table(path):
+        remedy = "use a table, such as a CSV file, or remove `time`"
+        raise InvalidInput(Problem(str(path), f"is not a table, so it has no time column '{time}'", remedy=remedy))
+
     if is_table(path):
         table = read_table(path)
         table.check_columns([group])
         groups = groups_of(path, table.columns, group, partial(cell_place, table.place), is_training=like is not None)
         if like is None:
             label = None if label is None else spelled(label)
+            times = _times(path, table, time)
+            readable = table if read_by or inputs.may_read_time else _without_dates(table, time)
             rows = rows_from_columns(
-                path, table, label, read_by, group, inputs, as_files=as_files, needs_labels=needs_labels
+                path, readable, label, read_by, group, inputs, as_files=as_files, needs_labels=needs_labels
             )
             rows = _with_class_names(path, table, rows, needs_labels)
             notes = [*table.notes, *empty_column_warnings(table, rows.features)]
             if rows.has_images:
                 rows = replace(rows, image_paths=column_paths(path, table, rows.features[0], inputs.folder))
                 notes += format_warnings(file.name for file in rows.image_paths)
-            rows = replace(rows, notes=tuple(notes))
+            rows = replace(
+                rows,
+                notes=tuple(notes),
+                other_columns=tuple(name for name in table.columns if name not in rows.features),
+                times=times,
+                sorted_by="" if time else sorted_time_column(table.columns),
+            )
         else:
             rows = _from_columns_like(path, table, like, inputs)
         rows = replace(rows, groups=groups)
@@ -104,6 +121,23 @@ def read_rows(
         rule = "must contain images of the same size as those in the data, and few enough to compare pixel by pixel"
         raise InvalidInput(Problem(str(path), rule, remedy="or remove them from the data yourself"))
     return rows
+
+
+def _times(path: Path, table: Table, column: str | None) -> FloatArray | None:
+    if column is None:
+        return None
+    if column not in table.columns:
+        raise InvalidInput(no_such_column(path, table.columns, column, "times"))
+
+    table.check_columns([column])
+    return row_times(table.columns[column], partial(cell_place, table.place, column))
+
+
+def _without_dates(table: Table, column: str | None) -> Table:
+    """Remove a time column of dates, which models without column names cannot read. They may read numbers."""
+    if column is None or not holds_dates(table.columns[column]):
+        return table
+    return replace(table, columns={name: cells for name, cells in table.columns.items() if name != column})
 
 
 def proposed_label(path: Path) -> str:

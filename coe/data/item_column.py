@@ -42,6 +42,8 @@ class ModelInputs:
     """The project's folder, at which paths of images may start."""
     labels: tuple[str, ...] | None = None
     """If rows have any number of labels, those that the project names; None if each row has one."""
+    may_read_time: bool = False
+    """Whether a model may read the time column without naming it, as a function can."""
 
 
 def item_column(path: Path, columns: Mapping[str, Cells], inputs: ModelInputs) -> tuple[str | None, bool]:

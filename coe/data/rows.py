@@ -15,7 +15,7 @@ from coe.data.groups import group_ids
 from coe.data.label_column import few, no_such_column
 from coe.data.table import Cells
 from coe.errors import InvalidInput, Problem
-from coe.types import IntArray
+from coe.types import FloatArray, IntArray
 from coe.types.pool import Column
 
 
@@ -34,6 +34,7 @@ class Rows:
     other_columns: all columns that are no features.    has_images: x holds images, as files or as pixels.
     notes: warnings about files that were left out, and about features that are suddenly empty.
     image_paths: the image files that a table names.    labels: all labels, if the classes are sets of them.
+    times: (n,) the times in a named column, or None.    sorted_by: otherwise, a column of dates that is in order.
     """
 
     x: NDArray[Any]
@@ -54,6 +55,8 @@ class Rows:
     notes: tuple[str, ...] = ()
     image_paths: tuple[Path, ...] = ()
     labels: tuple[str, ...] = ()
+    times: FloatArray | None = None
+    sorted_by: str = ""
 
 
 def groups_of(

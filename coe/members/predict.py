@@ -97,6 +97,7 @@ def predict(
             content=content,
             sample=data.sample,
             groups=data.groups,
+            blocks=data.blocks,
         )
 
     for column, member in enumerate(pool.members):

@@ -86,7 +86,7 @@ def _students(value: object) -> bool | tuple[str, ...]:
 class Data(ExtendedModel):
     """Held-out data, labeled unless `promise.differs` is set. Short form: the file name."""
 
-    added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image")
+    added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image", "time")
     file: str
     """A CSV, Parquet, JSON, Excel or NPZ file, a folder of table parts, or a folder with one image folder per class."""
     label: str | None = None
@@ -103,6 +103,8 @@ class Data(ExtendedModel):
     """Column (or NPZ array) that groups dependent rows, such as `patient_id`. Each group stays in one split, and the
     certificate holds for new groups. By default, rows are assumed independent.
     """
+    time: str | None = None
+    """Column of each row's date or time. The latest rows then certify, in consecutive blocks."""
     classes: Annotated[tuple[str, ...], BeforeValidator(_classes)] = ()
     """With `differs` or `multi_label`: class names in the reference model's order, if its file has none."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +13,9 @@ import yaml
 from coe.data.formats import proposed_label
 from coe.data.image_folders import count_by_class, count_images
 from coe.data.label_column import words
-from coe.data.table_files import is_table
+from coe.data.table_files import is_table, read_table
 from coe.data.table_formats import FORMATS, ending_of
+from coe.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
 from coe.errors import CoeError
 from coe.members.discovery import entries, models_in
 from coe.project.text_proposal import TextTable, is_multi_label_head, text_table
@@ -113,7 +115,7 @@ def _text_proposal(folder: Path) -> str | None:
     comments, entry = texts.example_model()
     lines = [_HEADER, "models:", *(f"  # {comment}" for comment in comments), f"  large: {_yaml(entry)}"]
 
-    data = {"file": texts.path.relative_to(folder).as_posix(), "text": texts.text}
+    data = {"file": texts.path.relative_to(folder).as_posix(), "text": texts.text} | _time_key(texts.path)
     lines.append(f"data: {_yaml(data if texts.label is None else data | {'label': texts.label})}")
     if texts.is_multi_label and texts.label_names:
         labels = _yaml(list(texts.zero_shot_labels))
@@ -234,6 +236,7 @@ def _data_lines(folder: Path, tables: list[Path], texts: TextTable | None) -> It
         data |= {} if label is None else {"label": label}
     except CoeError as error:
         yield f"# {' '.join(str(error).split())}"
+    data |= _time_key(chosen)
     if trained_on := [path.relative_to(folder).as_posix() for path in others if _is_named(path, folder, TRAINING)]:
         data["trained_on"] = trained_on
     yield (
@@ -241,6 +244,18 @@ def _data_lines(folder: Path, tables: list[Path], texts: TextTable | None) -> It
         "training rows."
     )
     yield f"data: {_yaml(data)}"
+
+
+def _time_key(path: Path) -> dict[str, str]:
+    """Return the key `time` for a table that is sorted by dates, if they can split it. Numbers are ambiguous."""
+    with suppress(CoeError):
+        columns = read_table(path).columns
+        name = sorted_time_column(columns)
+        if name and holds_dates(columns[name]) and "split" not in map(str.lower, columns):
+            times = row_times(columns[name], str)
+            time_blocks(times, splits_by_time(times), name)
+            return {"time": name}
+    return {}
 
 
 def _names(paths: list[Path]) -> list[str]:

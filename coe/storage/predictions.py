@@ -21,7 +21,7 @@ Arrays = dict[str, np.ndarray[Any, Any]]
 PREDICTIONS_KIND = "coe-predictions"
 
 _REQUIRED_ARRAYS = ("items", "labels", "splits", "answers")
-_OPTIONAL_ARRAYS = ("probs", "top", "tokens", "content", "groups", "true_sets")
+_OPTIONAL_ARRAYS = ("probs", "top", "tokens", "content", "groups", "true_sets", "blocks")
 _DTYPE_RULES = {
     "labels": ("iu", "must contain class indices (integers)"),
     "answers": ("iu", "must contain class indices (integers)"),
@@ -118,6 +118,7 @@ def _build_table(header: dict[str, Any], arrays: Arrays) -> PredictionTable:
         prevalence=dict(header.get("prevalence", {})),
         groups=optional("groups", np.str_),
         true_sets=optional("true_sets", np.bool_),
+        blocks=optional("blocks", np.int64),
         caps=tuple(header.get("caps", ())),
     )
 

@@ -128,10 +128,14 @@ class GroupLosses(FrozenModel):
         return sum(many for _, _, many in self.counts)
 
 
+BlockLosses = tuple[tuple[float, float], ...]
+"""The rows and the net losses of each consecutive block of a sample in time order."""
+
+
 class ClassLoss(ExtendedModel):
     """The same claim about one class alone: the share that is found of it is at most `epsilon` below the reference's."""
 
-    added: ClassVar[tuple[str, ...]] = ("groups",)
+    added: ClassVar[tuple[str, ...]] = ("groups", "blocks")
     name: str
     epsilon: OpenFraction
     items: Count
@@ -144,6 +148,8 @@ class ClassLoss(ExtendedModel):
     """Exact one-sided upper confidence bound, at the level of the certificate's test; None where nothing was tested."""
     groups: GroupLosses | None = None
     """The same rows by group; None where rows are independent."""
+    blocks: BlockLosses = ()
+    """The same rows by block, if they are in time order."""
 
 
 class StratumLoss(ExtendedModel):
@@ -194,7 +200,7 @@ class Certificate(ExtendedModel):
     most `epsilon`; so the cascade's accuracy is at most `epsilon` below the reference's. The same holds for each of `classes`.
     """
 
-    added: ClassVar[tuple[str, ...]] = ("classes", "strata", "groups")
+    added: ClassVar[tuple[str, ...]] = ("classes", "strata", "groups", "blocks")
     claim: Claim = "loss"
     reference: Name
     epsilon: LossLimit
@@ -226,6 +232,8 @@ class Certificate(ExtendedModel):
     """The strata of a rebalanced sample, whose limits add up to `epsilon` in service."""
     groups: GroupLosses | None = None
     """The sample by group, where rows are not independent. The claim is then about the queries of new groups."""
+    blocks: BlockLosses = ()
+    """The sample by block, if its rows are the latest ones of data in time order."""
 
     @property
     def in_groups(self) -> str:
@@ -235,6 +243,8 @@ class Certificate(ExtendedModel):
     def evidence(self, group: str = "") -> str:
         """The sample in words, and for whom the claim holds where that is not every query. group: the column of the groups."""
         rows = f"{self.items:,} rows{self.in_groups}"
+        if self.blocks:
+            rows = f"{len(self.blocks)} consecutive blocks of the latest {rows}"
         return rows if self.groups is None else f"{rows}{f' ({group})' if group else ''}, {self._for_whom}"
 
     @property
@@ -278,6 +288,8 @@ class Certificate(ExtendedModel):
             )
         by_class = f", and {self.recall_limits}" if self.classes else ""
         holds = "" if self.groups is None else f" It holds {self._for_whom}."
+        if self.blocks:
+            holds += f" These are the latest items, tested in {len(self.blocks)} consecutive blocks."
         return f"{what}{by_class}, with {100 * (1 - self.delta):.4g}% confidence: {seen}.{holds}"
 
     def _class_limits(self, many: str) -> list[tuple[str, str]]:

@@ -47,6 +47,7 @@ class PredictionTable:
         sizes: The length and the tokens of each item, or None if they are unknown or about equal. Plans price each tier
             on the sizes of the items that reach it. They are not stored, and are no part of the fingerprint.
         true_sets: Whether each item has each label, shape (n, labels), if the classes do not list all true sets.
+        blocks: The block in time of each certification item and -1 for the others, shape (n,), or None without times.
 
     >>> predictions = coe.open(".").predictions()
     >>> predictions.answers.shape, predictions.probs.shape
@@ -70,6 +71,7 @@ class PredictionTable:
     caps: tuple[int, ...] = ()
     sizes: ItemSizes | None = None
     true_sets: BoolArray | None = None
+    blocks: IntArray | None = None
 
     def __post_init__(self) -> None:
         problems = table_problems(self)
@@ -215,6 +217,7 @@ class PredictionTable:
             groups=None if self.groups is None else self.groups[mask],
             sizes=None if self.sizes is None else self.sizes.rows(mask),
             true_sets=None if self.true_sets is None else self.true_sets[mask],
+            blocks=None if self.blocks is None else self.blocks[mask],
         )
 
     def as_in_service(self) -> tuple[IntArray, PredictionTable]:
@@ -237,6 +240,7 @@ class PredictionTable:
             prevalence={},
             groups=None,
             caps=(),
+            blocks=None,
             sizes=None if self.sizes is None else self.sizes.rows(positions),
             true_sets=None if self.true_sets is None else self.true_sets[positions],
         )
@@ -352,6 +356,8 @@ class PredictionTable:
 
         if self.true_sets is not None:
             digest.update(self.true_sets.tobytes())
+        if self.blocks is not None:
+            digest.update(self.blocks.tobytes())
 
         digest.update(self.labels.tobytes())
         for array in (self.answers, self.probs, self.top, self.tokens):

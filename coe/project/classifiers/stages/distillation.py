@@ -257,6 +257,10 @@ def training_mask(data: DataSet, seed: int = 1) -> BoolArray:
     for split, share in TRAINING_SHARES.items():
         drawn = drawn_splits(content, seed, {"train": share, "held": 1 - share}, groups=data.groups)
         is_training |= (data.splits == split) & (drawn == "train")
+
+    # In time order, students must not see the period that certifies them.
+    if data.blocks is not None:
+        is_training &= data.splits != "certification"
     return is_training
 
 

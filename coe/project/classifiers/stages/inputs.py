@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Literal
 
-from coe.data.dataset import DataSet, content_hashes, read_data
+from coe.data.dataset import DataSet, content_hashes, positions_of, read_data
 from coe.data.labels import spelled
 from coe.data.table_files import is_table, parts_by_content
 from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
@@ -165,6 +165,8 @@ class Inputs:
         """Add what the data file says about the rows of some predictions, beyond their classes."""
         if self._project.file.is_multi_label:
             table = multi_label.with_exact_sets(self._project, self.pool, self._file_rows, table)
+        if self.rows.blocks is not None:
+            table = replace(table, blocks=self.rows.blocks[positions_of(table.items, self.rows)])
         return table
 
     def notes(self) -> list[str]:
@@ -175,6 +177,8 @@ class Inputs:
         notes = [
             str(with_project_values(column.warning(data_settings(project).file), project)) for column in repeated_ids
         ]
+        if summary is not None and summary.sorted_by:
+            notes.append(_time_order_warning(project, summary.sorted_by))
 
         for member in self.pool.members:
             if member.score and is_scale_open(
@@ -260,7 +264,8 @@ def read_rows(project: ProjectFolder) -> DataSet:
         sample=settings.sample,
         trained_on=[project.folder / name for name in settings.trained_on],
         read_by=read_by,
-        inputs=inputs,
+        inputs=replace(inputs, may_read_time=settings.time is not None and _has_opaque_model(project)),
+        time=settings.time,
         as_files=models_read_image_files(project),
         group=settings.group,
         needs_labels=not project.file.is_label_free,
@@ -273,6 +278,24 @@ def read_rows(project: ProjectFolder) -> DataSet:
 
     project.progress(step, 1, 1)
     return rows
+
+
+def _has_opaque_model(project: ProjectFolder) -> bool:
+    """Return whether a function or a remote model gets whole rows, of which it may read any column."""
+    with suppress(CoeError):  # `Inputs.pool` reports invalid models
+        members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
+        return any(member.runner in ("callable", *hub_models.REMOTE_RUNNERS) for member in members)
+    return False
+
+
+def _time_order_warning(project: ProjectFolder, column: str) -> str:
+    warning = Remedy(
+        f"The rows are sorted by '{column}', but are split at random. Rows from the same period are alike, so the "
+        "certificate may not hold later. To certify on the latest rows, write ",
+        DataKeys(file=data_settings(project).file, time=column),
+        ".",
+    )
+    return str(with_project_values(warning, project))
 
 
 def models_read_image_files(project: ProjectFolder) -> bool:

@@ -46,7 +46,7 @@ def reference_predictions(
     (member,) = pool.members
     content = content_hashes(rows.x)
     first_of_kind = np.unique(content, return_index=True)[1]
-    distinct = replace(rows.rows(first_of_kind), items=content[first_of_kind], groups=None)
+    distinct = replace(rows.rows(first_of_kind), items=content[first_of_kind], groups=None, blocks=None)
 
     inputs = {"model": fingerprint(member, project.folder), "form": digest(pool.classes, rows.features)}
     table = _load_valid(project, pool, distinct, inputs)
