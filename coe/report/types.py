@@ -367,6 +367,25 @@ class BaselineCost(FrozenModel):
     """What the service's misclassifications cost more than the baseline's, if they have a price."""
 
 
+class LiveClass(FrozenModel):
+    """The recall and the precision of one class or label from late labels, over all plans."""
+
+    name: str
+    labeled: Count
+    """The answered queries that are labeled with it."""
+    found: Count
+    """Those whose answer has it."""
+    unknown: Count
+    """Those whose answer is a large set, of which the ledger lacks the labels."""
+    answers: Count
+    """All answers that are known to have it."""
+    recall: Fraction
+    recall_interval: tuple[Fraction, Fraction]
+    """The exact 95% interval, if the labeled queries are a random sample of the class."""
+    precision: tuple[Fraction, Fraction] | None
+    """The lowest and the highest precision that the missing labels allow. None if no answer has the class."""
+
+
 class LiveAccuracy(FrozenModel):
     """The accuracy from late labels. Each interval holds with confidence 1 - delta, whatever the missing labels are."""
 
@@ -389,6 +408,7 @@ class LiveAccuracy(FrozenModel):
     gross_loss: tuple[float, float] | None
     """Bounds on the share of queries that only the reference model answers correctly."""
     delta: float
+    classes: tuple[LiveClass, ...] = ()
     says: tuple[str, ...] = ()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import re
 import shlex
 from pathlib import Path
 
@@ -243,3 +244,63 @@ def test_inputs_expire_after_sampling_is_turned_off(tmp_path: Path) -> None:
     service.stop()
 
     wait_until(lambda: not samples())
+
+
+def test_positives_alone_give_recall_and_precision_across_plans(tmp_path: Path) -> None:
+    traffic = scores(600)
+    service = VirtualService(write_project(tmp_path, scores(4000), ACCURACY, ""), speedup=ROOMY)
+    flagged = {entry.answer.query_id for entry in service.send(traffic) if entry.answer.answer == 0}
+    service.stop()
+
+    later = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, ""), age_s=600.0, speedup=ROOMY)
+    later._sent = len(traffic)
+    flagged |= {entry.answer.query_id for entry in later.send(traffic[:100]) if entry.answer.answer == 0}
+    later.stop()
+
+    chargebacks = {f"q{number}" for number in range(0, 600, 20)}
+    (tmp_path / "labels.csv").write_text("id,label\n" + "".join(f"{name},fraud\n" for name in chargebacks))
+    (fraud,) = run(tmp_path, "report", "--labels", "labels.csv", "--json").json()["live_accuracy"]["classes"]
+
+    found = len(flagged & chargebacks)
+    assert (fraud["name"], fraud["recall"], fraud["precision"]) == ("fraud", found / 30, [found / len(flagged), 1])
+    assert f"'fraud': recall {found / 30:.1%} ({found} of 30;" in run(tmp_path, "report", "--labels", "labels.csv").text
+
+
+def test_a_small_sample_keeps_the_data_and_the_advised_size_replaces_it(tmp_path: Path) -> None:
+    def recertify_on(count: int, age_s: float):
+        settings = f"service: {{ledger: {{input_rows: {count}}}}}\n"
+        guarantee = f"{DIFFERS}, each_class: {{fraud: within 10 points}}"
+        service = VirtualService(write_project(tmp_path, scores(8000) - 2.5, guarantee, settings), age_s, speedup=ROOMY)
+        service.send(scores(count) - 2.5)
+        service.stop()
+        return run(tmp_path, "sample", "--recertify")
+
+    advice = re.search(
+        r"recall of 'fraud' within 10 points: it needs about ([\d,]+) rows", recertify_on(800, 3600).text
+    )
+    assert coe.open(tmp_path).file.data.file == "rows.csv"
+    assert len(coe.read(tmp_path / ".coe/looks.yaml").questions) == 1
+
+    assert "Also certified" in recertify_on(int(advice[1].replace(",", "")), 600).text
+    assert coe.open(tmp_path).file.data.file != "rows.csv"
+
+
+def test_a_drift_alert_lets_a_small_sample_replace_the_data(tmp_path: Path) -> None:
+    write_project(tmp_path, scores(4000), DIFFERS, SAMPLED.replace("1500", "200"))
+    settings = tmp_path / "coe.yaml"
+    settings.write_text(re.sub("cascade: .*", "", settings.read_text()))
+
+    service = VirtualService(coe.open(tmp_path), speedup=ROOMY)
+    service.send(scores(5000, noise=0.8))
+    service.stop()
+
+    run(tmp_path, "sample", "--recertify")
+    assert coe.open(tmp_path).plan().cascade.members == ("large",)
+
+
+def test_an_exported_sample_keeps_the_time_order(tmp_path: Path) -> None:
+    rows = [SampledInput(-0.5, 1.8e9 + n, f"q{n}", f"ticket {n}".encode()) for n in range(20)]
+    sample = Reservoir(InputFormat("text", (1,), False), 20, 0.0, 1.0, 0.0, rows)
+
+    path, keys = write_sample(tmp_path / "export", sample, ["a", "b"] * 10, time="sent")
+    assert list(read_data(path, time=keys["time"]).blocks) == [-1] * 10 + list(range(10))

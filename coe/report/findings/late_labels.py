@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from coe.report import formatting
+from coe.report.findings.late_recall import LiveClassCounts
 from coe.report.sums.audits import LOST_OUTCOMES
 from coe.report.types import LiveAccuracy, PromiseResult, Report
 from coe.router.audits import audit_dependence
@@ -172,9 +173,13 @@ def _share_bounds(least: float, most: float, total: float, delta: float, scale: 
     return 1 - upper_bound(total - least), upper_bound(most)
 
 
-def with_live_accuracy(report: Report, plan: Plan, accuracy: LiveAccuracy) -> Report:
+def with_live_accuracy(
+    report: Report, plan: Plan, accuracy: LiveAccuracy, by_class: LiveClassCounts | None = None
+) -> Report:
     """Return a report with the labels' results, also in its list of objectives."""
-    accuracy = accuracy.model_copy(update={"says": tuple(_sentences(accuracy, plan.workload.reference))})
+    by_class = by_class or LiveClassCounts({})
+    says = (*by_class.sentences(), *_sentences(accuracy, plan.workload.reference))
+    accuracy = accuracy.model_copy(update={"classes": by_class.classes(), "says": says})
     promises = tuple(_judged(promise, plan, accuracy) for promise in report.promises)
     return report.model_copy(update={"live_accuracy": accuracy, "promises": promises})
 

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import csv
 import io
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from coe.errors import InvalidInput, Problem
-from coe.ledger import LedgerReader
+from coe.ledger import LedgerReader, plans_in
 from coe.project.classifiers.live.label_file import read_class_names
 from coe.project.classifiers.live.sample_table import last_export
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.kind import Output
 from coe.project.on_cluster import LEDGER, collect
 from coe.report.findings.late_labels import live_accuracy, with_live_accuracy
+from coe.report.findings.late_recall import LiveClassCounts, class_indices
 from coe.report.types import Report
 from coe.storage import files
 from coe.types import Plan
@@ -35,22 +37,34 @@ def with_labels(project: ClassifierProject, report: Report, path: Path) -> Repor
     """
     plan, ledger = _records_of(project, report)
 
-    # A large set without a class gets an index that no answer has, because the ledger does not tell such sets apart.
-    index_of = {name: index for index, name in enumerate(plan.pool.classes)}
     names = read_class_names(path, plan.pool)
-    labels = {query_id: index_of.get(name, len(index_of)) for query_id, name in names.items()}
 
     # The IDs of `--differing` may come back with their apostrophe.
-    labels = {query_id[1:]: label for query_id, label in labels.items() if _as_text(query_id[1:]) == query_id} | labels
+    names = {query_id[1:]: name for query_id, name in names.items() if _as_text(query_id[1:]) == query_id} | names
 
     exported = last_export(project)
     sampled_ids = set() if exported is None else {row.query_id for row in exported.rows}
 
-    accuracy = live_accuracy(plan, ledger, labels, sampled_ids)
-    if not accuracy.labeled and not accuracy.labeled_differing:
+    accuracy = live_accuracy(plan, ledger, class_indices(plan.pool, names), sampled_ids)
+    by_class = _count_all_plans(project, names)
+    if not by_class.matched_ids and not accuracy.labeled_differing:
         remedy = "use the `id` of each answer; the ledger must still have those records"
-        raise InvalidInput(Problem(str(path), "labels no query of the served plan", next(iter(labels), ""), remedy))
-    return with_live_accuracy(report, plan, accuracy)
+        raise InvalidInput(Problem(str(path), "labels no query of any served plan", next(iter(names), ""), remedy))
+    return with_live_accuracy(report, plan, accuracy, by_class)
+
+
+def _count_all_plans(project: ClassifierProject, names: Mapping[str, str]) -> LiveClassCounts:
+    """Join the labels with every plan's answers, because labels can take months to arrive."""
+    folder = project.cache.path(LEDGER)
+    counts = LiveClassCounts(names)
+    for fingerprint in plans_in(folder):
+        try:
+            plan = files.read(find_plan_file(project, folder, fingerprint), Plan)
+        except InvalidInput:
+            counts.unreadable_plans += 1
+        else:
+            counts.add_plan(plan.pool, LedgerReader(folder, fingerprint))
+    return counts
 
 
 def differing_queries(project: ClassifierProject, report: Report) -> Output:

@@ -7,7 +7,7 @@ import os
 import shutil
 import time
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -23,6 +23,8 @@ from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.former_data import ignore_former_data
 from coe.project.classifiers.live.label_file import read_class_names
+from coe.project.classifiers.live.refutation import serves_cascade_without_alert
+from coe.project.classifiers.live.sample_shortfall import Shortfall, expected_shortfall, observed_shortfall
 from coe.project.classifiers.live.sample_table import LAST_EXPORT, last_export, write_sample
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.classifiers.stages.multi_label import assumed_order
@@ -30,7 +32,7 @@ from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
 from coe.project.on_cluster import LEDGER, collect, remote_ledger
-from coe.project.project_data import EXPORTS
+from coe.project.project_data import EXPORTS, ProjectData
 from coe.project.running import running
 from coe.report import formatting
 from coe.storage import files
@@ -52,6 +54,8 @@ def export_sample(project: ProjectFolder) -> Output:
 def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
     """Replace the project's data with the sample, and check the project. If that fails, `coe.yaml` stays as it was.
 
+    So it does if the sample is too small for the guarantee, unless a drift alert shows that the data is outdated.
+
     Raises:
         InvalidInput: There is no sample, the guarantee needs groups, or labels are missing.
     """
@@ -64,19 +68,44 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
     sample, labels = _sample_to_certify(project, labels_path)
     path, columns = _write_export(project, sample, labels)
 
-    # Repeated inputs are part of the traffic, so they count each time.
-    data: dict[str, Any] = {"file": path.relative_to(project.folder).as_posix(), "sample": "traffic"}
-    if classes := settings.classes or _labels_from_rows(project):
-        data["classes"] = list(classes)
-    if sample.input_format.dtype == "record":
-        data |= {"text": list(settings.text)} if settings.text else {}
+    with suppress(Unavailable):
+        collect(project)  # for the audits of the served plan
 
-    former = Classifiers(project).results.list_data()
-    output = _check_with_data(project, data | columns)
-    if output.failure is not None:
-        return replace(output, notes=[f"{FILE} is unchanged. The sample is in {path}"])
+    current = Classifiers(project).results
+    may_keep_data = not sample.restarted_s and serves_cascade_without_alert(project)
+    if may_keep_data and (shortfall := expected_shortfall(current.stages, len(sample.rows), labels)):
+        return _kept_data(sample, shortfall, path)
 
-    notes = [f"`data` in {FILE} is now {_describe(sample)}. It was {settings.file}"]
+    former = current.list_data()
+    with ExitStack() as rollback:
+        rollback.callback((project.folder / FILE).write_bytes, (project.folder / FILE).read_bytes())
+        changed = _replace_data(project, _data_keys(project, sample, path) | columns)
+
+        output = changed.check()
+        if output.failure is not None:
+            return replace(output, notes=[f"{FILE} is unchanged. The sample is in {path}"])
+        if may_keep_data and (shortfall := observed_shortfall(changed.results.stages, len(sample.rows))):
+            return _kept_data(sample, shortfall, path)
+        rollback.pop_all()
+
+    return replace(output, notes=_finish_replacement(project, sample, former))
+
+
+def _kept_data(sample: Reservoir, shortfall: Shortfall, path: Path) -> Output:
+    rows = shortfall.advised_rows
+    text = (
+        f"The sample of {len(sample.rows):,} queries is too small to certify {shortfall.purpose}: it needs about "
+        f"{rows:,} rows. No drift alert has fired, so the current data and its certificate are kept."
+    )
+    step = "wait for more queries"
+    if rows > sample.max_rows:
+        step = f"set `service.ledger.input_rows` to {rows}, run `{Command('up')}`, and {step}"
+    return Output(text, notes=[f"{FILE} is unchanged. The sample is in {path}", f"next: {step}"])
+
+
+def _finish_replacement(project: ProjectFolder, sample: Reservoir, former: ProjectData) -> list[str]:
+    """Keep the former data out of uploads, and return the notes on what has changed."""
+    notes = [f"`data` in {FILE} is now {_describe(sample)}. It was {data_settings(project).file}"]
     if ignored := ignore_former_data(former):
         notes.append(f"listed {listed(ignored)} in {IGNORE}, so that the former data still is not uploaded")
     if project.file.prevalence:
@@ -84,7 +113,19 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
 
     state = running(project)
     deploy = Command("up", "--local") if state is not None and state.where != "cluster" else Command("up")
-    return replace(output, notes=[*notes, f"next: {deploy}"])
+    return [*notes, f"next: {deploy}"]
+
+
+def _data_keys(project: ProjectFolder, sample: Reservoir, path: Path) -> dict[str, Any]:
+    settings = data_settings(project)
+
+    # Repeated inputs are part of the traffic, so they count each time.
+    data: dict[str, Any] = {"file": path.relative_to(project.folder).as_posix(), "sample": "traffic"}
+    if classes := settings.classes or _labels_from_rows(project):
+        data["classes"] = list(classes)
+    if sample.input_format.dtype == "record":
+        data |= {"text": list(settings.text)} if settings.text else {}
+    return data
 
 
 def _labels_from_rows(project: ProjectFolder) -> tuple[str, ...]:
@@ -177,7 +218,7 @@ def _write_export(project: ProjectFolder, sample: Reservoir, labels: list[str] |
         name += "+"
 
     features = Classifiers(project).results.stages.inputs.rows.features
-    return write_sample(exports / name, sample, labels, features)
+    return write_sample(exports / name, sample, labels, features, data_settings(project).time)
 
 
 def _describe(sample: Reservoir) -> str:
@@ -188,23 +229,11 @@ def _describe(sample: Reservoir) -> str:
 # --- The project's files ---
 
 
-def _check_with_data(project: ProjectFolder, data: Mapping[str, Any]) -> Output:
-    """Write `data` to `coe.yaml` and run `coe check`. Restore the file unless a cascade is certified."""
-    with suppress(Unavailable):
-        collect(project)  # The check also reads the audits of the served plan.
-
+def _replace_data(project: ProjectFolder, data: Mapping[str, Any]) -> Classifiers:
+    """Write `data` to `coe.yaml`, and open the changed project."""
     path = project.folder / FILE
-    original = path.read_bytes()
     files.write_text(path, _with_data(files.read_text(path), data))
-
-    is_certified = False
-    try:
-        output = Classifiers(ProjectFolder(project.folder, project.progress, project.go_on)).check()
-        is_certified = output.failure is None
-    finally:
-        if not is_certified:
-            path.write_bytes(original)
-    return output
+    return Classifiers(ProjectFolder(project.folder, project.progress, project.go_on))
 
 
 def _with_data(text: str, data: Mapping[str, Any]) -> str:

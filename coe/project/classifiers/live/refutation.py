@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import NamedTuple
 
 from coe.errors import CoeError, Command
@@ -52,6 +53,22 @@ def live_evidence(project: ProjectFolder, plan: Plan) -> LiveEvidence:
         warning=f"The certificate rests on rows from before the service's drift alert, and may not hold for current "
         f"traffic. {audits.says}. To recover: {steps}"
     )
+
+
+def serves_cascade_without_alert(project: ProjectFolder) -> bool:
+    """Return whether the latest plan in the ledger has more than the reference model, and no audits against it.
+
+    Without a readable ledger, that is assumed.
+    """
+    folder = project.cache.path(LEDGER)
+    with suppress(CoeError, OSError):
+        ledgers = [LedgerReader(folder, fingerprint) for fingerprint in plans_in(folder)]
+        for ledger in sorted(ledgers, key=lambda ledger: ledger.started_s)[-1:]:
+            plan = files.read(find_plan_file(project, folder, ledger.plan_fingerprint), Plan)
+            audits = _audits_of(plan, ledger) if ledger.has_records else None
+            has_alert = audits is not None and (audits.verdict == "drift" or audits.is_broken)
+            return not has_alert and plan.cascade.members != (plan.workload.reference,)
+    return True
 
 
 def _latest_verdict(project: ProjectFolder, certificate: Certificate) -> tuple[Certificate, Audited] | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,7 @@ def last_export(project: ProjectFolder) -> Reservoir | None:
 
 
 def write_sample(
-    folder: Path, sample: Reservoir, labels: Sequence[str] | None, features: Sequence[str] = ()
+    folder: Path, sample: Reservoir, labels: Sequence[str] | None, features: Sequence[str] = (), time: str | None = None
 ) -> tuple[Path, dict[str, str]]:
     """Write a sample to a new private folder.
 
@@ -39,6 +40,7 @@ def write_sample(
         labels: The class of each input, if known.
         features: The columns of the project's data. With other names, the error budget could not tell that the rows
             are new.
+        time: The time column of the project's data. Unless the inputs have it, it gets the time of each query.
 
     Returns:
         The data file, and the keys of `data` that name its columns.
@@ -65,10 +67,16 @@ def write_sample(
     lines = []
     for number, record in enumerate(records):
         label = {} if labels is None else {label_column: labels[number]}
-        lines.append(orjson.dumps({id_column: ids[number], **record, **label}, option=orjson.OPT_APPEND_NEWLINE))
+        arrival = (
+            {} if time is None or time in record else {time: datetime.fromtimestamp(sample.rows[number].at_s, UTC)}
+        )
+        cells = {id_column: ids[number], **arrival, **record, **label}
+        lines.append(orjson.dumps(cells, option=orjson.OPT_APPEND_NEWLINE))
     replace_file(folder / "rows.jsonl", b"".join(lines))
 
     keys = {} if labels is None else {"label": label_column}
+    if time is not None:
+        keys["time"] = time
     if not is_numeric and input_format.dtype != "record":
         (keys["text" if input_format.dtype == "text" else "image"],) = records[0]
     return folder / "rows.jsonl", keys
