@@ -14,6 +14,7 @@ from coe.report.views.sections import Section, Table, TableRow
 from coe.report.views.text import in_text
 from coe.types.billing import Charge
 from coe.types.jobs import API, BATCH_API, Job, Pass, TableCertificate
+from coe.types.recall_losses import describe_losses
 from coe.types.records import NodeSpan
 from coe.types.sums import CallSums
 
@@ -134,6 +135,9 @@ class JobBill:
             yield f"{job.reused_rows:,} rows reuse answers of {job.reference} that earlier jobs paid for."
         if job.certificate is not None:
             yield _certificate_sentence(job, job.certificate)
+            if job.certificate.recall_losses:
+                losses = describe_losses("Warning: in the sample, the cascade", job.certificate.recall_losses)
+                yield f"{losses} To limit that, lower --differs, or set `each_class` and use --certified."
         elif job.first_tier is not None:
             yield f"No threshold passed the test, so every row went to {job.reference}."
         elif job.cascade.certificate is not None and len(job.cascade.members) > 1:

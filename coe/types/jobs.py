@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
-from coe.types.base import Count, Fraction, FrozenModel, NotNegative, OpenFraction, PositiveCount
+from coe.types.base import Count, ExtendedModel, Fraction, FrozenModel, NotNegative, OpenFraction, PositiveCount
 from coe.types.cascades import Cascade
 from coe.types.pool import Member
+from coe.types.recall_losses import RecallLoss
 
 API, BATCH_API = "API", "batch API"
 """The `node_type` of a hosted model's pass."""
@@ -60,9 +61,10 @@ class KeptTier(FrozenModel):
     """The share of random rows that it answered when its students were new."""
 
 
-class TableCertificate(FrozenModel):
+class TableCertificate(ExtendedModel):
     """The result of the test that at most `max_differing` of a table's rows differ from the reference model's answers."""
 
+    added: ClassVar[tuple[str, ...]] = ("recall_losses",)
     max_differing: OpenFraction
     confidence: OpenFraction
     accepted: Count
@@ -71,6 +73,8 @@ class TableCertificate(FrozenModel):
     """The size of the certification sample."""
     differing: Count
     """The sampled rows that reach the threshold, and that the reference model answers differently."""
+    recall_losses: tuple[RecallLoss, ...] = ()
+    """The rare classes of which the cascade misses much in the sample."""
 
 
 class Job(FrozenModel):

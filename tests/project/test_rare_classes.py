@@ -131,7 +131,9 @@ def test_search_and_certify_state_the_loss_and_accept_numeric_classes():
 
 @pytest.mark.parametrize("options", [(), ("--certified",)])
 def test_a_scored_table_gets_the_warning(tmp_path, options):
-    project(tmp_path, "differs: at most 15% from large", rows=payments(share=0.2))
+    rows = payments(share=0.15)
+    rows.loc[::3, "small"] = -9  # confidently blind to a third of the fraud
+    project(tmp_path, "differs: at most 8% from large", rows=rows)
     settings = tmp_path / "coe.yaml"
     settings.write_text(settings.read_text().replace(":large", ":slow"))
 

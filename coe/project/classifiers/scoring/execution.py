@@ -10,6 +10,8 @@ from typing import Any
 import numpy as np
 
 from coe.cascade.class_probabilities import scales_to_reference
+from coe.cascade.evaluate import route
+from coe.cascade.rare_classes import recall_losses
 from coe.cascade.table_certificate import answers_and_scores, count_reaching, gated_tier, last_passing_threshold
 from coe.project.classifiers.scoring.column_order import save_order
 from coe.project.classifiers.scoring.consent import Consent
@@ -24,6 +26,8 @@ from coe.scoring.store import OutputView, Scores
 from coe.types import BoolArray, Cascade, IntArray, Tier
 from coe.types.cascades import ProbabilityScale
 from coe.types.jobs import BATCH_API, FirstTier, Job, Pass, TableCertificate
+from coe.types.recall_losses import RecallLoss
+from coe.types.tables import PredictionTable
 
 BATCH_BYTES = 2**27
 """The size in memory of the items of one batch at a provider."""
@@ -226,11 +230,29 @@ class JobExecutor:
                 accepted=int(accepted[index]),
                 sampled=len(sample),
                 differing=int(differing[index]),
+                recall_losses=self._recall_losses(Cascade(tiers=tuple(tiers)), sample),
             )
 
         cascade = Cascade(tiers=tuple(tiers))
         self._state.update(cascade=cascade, certificate=certificate, baseline_usd=self._baseline_usd(self._state.job))
         self._supply.keep(tier, guarantee, sample, index)
+
+    def _recall_losses(self, cascade: Cascade, sample: IntArray) -> tuple[RecallLoss, ...]:
+        """Compare a cascade with its last model on the sampled rows that this model has answered."""
+        if not len(sample):
+            return ()
+
+        classes = self._backends.pool.classes
+        votes = OutputView(self._state.stores, sample, classes).outputs(cascade.members)
+        votes = votes.rows(votes.answers[:, -1] >= 0)
+        labels = votes.answers[:, -1].astype(np.int64)
+        if not len(labels):
+            return ()
+
+        items = np.arange(len(labels)).astype(np.str_)
+        splits = np.full(len(labels), "certification")
+        table = PredictionTable(cascade.members, classes, items, labels, splits, votes.answers, votes.probs)
+        return recall_losses(route(cascade, table).answer, table, cascade.members[-1])
 
     def _count_by_threshold(self, tier: FirstTier, reference: str, sample: IntArray) -> tuple[IntArray, IntArray]:
         """Count, for each threshold, the rows that the tier would answer and the differing ones in `sample`."""

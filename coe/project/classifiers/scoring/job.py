@@ -11,7 +11,9 @@ from dataclasses import replace
 
 from coe.errors import TooManyFailures
 from coe.profiling.timing_sample import SAMPLE_ROWS
+from coe.project.by_class import AUTO
 from coe.project.cache import digest
+from coe.project.classifiers.check.recall_text import plan_recall_losses, recall_warning
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.scoring import records
 from coe.project.classifiers.scoring.abandoned_batches import collect_abandoned_batches
@@ -25,7 +27,7 @@ from coe.project.classifiers.scoring.population import Population
 from coe.project.classifiers.scoring.reuse import TierSupply
 from coe.project.classifiers.scoring.state import JobState
 from coe.project.classifiers.scoring.table_notes import TableNotes, describe_id_types
-from coe.project.classifiers.stages.long_texts import long_row_notes
+from coe.project.classifiers.stages.long_texts import long_row_notes, uncertified_row_notes
 from coe.report.jobs import Estimate, JobBill
 from coe.scoring.passes import PassRunner
 from coe.scoring.result_file import ResultFile
@@ -64,7 +66,8 @@ def run_job(
     reference = scoring.differs.of if plan is None else plan.workload.reference
     pool = _job_pool(project, sample.layout.pool, plan, reference, source.rows)
     long_rows = _long_row_notes(scoring, pool, sample)
-    notes = replace(notes, warnings=(*notes.warnings, *scoring.model_notes(), *long_rows))
+    guarantee_notes = _guarantee_notes(project, plan, sample)
+    notes = replace(notes, warnings=(*notes.warnings, *scoring.model_notes(), *long_rows, *guarantee_notes))
 
     with ExitStack() as stack:
         state = JobState(project, source, sample.layout, options.max_failed, stack)
@@ -141,6 +144,19 @@ def _long_row_notes(scoring: ScoringProject, pool: Pool, sample: PilotRows) -> I
         items = sample.shared.x
         name = "rows" if len(sample.shared) == scoring.source.rows else "random rows"
         yield from long_row_notes(scoring, pool, pool.members, items, digest(*items.flat), name)
+
+
+def _guarantee_notes(project: ClassifierProject, plan: Plan | None, sample: PilotRows) -> Iterator[str]:
+    """Yield the warnings about rare classes and long texts that the job's certificate does not protect."""
+    promise = project.file.promise
+    if plan is None:
+        if promise is not None and promise.each_class == AUTO:
+            yield "`each_class` is not certified for a table. To use the project's cascade, add --certified."
+        return
+
+    yield from uncertified_row_notes(plan, sample.shared.x)
+    if losses := plan_recall_losses(project.file, project.stages, plan):
+        yield recall_warning(plan.workload, losses)
 
 
 def _job_pool(project: ClassifierProject, pool: Pool, plan: Plan | None, reference: str, n_rows: int) -> Pool:
