@@ -56,6 +56,7 @@ class _Float32Products(TorchFunctionMode):  # type: ignore[misc]
     def __init__(self, min_rows: int = 0) -> None:
         super().__init__()
         self._min_rows = min_rows
+        self._weights = torch.empty(0, dtype=torch.float32, device="cpu")
 
     def __torch_function__(self, func: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
@@ -70,5 +71,13 @@ class _Float32Products(TorchFunctionMode):  # type: ignore[misc]
         if inputs.shape[:-1].numel() < self._min_rows:
             return func(*args)
 
-        widened = [value.float() if isinstance(value, torch.Tensor) else value for value in args]
-        return func(*widened).half()
+        operands = list(args)
+        weights_at = 2 if func is torch.addmm else 1
+        operands[weights_at] = self._widen_weights(args[weights_at])
+        return func(*(value.float() if isinstance(value, torch.Tensor) else value for value in operands)).half()
+
+    def _widen_weights(self, weights: Any) -> Any:
+        """Copy weights into a float32 buffer that all layers reuse. New memory for each would be slow."""
+        if self._weights.numel() < weights.numel():
+            self._weights = torch.empty(weights.numel(), dtype=torch.float32, device="cpu")
+        return self._weights[: weights.numel()].view(weights.shape).copy_(weights.detach())
