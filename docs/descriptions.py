@@ -15,6 +15,7 @@ MODEL_KEYS = {
     "engine": "For torch: `torch` (default), `compile`, `onnxruntime` or `tensorrt`. For ONNX: `onnxruntime` "
     "(default) or "
     "`tensorrt`. Transformers also have `openvino`, and default to `fastest`. A list makes one model of each.",
+    "preprocess": "For torch, a `module:function` that turns a batch into the module's input.",
     "weights": "The file or folder that a torch factory or a function loads.",
     "options": "Keyword arguments for your factory or function.",
     "classes": "The data's class names, in the order of the model's outputs. For zero-shot models, a phrase per class.",

@@ -23,7 +23,15 @@ from coe.types.tables import SPLITS
 ARRAYS = ("x", "y", "items", "splits", "classes")
 
 
-def read_arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool, *, has_sets: bool = False) -> Rows:
+def read_arrays(
+    path: Path,
+    is_data: bool,
+    group: str | None,
+    needs_labels: bool,
+    *,
+    has_sets: bool = False,
+    keeps_integers: bool = False,
+) -> Rows:
     """An NPZ file with x and y, and optionally items, splits, classes, and the array of the groups.
 
     With `has_sets`, y may have lists as texts, or an indicator column for each label, which `classes` names.
@@ -60,14 +68,16 @@ def read_arrays(path: Path, is_data: bool, group: str | None, needs_labels: bool
     problems = list(_array_problems(str(path), x, arrays))
     if problems:
         raise InvalidInput(problems)
-    refuse_joined(str(path), {"x": x})
+    if x.dtype.kind != "U" and not (keeps_integers and x.dtype.kind in "iu"):
+        refuse_joined(str(path), {"x": x})
+        x = x.astype(np.float32)
     y, classes = arrays["y"], None
     if "classes" in arrays:
         y, classes = one_each(y.astype(np.int64), arrays["classes"].tolist())
     elif y.dtype.kind in "bU" or _are_signs(y):
         y, classes = classes_of(y, lambda row: f"{path}: y[{row}]")
     return Rows(
-        x if x.dtype.kind == "U" else x.astype(np.float32),
+        x,
         y.astype(np.int64) if is_labelled else np.full(len(x), UNLABELLED),
         classes,
         arrays["items"].astype(np.str_) if "items" in arrays else None,

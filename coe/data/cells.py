@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -13,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.class_label import UNLABELLED
+from coe.data.integers import as_integers
 from coe.data.label_column import few
 from coe.data.labels import spelled
 from coe.data.records import PLACEHOLDERS, NoCell, column_of, records
@@ -129,6 +131,25 @@ def stacked(columns: Sequence[NDArray[Any]]) -> NDArray[Any]:
     x = columns[0] if columns[0].ndim > 1 else np.stack(columns, axis=1)
     with np.errstate(over="ignore"):
         return x.astype(np.float32)
+
+
+def stacked_integers(columns: Iterable[Cells]) -> NDArray[Any] | None:
+    """Stack columns like `stacked`, but exactly and as int64. Return None unless every value is an integer."""
+    arrays = []
+    for cells in columns:
+        numbers = numbers_of(cells)
+        if numbers is not None and isinstance(cells[0], str):
+            with suppress(ValueError, OverflowError, TypeError):  # through float64, the longest IDs would lose digits
+                numbers = np.array([int(str(cell)) for cell in cells], dtype=np.int64)
+
+        integers = None if numbers is None else as_integers(numbers)
+        if integers is None:
+            return None
+        arrays.append(integers)
+
+    if any(array.ndim > 1 for array in arrays):
+        return arrays[0] if len(arrays) == 1 else None
+    return np.stack(arrays, axis=1)
 
 
 def has_commas(cells: Cells) -> bool:

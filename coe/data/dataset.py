@@ -363,7 +363,7 @@ def read_data(
     training = [read_rows(Path(other), label, like=rows, group=group, inputs=inputs) for other in trained_on]
     is_labelled = rows.y != UNLABELLED
     counts = is_labelled | (not needs_labels)
-    known = counts & (_known(content, training, sample) | _in_known_group(rows, training))
+    known = counts & (_known(rows.x, content, training, sample) | _in_known_group(rows, training))
     kept = np.flatnonzero(counts & ~known)
     data = data.rows(kept)
     if data.groups is not None and (divided := describe_divided_group(data.groups, data.splits)):
@@ -473,7 +473,7 @@ def content_hashes(x: ArrayLike) -> NDArray[np.str_]:
     return np.array([hashlib.blake2b(content, digest_size=8).hexdigest() for content in contents], dtype=np.str_)
 
 
-def _known(content: NDArray[np.str_], trained_on: Sequence[Rows], sample: Sample) -> BoolArray:
+def _known(x: NDArray[Any], content: NDArray[np.str_], trained_on: Sequence[Rows], sample: Sample) -> BoolArray:
     """(items,): True for rows that a model was trained on.
 
     In a sample of traffic a new request may equal an old one, so there each training row removes only one row of its content.
@@ -481,6 +481,14 @@ def _known(content: NDArray[np.str_], trained_on: Sequence[Rows], sample: Sample
     trained = [content_hashes(rows.x) for rows in trained_on]
     if not trained:
         return np.zeros(len(content), dtype=bool)
+
+    # The hash of a large integer depends on the other rows, so all rows must be hashed together.
+    arrays = [x, *(rows.x for rows in trained_on)]
+    if x.dtype.kind in "iu" and x.dtype.itemsize >= 4 and all(array.shape[1:] == x.shape[1:] for array in arrays):
+        is_exact = all(array.dtype.kind in "iu" for array in arrays)
+        together = np.concatenate(arrays, dtype=np.int64 if is_exact else np.float32, casting="unsafe")
+        content, *trained = np.split(content_hashes(together), np.cumsum([len(array) for array in arrays[:-1]]))
+
     if sample == "distinct":
         return np.isin(content, np.concatenate(trained))
     result = np.zeros(len(content), dtype=bool)

@@ -17,7 +17,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.arrays import read_arrays
-from coe.data.cells import classes_of, features_of, holds_texts, numbers_of, some_classes_of, stacked, with_gaps
+from coe.data.cells import (
+    classes_of,
+    features_of,
+    holds_texts,
+    numbers_of,
+    some_classes_of,
+    stacked,
+    stacked_integers,
+    with_gaps,
+)
 from coe.data.class_label import with_names, with_unlabelled
 from coe.data.empty_columns import empty_column_warnings
 from coe.data.groups import names_entity
@@ -111,7 +120,14 @@ def read_rows(
             raise InvalidInput(Problem(str(path), f"is a folder, so it has no group column '{group}'", remedy=remedy))
         rows = folder_rows(path, as_files, needs_labels)
     elif (ending := ending_of(path)) == "npz":
-        return read_arrays(path, like is None, group, needs_labels, has_sets=inputs.labels is not None)
+        return read_arrays(
+            path,
+            like is None,
+            group,
+            needs_labels,
+            has_sets=inputs.labels is not None,
+            keeps_integers=inputs.keeps_integers,
+        )
     else:
         read_text(path) if not path.exists() else None  # raises the error for a missing file
         known = ", ".join(f".{name}" for name in (*FORMATS, "npz"))
@@ -182,6 +198,8 @@ def _from_columns_like(path: Path, table: Table, like: Rows, inputs: ModelInputs
         x = records(like.columns, own)
     elif like.x.dtype.kind == "O":
         x = np.array([str(cell) for cell in own[like.features[0]]], dtype=object)[:, None]
+    elif like.x.dtype.kind == "i" and (integers := stacked_integers(own.values())) is not None:
+        x = integers
     else:
         arrays = [numbers_of(cells) for cells in own.values()]
         x = stacked([with_gaps(c) if a is None else a for a, c in zip(arrays, own.values(), strict=True)])
@@ -271,6 +289,12 @@ def rows_from_columns(
     typed: tuple[Column, ...] = ()
     if has_images:
         x = column_images(path, table, features[0], inputs.folder, as_files=as_files)
+    elif (
+        inputs.keeps_integers
+        and is_plain
+        and (integers := stacked_integers(map(columns.__getitem__, features))) is not None
+    ):
+        x = integers
     else:
         chosen = {name: columns[name] for name in features}
         x, typed = features_of(path, chosen, place, is_csv=table.is_csv, is_plain=is_plain)

@@ -44,6 +44,8 @@ class ModelInputs:
     """If rows have any number of labels, those that the project names; None if each row has one."""
     may_read_time: bool = False
     """Whether a model may read the time column without naming it, as a function can."""
+    keeps_integers: bool = False
+    """Whether data that has only integers is read as integers instead of float32."""
 
 
 def item_column(path: Path, columns: Mapping[str, Cells], inputs: ModelInputs) -> tuple[str | None, bool]:

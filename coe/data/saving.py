@@ -36,7 +36,7 @@ def as_file(
     names = np.array(list(map(spelled, classes)))
     arrays = _plain(x)
     if arrays is None:
-        return _table(x, np.full(len(splits), None) if y is None else names[y], splits, stem, groups)
+        return as_table_file(x, np.full(len(splits), None) if y is None else names[y], splits, stem, groups)
     content = io.BytesIO()
     more: dict[str, Any] = {} if groups is None else {"groups": groups}
     labels: dict[str, Any] = {} if y is None else {"y": y, "classes": names}
@@ -50,9 +50,13 @@ def trees_as_file(model: Any, x: Any, stem: str) -> tuple[str, dict[str, Any], b
     x: a DataFrame with the categories that it was trained on.
     """
     options: dict[str, Any] = {"classes": list(map(spelled, model.classes_))}
+    categorical = {str(name): x[name].cat for name in x if x[name].dtype == "category"}
+    names = {name: column.categories.tolist() for name, column in categorical.items()}
     if hasattr(model, "booster_"):
+        # LightGBM's file does not distinguish ordered categories of numbers from plain numbers.
+        if any(column.ordered and column.categories.dtype.kind in "iuf" for column in categorical.values()):
+            options["categories"] = dict(zip(names, model.booster_.pandas_categorical, strict=True))
         return f"{stem}.txt", {"lightgbm": f"{stem}.txt", **options}, model.booster_.model_to_string().encode()
-    names = {str(name): x[name].cat.categories.tolist() for name in x if x[name].dtype == "category"}
     if cut := {name: own for name, own in names.items() if not "".join(map(str, own)).isascii()}:  # before XGBoost 3.4
         options["categories"] = cut
     if not is_gap(model.missing):
@@ -76,8 +80,8 @@ def _plain(x: Any) -> NDArray[Any] | None:
     return rounded if np.isfinite(rounded).all() and not joined(numbers.reshape(len(items), -1)) else None
 
 
-def _table(
-    x: Any, labels: NDArray[np.str_], splits: NDArray[np.str_], stem: str, groups: NDArray[np.str_] | None
+def as_table_file(
+    x: Any, labels: NDArray[np.str_], splits: NDArray[np.str_] | None, stem: str, groups: NDArray[np.str_] | None
 ) -> tuple[dict[str, str], bytes]:
     """JSON Lines, with the types of the columns; Parquet where a column has a time zone, which a text does not name."""
     if hasattr(x, "iloc"):
@@ -95,7 +99,11 @@ def _table(
     while group in cells:
         group += "_"
     entry = {"label": label} if groups is None else {"label": label, "group": group}
-    beside = {ITEM: list(range(len(labels))), SPLIT: splits.tolist(), label: labels.tolist()}
+    beside = {
+        ITEM: list(range(len(labels))),
+        **({} if splits is None else {SPLIT: splits.tolist()}),
+        label: labels.tolist(),
+    }
     beside |= {} if groups is None else {group: groups.tolist()}
     typed = []
     for name, column in cells.items():

@@ -19,9 +19,7 @@ def file_references(plan: Plan, tokens: str | None = None) -> dict[str, list[Any
     references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, *tokenizers, tokens]}
     for placement in plan.all_placements:
         members = map(plan.pool.member, placement.members)
-        references[placement.deployment] = [
-            member.model_dump(include={"runner", "model", "weights", "options"}) for member in members
-        ]
+        references[placement.deployment] = [member.file_references for member in members]
     return references
 
 

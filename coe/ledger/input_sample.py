@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from pathlib import Path
 from threading import Thread
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 import numpy as np
 import orjson
@@ -33,6 +33,7 @@ from coe.errors import InvalidInput, Problem, check_version
 from coe.ledger.sums_file import replace_file
 from coe.storage.permissions import private_folder
 from coe.types import LedgerLimits, Pool
+from coe.types.pool import ArrayDtype
 from coe.types.sums import HOUR_S
 
 log = logging.getLogger("coe.router")
@@ -65,6 +66,11 @@ class InputFormat(NamedTuple):
     dtype: str
     shape: tuple[int, ...]
     is_pixels: bool
+
+    @property
+    def is_numeric(self) -> bool:
+        """Whether the inputs are arrays, and not images."""
+        return self.dtype in get_args(ArrayDtype) and not self.is_pixels
 
 
 @dataclass
@@ -315,14 +321,16 @@ class InputSampler:
 
 
 def _content_of(item: np.ndarray) -> bytes:
-    """Return an input as bytes: its float32 values, its text in UTF-8, its record or its image file."""
-    if item.dtype.kind in "fiub":
+    """Return an input as bytes: its numbers, its text in UTF-8, its record or its image file."""
+    if item.dtype.kind in "iu":
+        return item.tobytes()
+    if item.dtype.kind in "fb":
         return item.astype(np.float32, copy=False).tobytes()
 
     value: Any = item[0]
     return value.encode(errors="replace") if isinstance(value, str) else bytes(value)
 
 
-def as_array(rows: Sequence[SampledInput], shape: tuple[int, ...]) -> np.ndarray:
+def as_array(rows: Sequence[SampledInput], shape: tuple[int, ...], dtype: str = "float32") -> np.ndarray:
     """Return numeric inputs as one array."""
-    return np.frombuffer(b"".join(row.content for row in rows), np.float32).reshape(len(rows), *shape)
+    return np.frombuffer(b"".join(row.content for row in rows), dtype).reshape(len(rows), *shape)

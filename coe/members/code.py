@@ -64,6 +64,16 @@ def unload_modules(base_dir: Path) -> None:
     _install_finder(base_dir).unload()
 
 
+def forget_folder(base_dir: Path) -> None:
+    """Undo `make_importable` for a folder that is about to be deleted."""
+    unload_modules(base_dir)
+
+    folder = str(base_dir.resolve())
+    del sys.path_importer_cache[folder]
+    for folders in (sys.path, _importable):
+        folders[:] = [other for other in folders if other != folder]
+
+
 def _install_finder(base_dir: Path) -> OwnModules:
     """Give the folder its finder unless it has one, and return it."""
     folder = str(base_dir.resolve())
@@ -79,8 +89,8 @@ def _is_in(file: str, folders: list[str]) -> bool:
     return any(path.is_relative_to(folder) for folder in folders)
 
 
-def imported(member: Member, base_dir: Path) -> Callable[..., Any]:
-    """Import the factory or function that `member.model` names.
+def imported(member: Member, base_dir: Path, path: str | None = None) -> Callable[..., Any]:
+    """Import the factory or function that `member.model` names, or the one at another import `path`.
 
     The folder's modules are imported again after an edit. Otherwise a long-running process, such as a notebook, would
     cache the old code's answers under the new code's fingerprint.
@@ -88,8 +98,9 @@ def imported(member: Member, base_dir: Path) -> Callable[..., Any]:
     Raises:
         InvalidInput: It cannot be imported.
     """
-    if ":" not in member.model:
-        found = f"'{member.model}'" if member.model else "nothing"
+    path = path or member.model
+    if ":" not in path:
+        found = f"'{path}'" if path else "nothing"
         rule = f"runner '{member.runner}' needs `model`, an import path like package.module:name"
         raise InvalidInput(Problem(f"model '{member.name}'", rule, found))
 
@@ -99,7 +110,7 @@ def imported(member: Member, base_dir: Path) -> Callable[..., Any]:
         finder.unload()
 
     try:
-        return import_path(member.model, f"model of model '{member.name}'")
+        return import_path(path, f"model of model '{member.name}'")
     finally:  # a failed import leaves the modules that it has imported so far
         finder.track(_with_imports(finder.imported_files(), base_dir.resolve()))
 
@@ -127,7 +138,8 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     """
     make_importable(base_dir)
     threshold = [] if member.threshold is None else [member.threshold]
-    variant = [{key: value} for key in ("precision", "engine", "score", "image") if (value := getattr(member, key))]
+    keys = ("precision", "engine", "score", "image", "preprocess")
+    variant = [{key: value} for key in keys if (value := getattr(member, key))]
     if member.preprocessing != "standard":
         variant.append({"preprocessing": member.preprocessing})
     if member.label_outputs is not None:
@@ -176,8 +188,10 @@ def check_unchanged(member: Member, base_dir: Path) -> None:
 
 
 def model_files(member: Member) -> list[str]:
-    """A member's `weights`, and the further pieces of a scikit-learn model (the option ``then``), as it names them."""
+    """Return a member's `weights`, with the files of the option ``then`` and of a pickled `preprocess`."""
     pieces = member.options.get("then", ()) if member.runner == "sklearn" else ()
+    if member.preprocess is not None and ":" not in member.preprocess:
+        pieces = (member.preprocess,)
     return [member.weights, *map(str, pieces)] if member.weights else []
 
 
@@ -212,7 +226,7 @@ def _files(member: Member, base_dir: Path) -> list[Path]:
         paths.append(resolved(str(member.options["predictions"]), base_dir))
     if member.runner == "openai" and member.options.get("items_file"):
         paths.append(resolved(str(member.options["items_file"]), base_dir))
-    modules = [path.partition(":")[0] for path in (member.model, member.runner) if ":" in path]
+    modules = [path.partition(":")[0] for path in (member.model, member.runner, member.preprocess or "") if ":" in path]
     if member.runner == "sklearn":
         modules += [str(name).rpartition(".")[0] for name in member.options.get("trusted", ())]
     if member.runner in ("sklearn", "torch") and not member.model:

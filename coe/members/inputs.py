@@ -19,6 +19,8 @@ from coe.types.pool import IMAGE_FILE_RUNNERS, Column
 
 READ_RECORDS = frozenset({"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "callable", "overlap"})
 """The runners that get a table's rows as records (`coe.data.records`). Custom runners do too."""
+READ_INTEGERS = frozenset({"torch", "onnx", "callable"})
+"""The runners that get the integers of an integer pool. The other built-in ones get float32."""
 
 
 def blank_batch(pool: Pool, size: int) -> Batch:
@@ -28,11 +30,11 @@ def blank_batch(pool: Pool, size: int) -> Batch:
         return np.full(shape, made_up(0))
     if pool.is_record:
         return np.full(shape, blank_record(pool.columns))
-    return np.full(shape, "word") if pool.is_text else np.zeros(shape, dtype=np.float32)
+    return np.full(shape, "word") if pool.is_text else np.zeros(shape, dtype=pool.input_dtype)
 
 
 def as_inputs(items: NDArray[Any], pool: Pool) -> Batch:
-    """Convert items to the type that models get: float32, NumPy's str for texts, or its bytes for records.
+    """Convert items to the type that models get: the pool's for numbers, str for texts, or bytes for records.
 
     Records become numbers or texts for a model that reads no records; see `seen_by`. `Checked` calls this for every
     batch, so a model gets the same type in service as for its certificate.
@@ -44,7 +46,7 @@ def as_inputs(items: NDArray[Any], pool: Pool) -> Batch:
         return items if pool.is_record else np.char.decode(items, "utf-8") if pool.is_text else as_numbers(items)
     if pool.is_text:
         return items.astype(np.str_) if items.dtype.kind == "O" else items
-    return items.astype(np.float32, copy=False)
+    return items.astype(pool.input_dtype if pool.is_array else np.float32, copy=False)
 
 
 def row_numbers(batch: Batch, rows: int, where: str) -> IntArray:
@@ -102,7 +104,9 @@ def seen_by(member: Member, pool: Pool) -> Pool:
         pool = pool.model_copy(update={"columns": tuple(by_name[name] for name in own)})
         if member.runner == "transformers" and len(own) <= 2 and all(c.type == "str" for c in pool.columns):
             return pool if len(own) == 2 else pool.model_copy(update={"input_dtype": "text", "columns": ()})
-    if not pool.is_record or member.runner in READ_RECORDS or ":" in member.runner:
+    if pool.is_integer and member.runner not in READ_INTEGERS and ":" not in member.runner:
+        return pool.model_copy(update={"input_dtype": "float32"})
+    if not pool.is_record or member.runner in READ_RECORDS or member.preprocess or ":" in member.runner:
         return pool
     if member.runner == "openai":
         return pool.model_copy(update={"input_dtype": "text", "columns": ()})

@@ -14,18 +14,20 @@ import functools
 import hashlib
 import lzma
 import os
+import pickle
 import re
 import sys
 import zipfile
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from coe.errors import InvalidInput, Problem
-from coe.members.code import imported_module, model_files
+from coe.errors import InvalidInput, Problem, model_location
+from coe.members.code import imported, imported_module, model_files
 from coe.members.remote import forget, is_uri, resolved
 from coe.storage.compression import decompressed
 from coe.types import Member
@@ -42,7 +44,7 @@ def is_pickle(name: str) -> bool:
 
 def pickled_files(member: Member) -> list[str]:
     """The files of a member that may run code when they are loaded."""
-    if member.runner not in ("sklearn", "torch") or member.model or not member.options.get("pickle"):
+    if member.runner not in ("sklearn", "torch", "callable") or member.model or not member.options.get("pickle"):
         return []
     return [name for name in model_files(member) if not name.lower().endswith(".skops")]
 
@@ -86,6 +88,10 @@ def loading(name: str, member: Member, base_dir: Path, hint: str = "") -> Iterat
     sys.modules["__main__"] = stand_in
     try:
         yield
+    except InvalidInput as error:
+        raise InvalidInput(
+            replace(problem, where=f"model '{member.name}': {name}") for problem in error.problems
+        ) from None
     except Exception as error:  # a pickle may raise anything
         found, remedy = f"{type(error).__name__}: {error}"[:300], hint or "is it a complete pickle or joblib file?"
         if isinstance(error, AttributeError) and "__main__" in str(error):
@@ -97,6 +103,17 @@ def loading(name: str, member: Member, base_dir: Path, hint: str = "") -> Iterat
         raise InvalidInput(Problem(f"model '{member.name}'", f"{name} cannot be unpickled", found, remedy)) from error
     finally:
         sys.modules["__main__"] = main
+
+
+def load_function(name: str, member: Member, base_dir: Path) -> Callable[..., Any]:
+    """Return one of a member's functions, from a pickle that it has opted in to, or else by its import path."""
+    if name not in pickled_files(member):
+        return imported(member, base_dir, name)
+
+    content = verified(name, member.options, base_dir, model_location(member.name))
+    with loading(name, member, base_dir):
+        function: Callable[..., Any] = pickle.loads(content)
+    return function
 
 
 def plain_bytes(path: Path) -> bytes:

@@ -12,6 +12,7 @@ from numpy.typing import ArrayLike, NDArray
 
 from coe.data.dataset import DataSet, content_hashes, drawn_splits
 from coe.data.groups import group_names
+from coe.data.integers import as_integers, integer_rule
 from coe.data.labels import certain, spelled
 from coe.data.records import as_frame, column_name
 from coe.data.rounding import refuse_joined
@@ -140,7 +141,7 @@ def predictions(
 
     Args:
         outputs: A mapping from model names to probabilities of shape (rows, classes), or to predicted labels of shape
-            (rows,).
+            (rows,). The columns of a DataFrame are matched by name if they are named after the classes.
         labels: The true labels, of shape (rows,).
         rows: The models' inputs (numbers or texts), or a key for each row. They identify duplicates, which are not
             independent evidence.
@@ -170,7 +171,7 @@ def predictions(
     """
     right = np.asarray(labels)
     names = tuple(dict.fromkeys(map(spelled, np.unique(right).tolist() if classes is None else classes)))
-    given = {name: np.asarray(output) for name, output in outputs.items()}
+    given = {name: _in_class_order(output, names) for name, output in outputs.items()}
     number = {name: index for index, name in enumerate(names)}
 
     def indices(where: str, values: NDArray[Any]) -> IntArray:
@@ -210,6 +211,14 @@ def predictions(
     return replace(
         table, splits=drawn_splits(table.content, seed, groups=table.groups), prevalence=dict(prevalence or {})
     )
+
+
+def _in_class_order(output: ArrayLike, classes: Sequence[str]) -> NDArray[Any]:
+    columns = [spelled(name) for name in getattr(output, "columns", ())]
+    is_default_index = columns == [str(position) for position in range(len(columns))]
+    if is_default_index or sorted(columns) != sorted(classes):
+        return np.asarray(output)
+    return np.asarray(output)[:, [columns.index(name) for name in classes]]
 
 
 def _fill_in(
@@ -262,6 +271,8 @@ def _check_fit(pool: Pool, data: DataSet) -> None:
         kind = "texts (str)" if pool.is_text else "image files" if pool.is_picture else "numbers"
         rule = f"must contain {kind}: the pool's input_dtype is {pool.input_dtype}"
         problems.append(Problem("data: x", rule, str(data.x.dtype)))
+    elif pool.is_integer and as_integers(data.x, pool.input_dtype) is None:
+        problems.append(Problem("data: x", integer_rule(pool.input_dtype), str(data.x.dtype)))
     if data.x.shape[1:] != pool.input_shape:
         rule = f"items must have the pool's input_shape {list(pool.input_shape)}"
         problems.append(Problem("data: x", rule, str(list(data.x.shape[1:]))))
@@ -294,6 +305,8 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
     if data.columns and runner.takes_numbers:
         cells = as_frame(data.x, [c for c in data.columns if c.name in runner.columns] or data.columns)
         refuse_joined(model_location(member.name), {name: cells[name].to_numpy(np.float64) for name in cells})
+    elif runner.takes_numbers and data.x.dtype.kind in "iu":
+        refuse_joined(model_location(member.name), {"x": data.x})
     is_ordered = (
         len(runner.inner.features) == len(data.features) and not data.columns
     )  # cells of records are found by name

@@ -281,7 +281,11 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
     fields |= {key: rest.pop(key) for key in variant if key in rest}
     if runner == "torch" and (image := {key: rest.pop(key) for key in IMAGE_OPTIONS if key in rest}):
         fields["image"] = image
-    if runner == "sklearn" or (runner == "torch" and rest.get("pickle")):
+    if "preprocess" in rest:
+        fields["preprocess"] = _preprocess(f"{where}.preprocess", str(rest.pop("preprocess")), folder, rest)
+    if runner == "callable" and rest.get("pickle"):
+        fields["weights"], known = _file(at, value, folder, None), ("pickle", "sha256")
+    elif runner == "sklearn" or (runner == "torch" and rest.get("pickle")):
         fields["weights"], known = value, known or pickles.OPTIONS
         rest |= _saved_objects(at, value, rest | options, folder)
     elif runner in ("onnx", "lightgbm", "xgboost", "catboost"):
@@ -299,6 +303,15 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
         options["url" if runner == "endpoint" else "predictions"] = value
     _refuse_unknown(where, rest, known, runner in ("torch", "callable") and "model" in fields)
     return {**fields, "options": rest | options}
+
+
+def _preprocess(where: str, name: str, folder: Path, options: Mapping[str, Any]) -> str:
+    """Check the function or the pickle that the key `preprocess` names."""
+    if not pickles.is_pickle(name):
+        return _function(where, name, folder)
+    if not options.get("pickle"):
+        raise _invalid(where, "may be a pickle only beside a whole module", name, "write 'module:function'")
+    return _file(where, name, folder, None)
 
 
 def _saved_objects(where: str, first: str, given: Mapping[str, Any], folder: Path) -> dict[str, Any]:

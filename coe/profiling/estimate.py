@@ -254,7 +254,7 @@ def core_times(
 def _for_gpus(runner: Checked, sample: Batch, host_s: float) -> dict[str, Any]:
     """The fields of `CoreTimes` that estimates for GPUs need. host_s: of this machine for one item, beside the network."""
     rows = runner.inputs(representative(sample, COUNTED_ROWS))
-    copy_s = rows[0].nbytes / COPY_BYTES_PER_S if rows.dtype.kind == "f" else 0.0
+    copy_s = rows[0].nbytes / COPY_BYTES_PER_S if rows.dtype.kind in "fiu" else 0.0
     found: dict[str, Any] = {
         "host_item_s": copy_s + (host_s * core_speed() / VCPU_CORES if host_s else 0.0),
         "decodes_in_threads": runner.inner.decodes_in_threads,

@@ -119,7 +119,7 @@ def _pickle_digest(name: str, folder: Path) -> str:
 
 def _functions(member: Member) -> Iterator[str]:
     yield from (f"the pickle {name}" for name in pickled_files(member))
-    yield from (path for path in (member.model, member.runner) if ":" in path)
+    yield from (path for path in (member.model, member.runner, member.preprocess or "") if ":" in path)
     if member.runner in ("sklearn", "torch") and not member.model:
         yield from map(str, member.options.get("modules", ()))
     if member.runner == "sklearn":

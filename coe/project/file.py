@@ -47,7 +47,7 @@ from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
 from coe.types.kubernetes import KubernetesSettings
-from coe.types.pool import STUDENT, Preprocessing, Tokenization
+from coe.types.pool import STUDENT, ArrayDtype, Preprocessing, Tokenization
 from coe.types.redis_address import RedisAddress
 from coe.types.scenarios import ScalingSettings, with_ceiling
 from coe.types.variants import with_variants
@@ -86,7 +86,7 @@ def _students(value: object) -> bool | tuple[str, ...]:
 class Data(ExtendedModel):
     """Held-out data, labeled unless `promise.differs` is set. Short form: the file name."""
 
-    added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image", "time")
+    added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image", "dtype", "time")
     file: str
     """A CSV, Parquet, JSON, Excel or NPZ file, a folder of table parts, or a folder with one image folder per class."""
     label: str | None = None
@@ -95,6 +95,10 @@ class Data(ExtendedModel):
     """Text column, if ambiguous, or two columns for text pairs."""
     image: str | None = None
     """Column of image paths; required if only functions read the images."""
+    dtype: ArrayDtype | None = None
+    """The type in which torch modules, ONNX graphs and functions receive numbers. The default is `float32`, or `int64`
+    if the data has only integers and float32 would make a torch module fail or change its outputs.
+    """
     sample: Literal["distinct", "traffic"] = "distinct"
     """With `traffic`, the rows are a sample of real traffic, so duplicates count. Otherwise they count once."""
     trained_on: Annotated[tuple[str, ...], BeforeValidator(as_tuple)] = ()
@@ -106,7 +110,7 @@ class Data(ExtendedModel):
     time: str | None = None
     """Column of each row's date or time. The latest rows then certify, in consecutive blocks."""
     classes: Annotated[tuple[str, ...], BeforeValidator(_classes)] = ()
-    """With `differs` or `multi_label`: class names in the reference model's order, if its file has none."""
+    """Class names in the order of the models' outputs, if their files have none. The default is the sorted labels."""
 
 
 def _code(place: str) -> str:
@@ -424,10 +428,6 @@ class ProjectFile(FrozenModel):
             raise ValueError("mistakes need labels: remove them, or use promise.accuracy instead of promise.differs")
         if self.escalate_on == "learned" and self.promise is not None and not self.is_label_free:
             raise ValueError("escalate_on: learned applies only with promise.differs; remove it")
-        if self.data is not None and self.data.classes and not (self.is_label_free or self.is_multi_label):
-            raise ValueError(
-                "data.classes: applies only with promise.differs; remove it, because the labels define the classes"
-            )
         if self.trains_students and (taken := [name for name in self.models if name.startswith(STUDENT)]):
             raise ValueError(
                 f"models.{taken[0]}: names that begin with {STUDENT} are reserved for students; choose another"

@@ -14,8 +14,9 @@ import numpy as np
 import orjson
 from numpy.typing import NDArray
 
-from coe.data.cells import checked_texts, numbers_of, stacked
+from coe.data.cells import checked_texts, numbers_of, stacked, stacked_integers
 from coe.data.image_rows import column_images, file_in, start_of
+from coe.data.integers import as_integers, integer_rule
 from coe.data.records import PLACEHOLDERS, TRUTHS, NoCell, is_gap, number, records
 from coe.data.table import Cells, Place, Table, cell_place
 from coe.errors import InvalidInput, Problem, Unavailable
@@ -82,7 +83,7 @@ class Layout:
             is_whole = span.stop - span.start == len(rows)
             return self._convert(table if is_whole else rows_of(table, np.arange(span.start, span.stop)))
 
-        dtype = np.float32 if self.pool.input_dtype == "float32" else object
+        dtype = self.pool.input_dtype if self.pool.is_array else "object"
         empty = np.empty((0, *self.pool.input_shape), dtype)
 
         pieces = []
@@ -139,6 +140,8 @@ class Layout:
 
         if self.has_images:
             x = column_images(self.path, table, first, self.folder, as_files=pool.is_picture)
+        elif pool.is_integer:
+            x = self._integers(table)
         else:
             x = stacked([_parse_numbers(table.columns[name], partial(place, name)) for name in self.features])
 
@@ -147,6 +150,13 @@ class Layout:
             raise InvalidInput(Problem(table.place(0), rule, str(list(x.shape[1:]))))
         if not self.has_images:
             self._check_finite(x, table)
+        return x
+
+    def _integers(self, table: Table) -> NDArray[Any]:
+        wide = stacked_integers(table.columns[name] for name in self.features)
+        x = None if wide is None else as_integers(wide, self.pool.input_dtype)
+        if x is None:
+            raise InvalidInput(Problem(table.place(0), integer_rule(self.pool.input_dtype)))
         return x
 
     def _check_finite(self, x: NDArray[Any], table: Table) -> None:

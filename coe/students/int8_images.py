@@ -54,6 +54,8 @@ class Int8Images(Recipe):
     def applies(self, reference: Member, pool: Pool) -> bool:
         if reference.runner == "transformers":
             return pool.is_picture
+        if reference.preprocess is not None or pool.is_integer:  # the graph would lack these steps
+            return False
         return reference.runner in ("torch", "onnx") and (pool.is_picture or len(pool.input_shape) > 1)
 
     def train(self, data: TrainingSet, folder: Path) -> None:
@@ -78,11 +80,12 @@ class Int8Images(Recipe):
         from coe.members.hub.engines import Network
 
         if reference.runner == "torch":
+            from coe.members.runners.torch_calls import logits_of
             from coe.members.runners.torch_runner import TorchRunner
 
             runner = make_runner(reference, data.pool, data.folder).inner
             assert isinstance(runner, TorchRunner)
-            network = Network(runner.module(), lambda module, inputs: module(inputs["input"]))
+            network = Network(runner.module(), lambda module, inputs: logits_of(module, inputs["input"]))
             batches = list(items[:, None])
             if data.pool.is_picture:
                 batches = [runner.input_tensor(batch).float().cpu().numpy() for batch in batches]

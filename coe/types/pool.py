@@ -23,6 +23,8 @@ FROM_LABELS = "-labels"
 STUDENTS = "coe-students"
 """The folder of these models in a project."""
 
+IntegerDtype = Literal["int64", "int32", "int16", "int8", "uint8"]
+ArrayDtype = Literal["float32", IntegerDtype]
 Preprocessing = Literal["standard", "fast"]
 Tokenization = Literal["inline", "pipelined"]
 IMAGE_FILE_RUNNERS = ("transformers", "callable", "onnx", "torch")
@@ -112,6 +114,8 @@ class Member(ExtendedModel):
         engine: The inference engine of a torch module or ONNX graph. Defaults to eager torch or ONNX Runtime.
         image: How image files are preprocessed for a torch module: `resize`, `crop`, `interpolation`, `white`,
             `channels`, `mean` and `std`. An ONNX graph has these keys in `options`.
+        preprocess: For a torch module, a function that turns a batch into the module's input on a CPU, as
+            ``package.module:function``. Beside a pickled module, it may be a ``.pkl`` file.
         preprocessing: `fast` decodes large images at a reduced scale, and resizes them with faster kernels.
         tokenization: `pipelined` lets a transformer's texts be tokenized while its GPU runs the previous batch, and once
             for the models of a tier that have equal tokenizers. It changes no answer.
@@ -134,6 +138,7 @@ class Member(ExtendedModel):
     precision: Precision | None = None
     engine: Engine | None = None
     image: dict[str, Any] | None = None
+    preprocess: str | None = None
     preprocessing: Preprocessing = "standard"
     tokenization: Tokenization = "inline"
     label_outputs: LabelOutputs | None = None
@@ -145,10 +150,16 @@ class Member(ExtendedModel):
         "precision",
         "engine",
         "image",
+        "preprocess",
         "preprocessing",
         "tokenization",
         "label_outputs",
     )
+
+    @property
+    def file_references(self) -> dict[str, Any]:
+        """The fields that can name its files and modules, which a node needs."""
+        return self.model_dump(include={"runner", "model", "weights", "options", "preprocess"})
 
     @property
     def computes_in(self) -> Precision:
@@ -170,6 +181,8 @@ class Member(ExtendedModel):
             raise ValueError("precision: ONNX Runtime does not accept bfloat16 inputs; use float16")
         if self.image is not None and self.runner != "torch":
             raise ValueError("image: applies only to torch; an ONNX graph has these keys in `options`")
+        if self.preprocess is not None and (self.runner != "torch" or self.image is not None):
+            raise ValueError("preprocess: applies only to torch modules without image keys such as `resize` and `mean`")
         return self
 
     @model_validator(mode="after")
@@ -233,9 +246,9 @@ class Pool(ExtendedModel):
     Attributes:
         name: The pool's name.
         classes: The class names, in the order of the models' outputs.
-        input_shape: The shape of one item, without the batch axis; ``[1]`` unless items are float32 arrays.
-        input_dtype: The item type: ``float32`` (an array), ``text``, ``record`` (a table row) or ``picture`` (an image
-            file).
+        input_shape: The shape of one item, without the batch axis; ``[1]`` unless items are arrays.
+        input_dtype: The item type: ``float32`` or an integer type such as ``int64`` (an array), ``text``, ``record`` (a
+            table row) or ``picture`` (an image file).
         columns: The columns of a record.
         is_pixels: Whether the arrays are images of shape (3, height, width) with values in 0..1, so that requests may
             contain image files of that size.
@@ -255,7 +268,7 @@ class Pool(ExtendedModel):
     name: Name = "pool"
     classes: Annotated[tuple[str, ...], Field(min_length=2)]
     input_shape: Annotated[tuple[PositiveCount, ...], Field(min_length=1)]
-    input_dtype: Literal["float32", "text", "record", "picture"] = "float32"
+    input_dtype: Literal[ArrayDtype, "text", "record", "picture"] = "float32"
     columns: tuple[Column, ...] = ()
     is_pixels: bool = False
     members: Annotated[tuple[Member, ...], Field(min_length=1)]
@@ -270,7 +283,7 @@ class Pool(ExtendedModel):
         refuse_repeats([m.name for m in self.members], "members", "each model needs a unique name")
         refuse_repeats(list(self.classes), "classes", "each class needs a unique name")
         refuse_repeats([c.name for c in self.columns], "columns", "each column needs a unique name")
-        if self.input_dtype != "float32" and self.input_shape != (1,):
+        if not self.is_array and self.input_shape != (1,):
             what = "a text item" if self.is_text else f"a {self.input_dtype}"
             raise ValueError(f"input_shape: {what} has the shape [1], got {list(self.input_shape)}")
         if self.is_pixels and (len(self.input_shape) != 3 or self.input_shape[0] != 3):
@@ -278,6 +291,16 @@ class Pool(ExtendedModel):
         if self.is_record != bool(self.columns):
             raise ValueError("columns: must be set if and only if input_dtype is record")
         return self
+
+    @property
+    def is_array(self) -> bool:
+        """Whether items are arrays of numbers, whose type is `input_dtype`."""
+        return self.input_dtype not in ("text", "record", "picture")
+
+    @property
+    def is_integer(self) -> bool:
+        """Whether items are arrays of integers."""
+        return self.is_array and self.input_dtype != "float32"
 
     @property
     def is_text(self) -> bool:

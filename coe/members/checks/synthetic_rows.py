@@ -32,6 +32,11 @@ def synthetic_rows(pool: Pool, count: int) -> Batch:
     if pool.is_text:
         return np.array([[_sentence(rng)] for _ in range(count)])
 
+    if pool.is_integer:  # other types may hold IDs, of which only the lowest are sure to exist
+        return rng.integers(256 if len(shape) > 2 and pool.input_dtype == "uint8" else 2, size=shape).astype(
+            pool.input_dtype
+        )
+
     numbers = rng.random(shape) if pool.is_pixels else rng.normal(size=shape)
     return numbers.astype(np.float32)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
@@ -72,6 +72,17 @@ def using_threads(count: int) -> Iterator[None]:
         yield
     finally:
         _spare_threads.reset(token)
+
+
+@contextmanager
+def restoring_threads() -> Iterator[None]:
+    """Restore the thread limits that loading a model lowers, so that the user's own training keeps its speed."""
+    with ExitStack() as stack:
+        if (torch := sys.modules.get("torch")) is not None:
+            stack.callback(torch.set_num_threads, torch.get_num_threads())
+        if (threadpoolctl := sys.modules.get("threadpoolctl")) is not None:
+            stack.enter_context(threadpoolctl.threadpool_limits())
+        yield
 
 
 @contextmanager

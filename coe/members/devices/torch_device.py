@@ -86,9 +86,10 @@ def left_on_cpu(module: Any, inputs: Any) -> str:
     """
     mixing = _Mixing()
     with suppress(Exception), torch.no_grad():
-        module, inputs = module.to("meta"), inputs.to("meta")
+        module = module.to("meta")
+        args, kwargs = ((), inputs) if isinstance(inputs, dict) else ((inputs.to("meta"),), {})
         with mixing:
-            module(inputs)
+            module(*args, **kwargs)
     if mixing.tensor is None:
         return ""
     for path, part in module.named_modules():

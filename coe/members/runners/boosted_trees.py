@@ -131,6 +131,11 @@ class BoostedTreesRunner(Runner):
         self._known = {**self._categories(texts, given), **given}
         self._readers = [self._reader(number, features, self._known) for number in range(len(names))]
 
+    @property
+    def categories(self) -> dict[int, Sequence[Any]]:
+        """The loaded model's known categories, by the position of their feature."""
+        return {place: known for place, known in self._known.items() if known is not None}
+
     def _given_categories(self, names: Sequence[str]) -> dict[int, Sequence[Any]]:
         """Feature -> its categories by the option `categories`."""
         given, places = self._options.get("categories", {}), {column_name(name): n for n, name in enumerate(names)}

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Remedy, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
+from coe.members.pickles import load_function, pickled_files
 from coe.members.preprocessing import Step
 from coe.members.runners.function_labels import function_scores
 from coe.members.scores import UnexpectedScore, score_cut
@@ -57,8 +59,12 @@ class CallableRunner(Runner):
         self._min_side = MIN_DECODED_SIDE if member.preprocessing == "fast" else None
 
     def load(self) -> None:
-        """Import the function."""
-        self._function = imported(self._member, self._base_dir)
+        """Import or unpickle the function."""
+        member = self._member
+        if pickled := pickled_files(member):
+            self._function = load_function(pickled[0], member, self._base_dir)
+        else:
+            self._function = partial(imported(member, self._base_dir), **member.options)
 
     def predict(self, batch: Batch) -> Probabilities:
         """The function's answers; names of classes, or their numbers, as certainties."""
@@ -120,7 +126,10 @@ class CallableRunner(Runner):
     def _call(self, items: Any) -> Probabilities:
         assert self._function is not None, "call load() first"
         count = len(items)
-        result = self._function(items, **self._member.options)
+        return self.to_probabilities(self._function(items), count)
+
+    def to_probabilities(self, result: Any, count: int) -> Probabilities:
+        """Convert what the function returned for `count` items."""
         if self._pool.labels:
             return function_scores(result, self._member)
 

@@ -51,7 +51,7 @@ class LightGBMRunner(BoostedTreesRunner):
         declared = sorted(self._model.params.get("categorical_feature") or [])
         known = self._model.pandas_categorical or []
         unnamed = set(texts).difference(given)
-        for columns in (declared, sorted(texts), sorted(unnamed)):
+        for columns in (declared, sorted(texts), sorted(unnamed), sorted({*declared, *texts})):
             if len(columns) == len(known) and unnamed <= set(columns):
                 return dict.fromkeys(declared) | dict(zip(columns, known, strict=True))
         if known and (unnamed or not set(declared) <= set(given)):

@@ -102,6 +102,21 @@ def first_steps(model: Any) -> list[Any]:
     return [first for part in _parts(model) for first in first_steps(part)] or [model]
 
 
+def last_steps(model: Any) -> list[Any]:
+    """Return the estimators that compute a model's scores, inside its pipelines and wrappers."""
+    if hasattr(model, "steps"):
+        return last_steps(model.steps[-1][1])
+    return [last for part in _parts(model) for last in last_steps(part)] or [model]
+
+
+def as_categorical(categories: Categories, cells: Cells) -> Any:
+    """Return cells in the pandas dtype that they had in training. Unknown values are missing."""
+    import pandas
+
+    codes = [-1 if (place := categories.place(cell)) is None else place for cell in cells]
+    return pandas.Categorical.from_codes(codes, list(categories.known))
+
+
 def begins_with_vectorizer(model: Any) -> bool:
     """True for a model that takes texts, and would take the names of a table's columns for them."""
     return any(base.__name__ == "_VectorizerMixin" for step in first_steps(model) for base in type(step).__mro__)
@@ -117,6 +132,8 @@ def _parts(step: Any) -> list[Any]:
         return [part for _, part in step.transformer_list]
     if hasattr(step, "named_estimators_"):
         return [*step.named_estimators_.values()]
+    if type(step).__name__ == "OneVsRestClassifier":
+        return [*step.estimators_]
     if type(step).__name__ in ("FixedThresholdClassifier", "TunedThresholdClassifierCV"):
         return [getattr(step, "estimator_", step.estimator)]
     return [getattr(step, name) for name in ("best_estimator_", "_preprocessor") if hasattr(step, name)]

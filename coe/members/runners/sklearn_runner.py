@@ -38,9 +38,17 @@ from coe.members.code import make_importable, model_files, weight_files
 from coe.members.features import named as given_names
 from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
 from coe.members.remote import resolved
+from coe.members.runners.boosted_trees import BoostedTreesRunner
+from coe.members.runners.categories import Categories
 from coe.members.runners.one_answer import no_classifier, places_in
 from coe.members.runners.pickled_trees import booster_columns, is_booster, native_runner
-from coe.members.runners.sklearn_categories import begins_with_vectorizer, encoded_features
+from coe.members.runners.sklearn_categories import (
+    as_categorical,
+    begins_with_vectorizer,
+    encoded_features,
+    first_steps,
+    last_steps,
+)
 from coe.members.runners.svm_votes import is_libsvm_classifier, margins_and_answers
 from coe.members.scores import not_a_score, placeholder_pool, score_cut
 from coe.storage.files import write_atomically
@@ -130,6 +138,8 @@ class SklearnRunner(Runner):
         """True for a pipeline that ends in boosted trees which want texts as pandas' categories."""
         self._readers: dict[int, Callable[[Sequence[Any]], Any]] = {}
         """Place of a feature -> a function that spells its cells as in training."""
+        self._categoricals: dict[int, Categories] = {}
+        """The features that boosted trees inside a wrapper need as pandas' categories, by position."""
         self.features: tuple[str, ...] = ()
         """Names of the features that it was trained on, in order; empty where it does not know them."""
         self.in_order: tuple[str, ...] = ()
@@ -170,7 +180,7 @@ class SklearnRunner(Runner):
             return
         if self._cut is None and outputs is None:
             self._match_classes(model, classes)
-        self._with_categories = saving_with_categories(_last_estimator(model)) is not None and _passes_on(model)
+        self._with_categories = any(map(saving_with_categories, last_steps(model))) and _passes_on(model)
         takes = getattr(model, "n_features_in_", None) or None  # 0 in CatBoost's models
         names = getattr(model, "feature_names_in_", None)
         self.features = _names_in(model)
@@ -196,8 +206,29 @@ class SklearnRunner(Runner):
         if takes is not None and not self._pool.is_text:
             encoded = encoded_features(model, given, self._columns, self._where)
             self._readers = {place: feature.as_trained for place, feature in encoded.items()}
+            self._categoricals = self._tree_categories(model)
+            self._readers = {place: read for place, read in self._readers.items() if place not in self._categoricals}
         self._frame = _frame_of(names)
         self._model = model
+
+    def _tree_categories(self, model: Any) -> dict[int, Categories]:
+        """Return the categories of the boosted trees that a wrapper passes its input to, by feature."""
+        trees = next(filter(saving_with_categories, first_steps(model)), None)
+        if trees is None or not hasattr(trees, "classes_"):
+            return {}
+
+        pool = self._pool.model_copy(update={"classes": tuple(map(str, range(len(trees.classes_)))), "labels": ()})
+        runner = native_runner(trees, None, Member(name=self._member.name), pool)
+        assert isinstance(runner, BoostedTreesRunner)
+        return {
+            place: Categories(known, self._columns[place] if self._columns else None, self._where)
+            for place, known in runner.categories.items()
+        }
+
+    def _with_categoricals(self, frame: Any) -> Any:
+        for place, categories in self._categoricals.items():
+            frame.isetitem(place, as_categorical(categories, cells_of(frame.iloc[:, place])))
+        return frame
 
     def _match_classes(self, model: Any, classes: Any) -> None:
         if classes is None or not len(classes):
@@ -289,6 +320,7 @@ class SklearnRunner(Runner):
                 inputs[:, place] = read(items[:, place].tolist())
         if self._frame is not None:
             inputs = self._frame(inputs).infer_objects() if self._readers else self._frame(inputs)
+            inputs = self._with_categoricals(inputs)
         return self._reply(inputs)
 
     def _of_records(self, batch: Batch) -> BatchReply:
@@ -315,6 +347,7 @@ class SklearnRunner(Runner):
 
     def _as_trained(self, frame: Any) -> Any:
         """A DataFrame with the names that it was trained on, or an array where it knows none."""
+        frame = self._with_categoricals(frame)
         if self._with_categories:
             frame = frame.astype({column.name: "category" for column in self._columns if column.type == "str"})
         if self.features:

@@ -21,6 +21,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members import pickles
+from coe.members.runners.torch_calls import logits_of
 from coe.types import Member
 
 WRAPPERS = ("state_dict", "model_state_dict", "model", "net")
@@ -133,7 +134,7 @@ class _RowByRow(torch.nn.Module):  # type: ignore[misc]
         self.inner = inner
 
     def forward(self, batch: Any) -> Any:
-        return torch.cat([torch.atleast_1d(self.inner(row)) for row in batch.split(1)])
+        return torch.cat([torch.atleast_1d(logits_of(self.inner, row)) for row in batch.split(1)])
 
 
 def ends_with_sigmoid(module: Any, inputs: Any) -> bool:
@@ -157,5 +158,5 @@ def _ends_with(module: Any, inputs: Any, operations: tuple[str, ...]) -> bool:
             return result
 
     with torch.jit.optimized_execution(False), Recorder():
-        output = module(inputs[:1])
+        output = module(inputs)
     return any(torch.equal(result.flatten(), output.flatten()) for result in results)

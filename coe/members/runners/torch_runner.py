@@ -4,12 +4,16 @@ Without a factory, `weights` holds the whole module (`coe.members.runners.torch_
 logits (n, classes); for two classes one logit or one sigmoid is enough. It runs on the device that it is placed on
 (`coe.members.devices.assignment`), in the member's precision and engine. On a CPU it has one thread.
 
-Image files are preprocessed as the member's `image` describes (`coe.members.images.options`).
+Image files are preprocessed as the member's `image` describes (`coe.members.images.options`). Alternatively, its
+`preprocess` function prepares any kind of item (`coe.members.runners.torch_calls`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,10 +24,11 @@ from coe.data.labels import Logits, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
-from coe.members.devices.assignment import compute_threads
+from coe.members.devices.assignment import CPU, compute_threads, placed_on
 from coe.members.images.options import cropped_pool, image_options, read_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps
 from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
+from coe.members.pickles import load_function
 from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.onnx_pixels import PixelFormat
@@ -41,6 +46,7 @@ try:
     from coe.members.hub import engines
     from coe.members.images.torch_images import Normalization
     from coe.members.runners import torch_files
+    from coe.members.runners.torch_calls import logits_of, map_tensors, preprocess_batch, to_device
 except ImportError as error:
     raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
 
@@ -66,8 +72,14 @@ class TorchRunner(Runner):
         self._call: Any = None
         self._logits = Logits()
 
+        self._preprocess: Callable[[Any], Any] | None = None
+        self.casts_integers = False
+        """Whether the module needs floats although the pool has integers."""
+        self._preprocess_s = 0.0
+        self._total_s = 0.0
+
         self._images: ImagePipeline | None = None
-        if pool.is_picture or member.image:
+        if (pool.is_picture or member.image) and member.preprocess is None:
             self._prepare_for_image_files()
 
     def _prepare_for_image_files(self) -> None:
@@ -89,6 +101,9 @@ class TorchRunner(Runner):
 
     def time_shares(self) -> tuple[float, float]:
         """Return the shares of preprocessing and of the module in the CPU time so far."""
+        if self._preprocess is not None and self._total_s:
+            host_share = self._preprocess_s / self._total_s
+            return host_share, 1 - host_share
         return super().time_shares() if self._images is None else self._images.time_shares()
 
     def load(self) -> None:
@@ -98,8 +113,22 @@ class TorchRunner(Runner):
         if self._member.precision is not None:
             module = module.to(self._dtype)
         self._module = torch_files.for_inference(module.to(self._device), self._where)
-        self._call = self._in_engine()
         self._mode = evaluation_mode(self._device, self._dtype, self.variant.engine)
+
+        if self._member.preprocess is not None:
+            self._preprocess = load_function(self._member.preprocess, self._member, self._base_dir)
+        if self._pool.is_integer:
+            self.casts_integers = not self._accepts(self._pool.input_dtype) and self._accepts("float32")
+        self._call = self._in_engine()
+
+    def _accepts(self, dtype: str) -> bool:
+        """Return whether the module runs on zeros of a type."""
+        try:
+            with torch.inference_mode(), self._mode():
+                logits_of(self._module, self.input_tensor(blank_batch(self._pool, 2).astype(dtype)))
+        except Exception:  # the user's code may raise anything
+            return False
+        return True
 
     def module(self, device: str = "cpu") -> Any:
         """A new module with its weights, on the CPU; one that is saved whole is loaded onto `device`."""
@@ -119,8 +148,8 @@ class TorchRunner(Runner):
             if self._device == "cuda":
                 torch_device.guard_embeddings(module)
             return module
-        network = engines.Network(module, lambda module, inputs: module(inputs["items"]))
-        trials = [{"items": blank_batch(self._pool, size)} for size in (2, 1, 3)]
+        network = engines.Network(module, lambda module, inputs: logits_of(module, inputs["items"]))
+        trials = [{"items": self._trial_input(size)} for size in (2, 1, 3)]
         try:
             run = engines.chosen(
                 network, engine, fingerprint(self._member, self._base_dir), trials, self._member.name
@@ -128,6 +157,18 @@ class TorchRunner(Runner):
         except ValueError as error:
             raise self._invalid(f"cannot run with `engine: {engine}`", str(error), "write `engine: torch`") from error
         return lambda inputs: torch.from_numpy(run({"items": inputs.numpy()}))
+
+    def _trial_input(self, size: int) -> Any:
+        """Return an input of the module for exporting it."""
+        batch = blank_batch(self._pool, size)
+        if self._images is not None:
+            return batch
+
+        inputs = to_device(self.input_tensor(batch), "cpu", torch.float32)
+        if isinstance(inputs, Mapping) or self._pool.is_text:
+            rule = f"needs one input of a fixed shape for `engine: {self.variant.engine}`"
+            raise self._invalid(rule, remedy="write `engine: torch`")
+        return inputs.numpy()
 
     def _normalize(self, crops: Sequence[Any]) -> Any:
         return self._normalization.apply(crops, self._device).to(self._dtype)
@@ -137,22 +178,27 @@ class TorchRunner(Runner):
         if self._images is not None:
             return self._normalize(self._images.preprocess(batch))
 
-        inputs = torch.tensor(np.asarray(batch))  # a copy, since torch does not take read-only arrays
-        return inputs.to(self._device, self._dtype if inputs.is_floating_point() else None)
+        batch = np.asarray(batch, dtype=np.float32 if self.casts_integers else None)
+        if self._preprocess is not None:
+            return to_device(preprocess_batch(self._preprocess, batch, self._pool), self._device, self._dtype)
+        return to_device(torch.tensor(batch), self._device, self._dtype)  # a copy, since the array may be read-only
+
+    def logits(self, batch: Batch) -> Any:
+        """Return the module's raw outputs for a batch, as an array."""
+        return self._forward(self.input_tensor(batch))
 
     def work(self, batch: Batch) -> Work:
         """The operations of the module in eager mode."""
         inputs = self.input_tensor(batch)
         with torch.inference_mode():
-            return torch_work.counted(self._module, lambda: self._module(inputs), len(batch))
+            return torch_work.counted(self._module, lambda: logits_of(self._module, inputs), len(batch))
 
     def left_on_cpu(self, batch: Batch) -> str:
         """A tensor that is neither parameter nor buffer, found with a second module on the `meta` device."""
         if self.variant.engine in engines.IN_ONNXRUNTIME:  # the export has it as a constant
             return ""
-        return torch_device.left_on_cpu(
-            torch_files.for_inference(self.module(), self._where), self.input_tensor(batch).float()
-        )
+        module = torch_files.for_inference(self.module(), self._where)
+        return torch_device.left_on_cpu(module, to_device(self.input_tensor(batch), "meta", torch.float32))
 
     def _built(self) -> Any:
         factory = imported(self._member, self._base_dir)
@@ -187,37 +233,53 @@ class TorchRunner(Runner):
         """Softmax over the logits."""
         if self._images is not None:
             return self._images.classify(batch, self.classify_preprocessed).probs
-        return self._run(self.input_tensor(batch))
+
+        started_s = time.process_time()
+        inputs = self.input_tensor(batch)
+        preprocessed_s = time.process_time()
+        probs = self._run(inputs, len(batch))
+
+        self._preprocess_s += preprocessed_s - started_s
+        self._total_s += time.process_time() - started_s
+        return probs
 
     def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
         """Predict images that have passed through `preprocessing`."""
-        return BatchReply(self._run(self._normalize(inputs)))
+        return BatchReply(self._run(self._normalize(inputs), len(inputs)))
 
-    def _run(self, inputs: Any) -> Probabilities:
+    def _forward(self, inputs: Any) -> Any:
         assert self._module is not None, "call load() first"
         with torch.inference_mode(), self._mode():
-            logits = self._call(inputs)
-            if self._pool.labels:
-                return self._label_scores(logits.float().cpu().numpy(), inputs)
-            if self._cut is not None:
-                return self._cut.probabilities(torch.atleast_1d(logits).float().cpu().numpy())
-            if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == len(inputs):
-                return self._of_one_output(logits.float().cpu().numpy(), inputs)
-            if logits.ndim != 2:
-                raise self._invalid("must return logits of shape (items, classes)", str(tuple(logits.shape)))
-            values = logits.float().cpu().numpy()
-        return self._logits.probabilities(values, model_location(self._member.name), "remove the final softmax")
+            return logits_of(self._call, inputs).float().cpu().numpy()
+
+    def _run(self, inputs: Any, items: int) -> Probabilities:
+        logits = self._forward(inputs)
+
+        if self._pool.labels:
+            return self._label_scores(logits, inputs)
+        if self._cut is not None:
+            return self._cut.probabilities(np.atleast_1d(logits))
+        if is_one_output(shape := logits.shape or (1,), self._pool) and shape[0] == items:
+            return self._of_one_output(logits, inputs)
+        if logits.ndim != 2:
+            raise self._invalid("must return logits of shape (items, classes)", str(logits.shape))
+        return self._logits.probabilities(logits, self._where, "remove the final softmax")
+
+    def _ends_with(self, test: Callable[[Any, Any], bool], inputs: Any) -> bool:
+        """Apply a test of the module's last operation to the first item."""
+        with torch.inference_mode(), self._mode():
+            return test(partial(logits_of, self._module), map_tensors(lambda tensor: tensor[:1], inputs))
 
     def _label_scores(self, values: Any, inputs: Any) -> Probabilities:
         if self._is_sigmoid is None:
-            if torch_files.ends_with_softmax(self._module, inputs):
+            if self._ends_with(torch_files.ends_with_softmax, inputs):
                 raise single_label_error(self._member, "a final softmax")
-            self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs)
+            self._is_sigmoid = self._ends_with(torch_files.ends_with_sigmoid, inputs)
         return checked_scores(values, self._member) if self._is_sigmoid else sigmoid_scores(values, self._member)
 
     def _of_one_output(self, values: Any, inputs: Any) -> Probabilities:
         if self._is_sigmoid is None:
-            self._is_sigmoid = torch_files.ends_with_sigmoid(self._module, inputs)
+            self._is_sigmoid = self._ends_with(torch_files.ends_with_sigmoid, inputs)
         if self._is_sigmoid:
             return both_classes(values, self._where, "")
         return self._logits.of_one_output(values, self._where, "return the logit, or apply torch.sigmoid to it")
@@ -236,6 +298,26 @@ class TorchRunner(Runner):
             return 0.0
         tensors = [*self._module.parameters(), *self._module.buffers()]
         return float(sum(t.numel() * t.element_size() for t in tensors)) / GIB
+
+
+def needs_integers(member: Member, base_dir: Path, x: Batch) -> bool:
+    """Return whether a module runs on these int64 inputs, and fails or has other outputs if they are float32."""
+    plain = Member(**member.model_dump(include={"name", "model", "weights", "options", "preprocess"}))
+    pool = Pool(classes=("0", "1"), input_shape=x.shape[1:], members=(plain,))
+
+    with placed_on(CPU), closing(TorchRunner(plain, pool, base_dir)) as runner:
+        runner.load()
+        try:
+            exact = runner.logits(x)
+        except Exception:  # the user's code may raise anything
+            return False
+
+        floats = x.astype(np.float32)
+        try:
+            rounded = runner.logits(floats)
+        except Exception:
+            return True
+    return bool((floats != x).any()) and not np.allclose(exact, rounded, rtol=1e-4, atol=1e-5)
 
 
 MADE_ANEW = ("position_ids", "relative_position_index", "num_batches_tracked")

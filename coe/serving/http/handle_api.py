@@ -12,11 +12,14 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import date
 from decimal import Decimal
+from functools import partial
 from numbers import Real
 from typing import Any
 
 import numpy as np
 
+from coe.data.images import as_png
+from coe.data.records import RecordReader
 from coe.errors import InvalidInput, NotAnswered, Problem
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http import predict_api
@@ -116,20 +119,19 @@ class HandleApi:
     async def _parse(self, items: Any, *, is_partial: bool) -> ParsedItems:
         """Validate the items of a call and return their arrays by id."""
         pool = self._service.plan.pool
-        entries = _list_entries(items)
+        entries = list_entries(items)
         check_count("items", len(entries), self._service.access.max_items)
 
-        def parse() -> ParsedItems:
-            return predict_api.validate_items(
-                [*_normalize_entries(entries, pool, is_body=isinstance(items, Mapping))],
-                pool.input_shape,
-                self._fresh_ids,
-                self._service.access.max_items,
-                is_text=pool.is_text,
-                records=self._service.records,
-                pictures=PictureReader.of(pool),
-                is_partial=is_partial,
-            )
+        parse = partial(
+            parse_entries,
+            entries,
+            pool,
+            self._fresh_ids,
+            self._service.records,
+            is_body=isinstance(items, Mapping),
+            max_items=self._service.access.max_items,
+            is_partial=is_partial,
+        )
 
         is_large = pool.is_picture or len(entries) * math.prod(pool.input_shape) > MAX_NUMBERS_IN_EVENT_LOOP
         return await asyncio.to_thread(parse) if is_large else parse()
@@ -160,13 +162,41 @@ def _raise_if_unanswered(answers: Sequence[object], body: Mapping[str, Any]) -> 
 # --- Python values as JSON values -------------------------------------------------------------------------------------
 
 
-def _list_entries(items: Any) -> Sequence[Any]:
+def parse_entries(
+    entries: Sequence[Any],
+    pool: Pool,
+    fresh_ids: Iterator[str],
+    records: RecordReader | None,
+    *,
+    is_body: bool,
+    max_items: int,
+    is_partial: bool = False,
+) -> ParsedItems:
+    """Validate the result of `list_entries` like the items of an HTTP request, and return their arrays by id."""
+    return predict_api.validate_items(
+        [*_normalize_entries(entries, pool, is_body=is_body)],
+        pool.input_shape,
+        fresh_ids,
+        max_items,
+        is_text=pool.is_text,
+        records=records,
+        pictures=PictureReader.of(pool),
+        is_partial=is_partial,
+        dtype=pool.input_dtype,
+    )
+
+
+def list_entries(items: Any) -> Sequence[Any]:
     """Return one entry per item of a request body, list, array or DataFrame."""
     if isinstance(items, Mapping):
         items = predict_api.BODY.check("body", _with_text_keys(items))["items"]
 
     if isinstance(items, list | tuple):
         return items
+    if hasattr(items, "to_dicts"):  # polars
+        return list(items.to_dicts())
+    if hasattr(items, "detach"):  # a torch tensor, on any device
+        items = items.detach().cpu()
     if hasattr(items, "columns") and hasattr(items, "to_dict"):
         return list(items.to_dict("records"))
     if hasattr(items, "__array__") and (array := np.asarray(items)).ndim:
@@ -202,7 +232,10 @@ def _normalize_input(where: str, value: Any, pool: Pool) -> Any:
     if isinstance(value, bytes) and PictureReader.of(pool) is not None:
         return value
 
-    if pool.input_dtype == "float32":
+    if hasattr(value, "getbands") and PictureReader.of(pool) is not None:  # a Pillow image
+        return as_png(value)
+
+    if pool.is_array:
         if isinstance(value, list):
             return value
         is_labeled = hasattr(value, "to_dict")

@@ -96,6 +96,7 @@ class PredictForm:
             _parse_request,
             tei=None if self._tei_form is None else self._tei_form.reader,
             input_shape=pool.input_shape,
+            dtype=pool.input_dtype,
             fresh_ids=fresh_ids,
             max_items=service.access.max_items,
             is_text=pool.is_text,
@@ -200,8 +201,9 @@ def parsed_items(
     pictures: PictureReader | None = None,
     boundary: bytes | None = None,
     is_partial: bool = False,
+    dtype: str = "float32",
 ) -> ParsedItems:
-    """Id -> float32 array of shape `input_shape`, or array (1,) of a text or record; items without an id get the next of
+    """Id -> `dtype` array of shape `input_shape`, or array (1,) of a text or record; items without an id get the next of
     `fresh_ids`. `boundary` is that of a multipart form. In a form, or if `is_partial`, an invalid input fails alone.
 
     Raises `InvalidInput` naming the field of the first mistake, `TooLarge` for more than `max_items`.
@@ -209,7 +211,8 @@ def parsed_items(
     if pictures is not None and pictures.is_file(body):
         return ParsedItems({next(fresh_ids): item for item in pictures.file_items(body, boundary, max_items)})
     are_numbers = not is_text and records is None and (pictures is None or pictures.shape is not None)
-    items = BODY.check("body", parsed_json(body, with_arrays=are_numbers))["items"]
+    fits_float64 = are_numbers and dtype != "int64"
+    items = BODY.check("body", parsed_json(body, with_arrays=fits_float64))["items"]
     return validate_items(
         items,
         input_shape,
@@ -219,6 +222,7 @@ def parsed_items(
         records=records,
         pictures=pictures,
         is_partial=is_partial,
+        dtype=dtype,
     )
 
 
@@ -232,6 +236,7 @@ def validate_items(
     records: RecordReader | None,
     pictures: PictureReader | None,
     is_partial: bool = False,
+    dtype: str = "float32",
 ) -> ParsedItems:
     """Validate the `items` of a parsed request body and return their arrays by id, as `parsed_items` describes."""
     if not isinstance(items, list) or not items:
@@ -248,7 +253,7 @@ def validate_items(
             raise refused(f"{where}.id", "must be unique within a request", name)
 
         try:
-            results[name] = _parse_input(f"{where}.input", item["input"], shape, is_text, records, pictures)
+            results[name] = _parse_input(f"{where}.input", item["input"], shape, dtype, is_text, records, pictures)
         except InvalidInput as error:
             if not is_partial:
                 raise
@@ -271,6 +276,7 @@ def _parse_input(
     where: str,
     value: Any,
     shape: tuple[int, ...],
+    dtype: str,
     is_text: bool,
     records: RecordReader | None,
     pictures: PictureReader | None,
@@ -281,10 +287,10 @@ def _parse_input(
         return pictures.item(where, value)
     if is_text:
         return text_item(where, value)
-    if (row := number_arrays.finite_floats(value)) is not None and row.shape == shape:
+    if dtype == "float32" and (row := number_arrays.finite_floats(value)) is not None and row.shape == shape:
         return row
 
-    array = numbers(where, value)
+    array = numbers(where, value, dtype)
     if array.shape != shape:
         raise refused(where, f"must have shape {shape}", str(array.shape))
     check_finite(where, array)
@@ -298,9 +304,10 @@ def predict_schema(
     is_text: bool = False,
     columns: Sequence[Column] = (),
     ignored: Sequence[str] = (),
+    dtype: str = "float32",
 ) -> protocol.JsonSchema:
     """JSON schema of the same body."""
-    one = protocol.numbers_schema(item_shape)
+    one = protocol.numbers_schema(item_shape, dtype)
     if columns:
         one = protocol.record_schema(columns, ignored)
     elif is_text:
@@ -471,6 +478,7 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
                         is_text=pool.is_text,
                         columns=pool.columns,
                         ignored=pool.ignored_columns,
+                        dtype=pool.input_dtype if pool.is_array else "float32",
                     )
                 ),
                 pool,

@@ -25,6 +25,7 @@ from starlette.types import Receive
 
 from coe.cost.window_limits import served_token_limits
 from coe.data.images import MAX_FILE_BYTES
+from coe.data.integers import as_integers, integer_rule
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
 from coe.members.token_limits import LengthGuard
@@ -194,7 +195,7 @@ def most_bytes(pool: Pool, max_items: int) -> int:
     others = ITEM_BYTES * (1 + max_items)
     if pool.is_picture:
         return others + max_items * 2 * MAX_FILE_BYTES
-    if pool.input_dtype != "float32":
+    if not pool.is_array:
         keys = (*(column.name for column in pool.columns), *pool.ignored_columns)
         names = sum(CHAR_BYTES * len(key) + NUMBER_BYTES for key in keys)
         return others + max_items * names + CHAR_BYTES * MAX_TEXT_CHARS
@@ -263,15 +264,17 @@ def check_id(where: str, name: Any) -> None:
 FLOAT32_MAX = float(np.finfo(np.float32).max)
 
 
-def numbers_schema(shape: Sequence[int]) -> JsonSchema:
+def numbers_schema(shape: Sequence[int], dtype: str = "float32") -> JsonSchema:
     """Nested arrays of numbers of exactly this shape."""
+    if not shape and dtype != "float32":
+        return {"type": "integer", "minimum": np.iinfo(dtype).min, "maximum": np.iinfo(dtype).max}
     if not shape:
         return {"type": "number", "minimum": -FLOAT32_MAX, "maximum": FLOAT32_MAX}
-    return {"type": "array", "items": numbers_schema(shape[1:]), "minItems": shape[0], "maxItems": shape[0]}
+    return {"type": "array", "items": numbers_schema(shape[1:], dtype), "minItems": shape[0], "maxItems": shape[0]}
 
 
-def numbers(where: str, value: Any) -> np.ndarray:
-    """Nested lists of JSON numbers as a float32 array; null and numbers beyond float32 become NaN and infinity."""
+def numbers(where: str, value: Any, dtype: str = "float32") -> np.ndarray:
+    """Return nested lists of numbers as an array. In float32, null becomes NaN, and too large a number infinity."""
     rule = "must be nested lists of numbers with equal lengths"
     if isinstance(value, dict):
         rule = "must be a list of numbers in column order, without column names"
@@ -281,10 +284,15 @@ def numbers(where: str, value: Any) -> np.ndarray:
         if array.dtype.kind not in "iufO":  # texts that look like numbers are texts
             text = next((cell for cell in value if isinstance(cell, str)), None) if isinstance(value, list) else value
             raise refused(where, rule, "" if text is None else shown(text))
-        with np.errstate(over="ignore"):
-            return array.astype(np.float64).astype(np.float32)
+        if dtype == "float32":
+            with np.errstate(over="ignore"):
+                return (array if array.dtype.kind == "f" else array.astype(np.float64)).astype(np.float32)
     except (ValueError, TypeError, OverflowError, RecursionError):
         raise refused(where, rule) from None
+
+    if (integers := as_integers(array, dtype)) is None:
+        raise refused(where, integer_rule(dtype))
+    return integers
 
 
 def check_finite(where: str, array: np.ndarray) -> None:

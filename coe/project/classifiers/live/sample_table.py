@@ -49,9 +49,12 @@ def write_sample(
     input_format = sample.input_format
     ids = _unique_ids(sample.rows)
 
-    is_numeric = input_format.dtype == "float32" and not input_format.is_pixels
+    is_numeric = input_format.is_numeric
     if is_numeric and input_format.shape != (len(features),):
-        arrays: dict[str, Any] = {"x": as_array(sample.rows, input_format.shape), "items": np.array(ids)}
+        arrays: dict[str, Any] = {
+            "x": as_array(sample.rows, input_format.shape, input_format.dtype),
+            "items": np.array(ids),
+        }
         if labels is not None:
             arrays["y"] = np.array(labels)
 
@@ -106,8 +109,8 @@ def _records(
             yield orjson.loads(row.content)
         elif input_format.dtype == "text":
             yield {column or "text": row.content.decode()}
-        elif input_format.dtype == "float32" and not input_format.is_pixels:
-            yield dict(zip(features, as_array([row], input_format.shape)[0].tolist(), strict=True))
+        elif input_format.is_numeric:
+            yield dict(zip(features, as_array([row], input_format.shape, input_format.dtype)[0].tolist(), strict=True))
         else:
             content = _as_png(row, input_format.shape) if input_format.is_pixels else row.content
             name = f"{number:06d}{_image_ending(content)}"

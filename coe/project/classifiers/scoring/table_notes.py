@@ -62,7 +62,7 @@ def describe_id_types(source: TableSource, sample: TableSample) -> Iterator[str]
 
 
 def _describe_columns(source: TableSource, sample: TableSample, layout: Layout) -> Iterator[str]:
-    if len(layout.features) > 1 and layout.pool.input_dtype == "float32":
+    if len(layout.features) > 1 and layout.pool.is_array:
         yield f"The models get these columns, in this order: {few(layout.features)}."
     if sample.is_reordered:
         yield "The table's columns were put in the order of the models or of earlier jobs; --column sets another."

@@ -8,7 +8,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Literal
 
 from coe.data.dataset import DataSet, content_hashes, positions_of, read_data
 from coe.data.labels import spelled
@@ -24,6 +23,7 @@ from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.remedy_lines import with_project_values
 from coe.project.classifiers.stages import hub_models, long_texts, multi_label
+from coe.project.classifiers.stages.input_dtype import rounding_notes, with_input_dtype
 from coe.project.classifiers.stages.input_options import infer_input_options, with_input_options
 from coe.project.classifiers.stages.model_inputs import model_inputs, with_text_columns
 from coe.project.file import FILE, Data, Promise
@@ -75,7 +75,13 @@ class Inputs:
 
     @cached_property
     def _file_rows(self) -> DataSet:
-        return self._load_rows()
+        file = self._project.file
+        settings = data_settings(self._project)
+        rows = with_input_dtype(self._project, settings, self._load_rows())
+
+        if settings.classes and not (file.is_label_free or file.is_multi_label):
+            return rows.in_classes(tuple(map(spelled, settings.classes)))
+        return rows
 
     @cached_property
     def pool(self) -> Pool:
@@ -154,10 +160,12 @@ class Inputs:
             parts += summary.unread  # rows that differ only in unread columns are duplicates
             if summary.has_images and is_table(project.folder / settings.file):
                 parts.extend(content_hashes(self.rows.x))  # the table may hold only the images' paths
-            if self.rows.is_picture and any(map(states_geometry, self._configured_pool.members)):
+            if self.rows.is_picture and any(map(_decodes_images, self._configured_pool.members)):
                 parts.append("image files")  # images of one size are otherwise pixels, which have other splits
         if project.file.is_multi_label:
             parts += self.rows.classes or ()
+        if self.rows.x.dtype.kind in "iu":
+            parts.append(self.rows.x.dtype.name)
         parts += [limit.model_dump_json() for limit in self.token_limits]
         return digest(*parts)
 
@@ -192,6 +200,7 @@ class Inputs:
                 "With `differs`, `prevalence` weights rows by the reference model's answers, and not by their labels. "
                 "If you oversampled rows by label, the certificate may not hold: use `accuracy` instead."
             )
+        notes += rounding_notes(data_settings(project), self.pool, self.rows.x)
         notes += self.long_row_notes(self.pool.members)
         return [note for note in notes if note] + self.input_option_notes()
 
@@ -302,8 +311,12 @@ def models_read_image_files(project: ProjectFolder) -> bool:
     """Return whether the models get image files, even if all images have one size."""
     with suppress(CoeError):  # `Inputs.pool` reports invalid models
         members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
-        return hub_models.all_read_image_files(members) or any(map(states_geometry, members))
+        return hub_models.all_read_image_files(members) or any(map(_decodes_images, members))
     return False
+
+
+def _decodes_images(member: Member) -> bool:
+    return states_geometry(member) or member.preprocess is not None
 
 
 def data_settings(project: ProjectFolder) -> Data:
@@ -344,12 +357,12 @@ def _with_pipelined_tokenization(member: Member) -> Member:
     return member.model_copy(update={"tokenization": "pipelined"}) if member.runner == "transformers" else member
 
 
-def _input_dtype(rows: DataSet) -> Literal["record", "text", "picture", "float32"]:
+def _input_dtype(rows: DataSet) -> str:
     if rows.columns:
         return "record"
     if rows.is_text:
         return "text"
-    return "picture" if rows.is_picture else "float32"
+    return "picture" if rows.is_picture else rows.x.dtype.name
 
 
 def _files_under(path: Path) -> list[Path]:

@@ -34,9 +34,9 @@ def model_inputs(
     """Return the arguments `read_by` and `inputs` of `read_data`: the columns that are read, and the kind of input."""
     members: list[Member] = []
     columns_by_model: list[ColumnNames] = []
-    if is_table(folder / data.file):
-        with suppress(CoeError):  # invalid models are reported when they are loaded
-            members = [member_from(name, entry, folder) for name, entry in file.models.items()]
+    with suppress(CoeError):  # invalid models are reported when they are loaded
+        members = [member_from(name, entry, folder) for name, entry in file.models.items()]
+        if is_table(folder / data.file):
             columns_by_model = _trained_columns(members, folder, cache)
 
     named_columns = [names for names in columns_by_model if names not in ((), (ANY_TEXT,))]
@@ -64,6 +64,7 @@ def model_inputs(
         by_name=by_name,
         folder=folder,
         labels=labels,
+        keeps_integers="torch" in runners if data.dtype is None else data.dtype != "float32",
     )
     all_name_their_columns = len(named_columns) == len(members)
     read_by = tuple(named_columns) if all_name_their_columns else ()

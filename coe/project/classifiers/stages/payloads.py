@@ -79,7 +79,7 @@ def _text_payload(data: DataSet) -> Payload:
 
 
 def _array_payload(data: DataSet, request_format: RequestFormat) -> Payload:
-    tensor_bytes = data.x[0].size * np.dtype(np.float32).itemsize
+    tensor_bytes = data.x[0].size * (data.x.itemsize if data.x.dtype.kind in "iu" else np.dtype(np.float32).itemsize)
     if request_format == "binary":
         return Payload(encoding="binary", request_bytes=tensor_bytes, item_bytes=tensor_bytes)
 

@@ -381,7 +381,7 @@ class Timings:
         real_gpus = hardware.real_gpus
 
         def upload_code(member: Member) -> str | None:
-            references = {member.name: [member.model_dump(include={"runner", "model", "weights", "options"})]}
+            references = {member.name: [member.file_references]}
             return packages(project, "cluster", references, lambda _: None).get(member.name)
 
         profiles = profile_members(

@@ -98,6 +98,8 @@ class ServedModel:
     """The models, if one of them has a threshold."""
     label_pool: Pool | None = None
     """The models, if they are multi-label."""
+    dtype: str = "float32"
+    """The pool's `input_dtype`."""
 
     @property
     def outputs(self) -> dict[str, str]:
@@ -113,7 +115,9 @@ class ServedModel:
     @property
     def datatypes(self) -> tuple[str, ...]:
         """Datatypes that the input may have; the first is its own."""
-        return ("BYTES",) if self.takes_bytes else NUMBERS
+        if self.takes_bytes:
+            return ("BYTES",)
+        return tuple(dict.fromkeys((self.dtype.upper(), *NUMBERS))) if self.dtype.upper() in NUMBERS else NUMBERS
 
     @classmethod
     def of(cls, plan: Plan) -> ServedModel:
@@ -133,6 +137,7 @@ class ServedModel:
             pool.is_picture,
             scored_pool,
             label_pool,
+            pool.input_dtype,
         )
 
     @property
@@ -186,7 +191,8 @@ def parsed(body: bytes, header: str | None, model: ServedModel, fresh_ids: Itera
     Raises `InvalidInput` naming the field of the first mistake, `TooLarge` for more than `max_items`.
     """
     text, binary = v2_binary.split(body, header)
-    request = parsed_json(text, with_arrays=not model.takes_bytes and model.records is None)
+    fits_float64 = not model.takes_bytes and model.records is None and model.dtype != "int64"
+    request = parsed_json(text, with_arrays=fits_float64)
     return understood(request, binary, header is not None, model, fresh_ids, max_items)
 
 
@@ -239,7 +245,7 @@ def _ids(request_id: str, count: int) -> list[str]:
 def _batch(
     inputs: Any, binary: bytes, is_framed: bool, model: ServedModel, max_items: int
 ) -> np.ndarray | list[np.ndarray]:
-    """(items, *item shape) float32; of texts and records a list of arrays (1,), since one would have the width of the longest."""
+    """(items, *item shape) numbers; of texts and records a list of arrays (1,), since one would have the width of the longest."""
     if model.records is not None:
         return _of_columns(inputs, binary, is_framed, model.records, max_items)
     if not isinstance(inputs, list) or len(inputs) != 1:
@@ -260,13 +266,12 @@ def _batch(
         if model.takes_bytes:
             read = v2_binary.elements if model.is_picture else v2_binary.texts
             return _bytes_items(where, read(field, binary), shape[0], model)
-        with np.errstate(over="ignore"):
-            array = v2_binary.numbers(field, binary, tensor["datatype"], math.prod(shape)).astype(np.float32)
+        array = numbers(where, v2_binary.numbers(field, binary, tensor["datatype"], math.prod(shape)), model.dtype)
     else:
         data = _json_data(where, tensor, binary)
         if model.takes_bytes:
             return _bytes_items(where, data, shape[0], model)
-        array = _json_values(where, data, shape)
+        array = _json_values(where, data, shape, model.dtype)
     check_finite(f"{where}.data", array)
     return array.reshape(shape)
 
@@ -326,9 +331,9 @@ def _json_data(where: str, tensor: dict[str, Any], binary: bytes) -> Any:
     return tensor["data"]
 
 
-def _json_values(where: str, data: Any, shape: tuple[int, ...]) -> np.ndarray:
-    """float32 from `data`, flat or nested as the shape."""
-    array = numbers(f"{where}.data", data)
+def _json_values(where: str, data: Any, shape: tuple[int, ...], dtype: str) -> np.ndarray:
+    """Return the numbers of `data`, flat or nested as the shape."""
+    array = numbers(f"{where}.data", data, dtype)
     if array.shape not in (shape, (math.prod(shape),)):
         raise refused(f"{where}.data", f"must contain values for shape {list(shape)}, flat or nested", str(array.shape))
     return array
