@@ -132,13 +132,17 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
+def _import_name(name: str) -> Any:
     if name not in _HOME:
         raise AttributeError(f"module 'coe' has no attribute '{name}'")
     module, _, inside = _HOME[name].partition(":")
     value = getattr(import_module(module), inside or name)
     globals()[name] = value
     return value
+
+
+if not TYPE_CHECKING:  # a type checker would accept any misspelled name
+    __getattr__ = _import_name
 
 
 def __dir__() -> list[str]:

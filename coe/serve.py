@@ -29,7 +29,7 @@ from ray.serve.exceptions import RayServeException
 from coe.deploy import applications, config_updates, service
 from coe.deploy.blueprint import Blueprint, check_nodes, places_for
 from coe.deploy.build import WRITTEN_IMPORT_PATH
-from coe.deploy.connection import connect, start_here
+from coe.deploy.connection import connect, is_autoscaled, start_here
 from coe.deploy.http_proxy import running_proxy
 from coe.deploy.image import PROJECT, PROJECT_URI
 from coe.deploy.local_cluster import default_address
@@ -258,7 +258,7 @@ def _read_written_config(folder: str) -> dict[str, Any]:
 
 
 def _waits_for_nodes(args: ProjectArgs | PlannedArgs) -> bool:
-    return args.wait_for_nodes or _is_autoscaled()
+    return args.wait_for_nodes or is_autoscaled()
 
 
 def _upload_models(args: PlannedArgs, written_folder: Path) -> PlannedArgs:
@@ -314,14 +314,6 @@ def _connect_or_start_ray() -> bool:
 
     connect(address)
     return True
-
-
-def _is_autoscaled() -> bool:
-    """Return whether the cluster adds nodes for pending replicas, as those of KubeRay and `ray up` do."""
-    launcher_config = Path("~/ray_bootstrap_config.yaml").expanduser()
-    if launcher_config.is_file() and "available_node_types" in launcher_config.read_text(encoding="utf-8"):
-        return True
-    return "KUBERNETES_SERVICE_HOST" in os.environ
 
 
 @contextmanager

@@ -189,6 +189,22 @@ class FixedNodes:
         return {"num_cpus": cpus, "num_gpus": 0, "label_selector": {NODE_ID_LABEL: self.router.id}}
 
 
+class AnyNode:
+    """The only node of a cluster that has not started yet."""
+
+    def selector(self, node_type: str) -> Selector:
+        del node_type
+        return {}
+
+    def includes_head(self, node_type: str) -> bool:
+        del node_type
+        return True
+
+    def router_options(self, routers: int, scaling: Scaling | None = None) -> Options:
+        del routers, scaling
+        return {"num_cpus": 0, "num_gpus": 0}
+
+
 class Matching:
     """The nodes of a cluster on which each node type of a plan runs.
 

@@ -56,6 +56,8 @@ class Served:
     """The release of `coe` that has deployed it; empty for 0.2.0 and earlier, and for all that is not ours."""
     has_deployments: bool = True
     """False while Ray Serve is still creating the application."""
+    is_bound: bool = False
+    """Whether the cascade is only a part of the user's application."""
 
 
 def applications() -> dict[str, Served]:
@@ -73,7 +75,10 @@ def _served(details: Mapping[str, Any]) -> Served:
     folder = environment.get(FOLDER_ENV)
     if folder is None and written.get("folder") and "routes" in (first.get("user_config") or {}):
         folder = str(Path(written["folder"]).parent.parent)  # release 0.2.0 did not say it
-    return Served(details.get("route_prefix"), plan, folder, environment.get(RELEASE_ENV, ""), bool(deployments))
+    is_bound = bool((first.get("user_config") or {}).get("is_bound"))
+    return Served(
+        details.get("route_prefix"), plan, folder, environment.get(RELEASE_ENV, ""), bool(deployments), is_bound
+    )
 
 
 def serve_details() -> dict[str, Any]:

@@ -8,6 +8,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import ray
@@ -205,6 +206,14 @@ def connected(address: str) -> Iterator[None]:
     finally:
         stop_long_polls()
         ray.shutdown()
+
+
+def is_autoscaled() -> bool:
+    """Return whether the cluster adds nodes for pending replicas, as those of KubeRay and `ray up` do."""
+    launcher_config = Path("~/ray_bootstrap_config.yaml").expanduser()
+    if launcher_config.is_file() and "available_node_types" in launcher_config.read_text(encoding="utf-8"):
+        return True
+    return "KUBERNETES_SERVICE_HOST" in os.environ
 
 
 def other_connection(address: str) -> str:

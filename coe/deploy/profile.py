@@ -55,6 +55,7 @@ from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
 from coe.types import BatchTiming, Member, Offer, Pool, Prices, Profile, Profiles
 from coe.types.variants import Variant
+from coe.utils.event_loop import outside_event_loop
 
 BATCH_SIZES = (1, 2, 4, 8, 16, 32)
 MAX_RUNS = 2000
@@ -297,7 +298,7 @@ def _hop_p99_s(actor: Any, offer: Offer, size: int, pool: Pool) -> float:
     """
     asked = actor.address.remote(ray.util.get_node_ip_address())
     address, batch = _answer_of(asked, offer, READY_TIMEOUT_S), blank_batch(pool, size)
-    seconds = [] if address is None else asyncio.run(_straight_s(address, batch))
+    seconds = [] if address is None else outside_event_loop(asyncio.run)(_straight_s(address, batch))
     if not seconds:
         for _ in range(HOP_CALLS):
             started = time.perf_counter()
@@ -471,7 +472,7 @@ def _batches(member: Member, pool: Pool, sample: NDArray[Any] | None) -> Callabl
     """A function from batch size to a batch."""
     if sample is not None:
         return lambda size: as_inputs(representative(sample, size), pool)
-    if member.runner == "table" or pool.is_record or pool.is_picture:
+    if member.runner == "table" or pool.is_record or pool.is_picture or pool.is_integer:
         return lambda size: blank_batch(pool, size)
     rng = np.random.default_rng(0)
     return lambda size: rng.random((size, *pool.input_shape), dtype=np.float32)

@@ -19,6 +19,7 @@ from coe.members.checks.output_changes import output_changes
 from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
 from coe.types import Placement, Plan
 from coe.types.tables import PredictionTable
+from coe.utils.event_loop import outside_event_loop
 from coe.utils.private_api import route_in_separate_loop
 
 ANSWER_S = 60.0
@@ -27,6 +28,7 @@ ALERT_S = 5.0
 _LAST_LINE = re.compile(r"^[\w.]*(?:Error|Exception|Exit|Interrupt|Problem|InvalidInput|Unavailable)\b.*", re.MULTILINE)
 
 
+@outside_event_loop
 def faults(application: str, plan: Plan, row: NDArray[Any], certified: PredictionTable | None = None) -> dict[str, str]:
     """Member -> its exception on this row (1, *input_shape), on the connected cluster. Hosted models are not asked: they cost.
 
@@ -52,6 +54,7 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
     return found
 
 
+@outside_event_loop
 def self_check_alerts(application: str, plan: Plan) -> list[str]:
     """Return the self-check alerts of one replica per deployment. The router collects those of all replicas."""
     alerts: list[str] = []

@@ -105,6 +105,21 @@ def is_cluster(file: ProjectFile) -> bool:
     return _cluster_types(file.machines) is not None
 
 
+def offer_here(node_type: str, vcpus: int, usd_per_hour: float, source: str, date: str) -> Offer:
+    """A part of this machine."""
+    return Offer(
+        node_type=node_type,
+        accelerator="CPU-here",
+        accelerators_per_node=0,
+        vcpus=vcpus,
+        memory_gib=1,
+        usd_per_hour=usd_per_hour,
+        market="owned",
+        source=source,
+        date=date,
+    )
+
+
 def gateway_offers(file: ProjectFile, where: str) -> Prices:
     """Return the instance types for LLM servers, with a CPU-only one for the gateway, which needs its own node."""
     prices = offers_of(file, where)

@@ -49,6 +49,12 @@ def find_place(
     """
     running = applications.applications()
     own_name = own_application(project, plan, state)
+    if own_name and running[own_name].is_bound and not replace:
+        raise Unavailable(
+            f"{project.name} is bound inside the application {own_name}, so deploy that application to update it. "
+            f"To replace the whole application, with its ingress: {Command('up', '--replace', '--address', address)}"
+        )
+
     mount = choose_mount(
         running,
         [own_name] if own_name else [],
@@ -72,7 +78,7 @@ def serves_project(project: ProjectFolder, plans: Iterable[Plan | None], served:
     This is stricter than `own_application`: the names must agree, so a copy in another folder is another project.
     `plans` are the project's current plan and the one that it last served, if any.
     """
-    if served.plan is None or served.plan["name"] != project.name:
+    if served.plan is None or served.is_bound or served.plan["name"] != project.name:
         return False
     return any(_is_ours(project, served, plan, None) for plan in plans if plan is not None)
 

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+import copy
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
+from coe.errors import InvalidInput, Problem
+from coe.members.devices.assignment import restoring_threads
 from coe.project.classifiers.project import ClassifierProject
-from coe.project.folder import Confirm, Progress
+from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.file import FILE, ProjectFile
+from coe.project.folder import Confirm, Progress, ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.project.opening import has_self_hosted_models, kind_of
 
 if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
+    from coe.deploy.user_application import Application
     from coe.project.classifiers.check.result import Check
+    from coe.project.classifiers.local_cascade import LocalCascade
     from coe.project.running import RunningService
     from coe.report.types import Report
     from coe.types import Plan
@@ -23,6 +34,7 @@ class Project(ClassifierProject):
     `check`, `plan`, `up`, `report` and `down` do what the commands of the same names do. The other methods, such as
     `predictions` and `cascades`, return the intermediate results of classifiers, and raise `InvalidInput` for a
     gateway. Results are computed on first use, cached in `.coe`, and recomputed only when their inputs change.
+    An open project sees edits to its `coe.yaml`.
 
     Args:
         folder: The project folder.
@@ -43,6 +55,92 @@ class Project(ClassifierProject):
     400.0
     """
 
+    def __init__(
+        self, folder: str | Path = ".", progress: Progress | None = None, go_on: Confirm | None = None
+    ) -> None:
+        self._file_path = Path(folder).absolute() / FILE
+        self._file_version = _version_of(self._file_path)
+        self._stages: Stages | None = None
+        self._local_cascade: LocalCascade | None = None
+        super().__init__(folder, progress, go_on)
+
+    @classmethod
+    def create(
+        cls,
+        folder: str | Path,
+        *,
+        models: Mapping[str, Any],
+        data: Any,
+        machines: str | Sequence[Any],
+        promise: Mapping[str, Any],
+        preprocess: Callable[[Any], Any] | Mapping[str, Callable[[Any], Any]] | None = None,
+        classes: Sequence[Any] | None = None,
+        groups: Any = None,
+        overwrite: bool = False,
+        **keys: Any,
+    ) -> Self:
+        """Write a project from models and rows in memory, and open it.
+
+        Every model is saved, reloaded, and compared with its original. Code from a notebook, or from a module that is
+        not installed, is pickled with the variables that it uses, and loads only in this minor version of Python.
+
+        Args:
+            folder: The project folder. Its name is the project's.
+            models: Trained models by name: torch modules, classifiers with scikit-learn's interface, Hugging Face
+                pipelines, functions, or entries as in `coe.yaml`.
+            data: Rows that no model was trained on: a `DataLoader` or `Dataset`, or a pair of inputs and labels. Inputs
+                are an array, a DataFrame, or a list of texts or Pillow images. With `differs`, they need no labels.
+            machines: The instance types, as in `coe.yaml`.
+            promise: The accuracy guarantee, the latency SLO and the load, as in `coe.yaml`.
+            preprocess: A function from a batch to the input of the torch modules, or such functions by model.
+            classes: The class names, in the order of the models' outputs. The default is a torchvision data set's.
+            groups: The group of each row, such as a patient id, if the rows are not independent.
+            overwrite: Whether to replace a `coe.yaml` that was edited. An unedited one is always replaced.
+            **keys: Other keys of `coe.yaml`, such as `cascade` or `service`.
+
+        Returns:
+            The project. Every command accepts its folder.
+
+        Raises:
+            InvalidInput: An argument is invalid, or a reloaded model answers differently. No file has changed then.
+        """
+        from coe.project.classifiers.objects.creation import write_project
+
+        keys = {"machines": machines, "promise": dict(promise), **keys}
+        write_project(
+            Path(folder), models, data, keys, preprocess=preprocess, classes=classes, groups=groups, overwrite=overwrite
+        )
+        return cls(folder)
+
+    @property
+    def file(self) -> ProjectFile:
+        """The parsed `coe.yaml`."""
+        self._reload_if_edited()
+        return self._file
+
+    @file.setter
+    def file(self, file: ProjectFile) -> None:
+        self._file = file
+
+    @property
+    def stages(self) -> Stages:
+        """The objects that compute the results. They are internal, and may change in any release."""
+        self._reload_if_edited()
+        if self._stages is None:
+            self._stages = Stages.for_project(self)
+        return self._stages
+
+    def _reload_if_edited(self) -> None:
+        version = _version_of(self._file_path)
+        if version is None or version == self._file_version:
+            return
+
+        current = ProjectFolder(self._file_path.parent)
+        self._file_version = version
+        self._file = current.file
+        self.name = current.name
+        self._stages = None
+
     @property
     def has_servers(self) -> bool:
         """Whether the project has self-hosted LLMs that `coe` starts."""
@@ -50,6 +148,7 @@ class Project(ClassifierProject):
 
     # `| Any` in a return type stands for a gateway's result, so that code for classifiers needs no cast.
 
+    @restoring_threads()
     def check(self, *, load: Load = None, what_if: WhatIf = None) -> Check | Any:
         """Estimate the monthly cost and the savings over the baseline, like `coe check`.
 
@@ -68,6 +167,7 @@ class Project(ClassifierProject):
         """
         return kind_of(self).estimate(load, what_if)
 
+    @restoring_threads()
     def plan(self, *, load: Load = None, what_if: WhatIf = None) -> Plan | Any:
         """Find the cheapest plan that `cascade` and `placement` in `coe.yaml` allow.
 
@@ -87,6 +187,59 @@ class Project(ClassifierProject):
         """
         return kind_of(self).find_plan(load, what_if)
 
+    @restoring_threads()
+    def predict(self, items: Any) -> NDArray[Any]:
+        """Classify items with the certified cascade, in this process and without Ray.
+
+        The answers are those of the service. Nothing is audited or billed.
+
+        Args:
+            items: A list, array, tensor or DataFrame with one input per item.
+
+        Returns:
+            Each item's class name, or None if all models abstain. A set of labels is named by its JSON list.
+
+        Raises:
+            InvalidInput: An item is invalid, or `go_on` does not approve the calls to a hosted model.
+            CannotCertify: The cascade in `coe.yaml` fails certification.
+        """
+        from coe.project.classifiers.local_cascade import LocalCascade
+
+        plan = self.stages.plans.plan()
+        if self._local_cascade is None or self._local_cascade.plan != plan:
+            hosted = ", ".join(placement.member for placement in plan.placements if placement.api is not None)
+            if hosted and not (
+                self.go_on and self.go_on(f"Send paid requests to {hosted} whenever predict is called?")
+            ):
+                remedy = "approve them: coe.open(folder, go_on=lambda question: True)"
+                raise InvalidInput(Problem("predict", f"would send paid requests to {hosted}", remedy=remedy))
+            self._local_cascade = LocalCascade(plan, self.folder, self.data.features)
+
+        return self._local_cascade.predict(items)
+
+    @restoring_threads()
+    def bind(self, *, local: bool | None = None, wait_for_nodes: bool = False) -> Application:
+        """Return the cascade as an argument for your own deployment's `bind`. This starts no cluster.
+
+        Your deployment receives a handle, and calls ``await handle.predict.remote(items)``. The cascade has its
+        placement, audits and ledger as under `up`, but no HTTP routes. An application can bind one project.
+
+        Args:
+            local: Whether to run every model on this machine. By default, they run here unless there is a cluster:
+                one at ``RAY_ADDRESS``, or one that this machine joined with `ray start`.
+            wait_for_nodes: Let replicas wait for planned nodes that the cluster lacks.
+
+        Returns:
+            A Ray Serve application, whose deployments are the router and the models.
+
+        Raises:
+            Unavailable: The cluster is unreachable, or lacks planned nodes.
+        """
+        from coe.project.classifiers.serve.binding import bind
+
+        return bind(self, local=local, wait_for_nodes=wait_for_nodes)
+
+    @restoring_threads()
     def up(self, *, local: bool = False, address: str | None = None) -> RunningService:
         """Deploy the plan and wait until the service is ready. Launches no cloud instances.
 
@@ -122,7 +275,17 @@ class Project(ClassifierProject):
         """
         from coe.project.shutdown import down
 
-        return down(self)
+        # A mistake in coe.yaml must not keep the service running.
+        unchanged = copy.copy(self)
+        unchanged._file_version = _version_of(self._file_path)
+        return down(unchanged)
+
+
+def _version_of(path: Path) -> tuple[int, bytes] | None:
+    """Return a file's time and content, or None if it cannot be read. The time alone can miss a quick edit."""
+    with suppress(OSError):
+        return path.stat().st_mtime_ns, path.read_bytes()
+    return None
 
 
 def open_project(folder: str | Path = ".", progress: Progress | None = None, go_on: Confirm | None = None) -> Project:

@@ -211,21 +211,6 @@ def not_served(project: ProjectFolder) -> list[Path]:
     return [*project.data_files, *load_files, project.folder / FILE, *secrets]
 
 
-def offer_here(node_type: str, vcpus: int, usd_per_hour: float, source: str, date: str) -> Offer:
-    """A part of this machine."""
-    return Offer(
-        node_type=node_type,
-        accelerator="CPU-here",
-        accelerators_per_node=0,
-        vcpus=vcpus,
-        memory_gib=1,
-        usd_per_hour=usd_per_hour,
-        market="owned",
-        source=source,
-        date=date,
-    )
-
-
 def _lacks(state: local_cluster.ClusterState, fleet: Fleet) -> bool:
     """True where a running cluster has fewer nodes of some type than the fleet."""
     there = Counter(node.node_type for node in state.nodes)

@@ -37,7 +37,8 @@ def _stopped(project: ProjectFolder, state: RunningService) -> bool:
 
     try:
         with connected(state.address):
-            return applications.end(name) if (name := served_as(project, state)) else False
+            name = served_as(project, state)
+            return bool(name) and not applications.applications()[name].is_bound and applications.end(name)
     except Exception as error:
         if not state.owns_cluster:
             raise

@@ -6,7 +6,7 @@ None means that a value could not be observed, and is shown as unknown.
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
@@ -17,6 +17,7 @@ from coe.types import Claim, CostLine, Count, Day, Fraction, FrozenModel, Name, 
 from coe.types.base import ExtendedModel, LossLimit
 from coe.types.billing import Overhead
 from coe.types.plan_parts import alone_in_words
+from coe.utils.frames import to_frame
 
 Basis = Literal["usage", "allocation"]
 Role = Literal["cascade", "best single model", "reference"]
@@ -509,6 +510,13 @@ class Report(ExtendedModel):
     def missed(self) -> tuple[str, ...]:
         """Every promise that was broken, in words; empty where all were kept or could not be observed."""
         return tuple(f"{p.name}: target {p.promised}, observed {p.observed}" for p in self.promises if p.kept is False)
+
+    def to_frame(self, table: Literal["nodes", "tiers", "calls", "promises"] = "nodes") -> Any:
+        """Return one of the report's tables as a pandas DataFrame, with the columns of `coe report --json`."""
+        return to_frame(row.model_dump() for row in getattr(self, table))
+
+    def __repr__(self) -> str:
+        return str(self)
 
     def __str__(self) -> str:
         words = {True: "met", False: "MISSED", None: "unknown"}

@@ -23,7 +23,7 @@ from coe.router.scaling import deployed_placements
 from coe.serving.member import HostedReplica, MemberReplica
 from coe.serving.occupancy import connected_nodes
 from coe.serving.readiness import ReadinessRule
-from coe.serving.router import Router
+from coe.serving.router import BoundRouter, Router
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
 
@@ -79,7 +79,12 @@ def build(args: CascadeArgs) -> Application:
 
 
 def application_on(
-    args: CascadeArgs, places: Places, logging: dict[str, Any] | None = None, build_id: str = ""
+    args: CascadeArgs,
+    places: Places,
+    logging: dict[str, Any] | None = None,
+    build_id: str = "",
+    *,
+    is_bound: bool = False,
 ) -> Application:
     """Build the application for a plan on given nodes.
 
@@ -88,6 +93,7 @@ def application_on(
         places: The nodes.
         logging: Serve's `logging_config`, if no file gives one.
         build_id: A value that makes Serve register the autoscaling policies again if it changes.
+        is_bound: Whether it is part of the user's application, which has its own ingress.
     """
     plan = args.plan
     routers = max(plan.router.replicas, args.max_routers)
@@ -96,7 +102,7 @@ def application_on(
     largest_first = sorted(deployed_placements(plan, args.scaling), key=lambda p: -p.share)
     handles = {p.deployment: _member(args, p, places, common, build_id) for p in largest_first}
     handles |= keeper_of(args.code.values(), on_head=args.scaling is not None)
-    deployment = serve.deployment(Router).options(
+    deployment = serve.deployment(BoundRouter if is_bound else Router).options(
         name=ROUTER,
         **router_options(plan, args.scaling, routers, build_id),
         max_ongoing_requests=ROUTER_QUEUE,
@@ -110,9 +116,10 @@ def application_on(
         user_config={
             "plan": plan.model_dump(mode="json", exclude_none=True),
             "audits": None if args.audits is None else args.audits.model_dump(mode="json"),
+            **({"is_bound": True} if is_bound else {}),
         },
     )
-    settings = args.model_dump(mode="json", include=_ROUTER_SETTINGS) | {"has_peers": routers > 1}
+    settings = args.model_dump(mode="json", include=_ROUTER_SETTINGS) | {"has_peers": routers > 1, "is_bound": is_bound}
     return versioned(deployment, args.code.get(ROUTER), _questions(plan), settings).bind(
         plan,
         args.ledger_dir,

@@ -30,6 +30,7 @@ from coe.serving.cluster_reader import ClusterReader
 from coe.serving.gpu_packing import GpuPacking
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.handle_api import HandleApi
+from coe.serving.http.metrics import merged
 from coe.serving.http.protocol import Service
 from coe.serving.http.v2.rpc import V2Methods, V2Rpc
 from coe.serving.http.web import application
@@ -61,9 +62,8 @@ METRICS_TIMEOUT_S = 1.0
 """The time that all routers together have to report their metrics for a scrape."""
 
 
-@serve.ingress()  # without an app, because each replica builds one from its own methods
-class Router(V2Methods):
-    """The Serve ingress for HTTP, gRPC and calls through a handle.
+class BoundRouter:
+    """The router for calls through a handle, which can be part of the user's application.
 
     `coe.serving.app` builds it, and provides the plan, the limits and a handle per deployment.
     """
@@ -83,6 +83,7 @@ class Router(V2Methods):
     ) -> None:
         write_to_serves_log()
         tune_web_server(DirectProtocol)
+        _check_deployment_names(handles)
 
         self._deployed_plan = plan
         self._ledger_dir = ledger_dir
@@ -199,23 +200,6 @@ class Router(V2Methods):
         tracer = self._tracer_provider.get_tracer("coe")
         return TracedRpc(*arguments, tracer=tracer), TracedHandleApi(*arguments, tracer=tracer)
 
-    def __serve_build_asgi_app__(self) -> FastAPI:
-        """Build this replica's web application. Ray Serve calls this method by name."""
-        all_metrics = None if self._routers_handle is None else self._collect_metrics
-        submit = self._submit if self._tracer_provider is None else None  # spans need the ASGI middleware
-        api = application(self._service, policy=self._access_policy, all_metrics=all_metrics, submit=submit)
-        DirectProtocol.routes = api.direct_routes
-
-        if self._tracer_provider is not None:
-            from coe.serving.tracing import Traced
-
-            api.entry = Traced(api.entry, tracer=self._tracer_provider.get_tracer("coe"))
-
-        bypass = ServeBypass(api.entry, api.direct_routes)
-        api.entry = bypass
-        DirectProtocol.bypass = bypass
-        return api
-
     # --- Queries ------------------------------------------------------------------------------------------------------
 
     async def predict(
@@ -256,6 +240,11 @@ class Router(V2Methods):
             top_k=top_k,
             partial=partial,
         )
+
+    async def metrics(self) -> str:
+        """Return the text of `/metrics`, for an application that has its own ingress."""
+        parts = [await self.own_metrics()] if self._routers_handle is None else await self._collect_metrics()
+        return merged(parts).decode()
 
     async def _answer(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:
         self._start_pool()
@@ -522,11 +511,43 @@ class Router(V2Methods):
             await asyncio.to_thread(self._tracer_provider.shutdown)  # exports the remaining spans
 
 
+@serve.ingress()  # without an app, because each replica builds one from its own methods
+class Router(BoundRouter, V2Methods):
+    """The router as the ingress of its own application, for HTTP and gRPC too."""
+
+    def __serve_build_asgi_app__(self) -> FastAPI:
+        """Build this replica's web application. Ray Serve calls this method by name."""
+        all_metrics = None if self._routers_handle is None else self._collect_metrics
+        submit = self._submit if self._tracer_provider is None else None  # spans need the ASGI middleware
+        api = application(self._service, policy=self._access_policy, all_metrics=all_metrics, submit=submit)
+        DirectProtocol.routes = api.direct_routes
+
+        if self._tracer_provider is not None:
+            from coe.serving.tracing import Traced
+
+            api.entry = Traced(api.entry, tracer=self._tracer_provider.get_tracer("coe"))
+
+        bypass = ServeBypass(api.entry, api.direct_routes)
+        api.entry = bypass
+        DirectProtocol.bypass = bypass
+        return api
+
+
+def _check_deployment_names(handles: Mapping[str, DeploymentHandle]) -> None:
+    """Raise `InvalidInput` if Ray Serve has renamed a deployment, since its name now leads to another one."""
+    names = {ROUTER: serve.get_replica_context().deployment}
+    names |= {name: handle.deployment_name for name, handle in handles.items()}
+
+    if taken := [name for name, actual in names.items() if name != actual]:
+        remedy = "bind one project per application, once; call others by serve.get_app_handle"
+        raise InvalidInput(Problem("application", f"has another deployment named {taken[0]}", remedy=remedy))
+
+
 def _plan_from_config(config: dict[str, Any] | None) -> Plan | None:
     """Return the plan in a `user_config`, or None if the config is empty."""
     if not config:
         return None
-    if set(config) - {"audits"} != {"plan"}:
+    if set(config) - {"audits", "is_bound"} != {"plan"}:
         raise InvalidInput(Problem("user_config", "must have one key, 'plan', besides 'audits'", ", ".join(config)))
     return Plan.model_validate(config["plan"])
 

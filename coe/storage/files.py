@@ -130,7 +130,7 @@ def read_plain(path: str | Path, model: type[ModelT]) -> ModelT:
     return validate(Path(path), data, line_numbers, model)
 
 
-def read_any(path: str | Path) -> FrozenModel | PredictionTable:
+def read_any(path: str | Path) -> Any:
     """Read any coe file and return the object that it describes.
 
     Args:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Literal, Self
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import Field, model_validator
 
@@ -20,6 +20,7 @@ from coe.types.base import (
 from coe.types.cascades import Cascade, CascadeStats, Claim, ClassFound, ClassLoss, GroupLosses, StratumLoss
 from coe.types.hardware import TokenPrice
 from coe.types.seen import ItemHashes
+from coe.utils.frames import to_frame
 
 BEST = "best"
 """A value of `reference`: the most accurate single model, on rows that no certificate uses."""
@@ -167,5 +168,20 @@ class Front(ExtendedModel):
         """Return a summary of the result in one or two sentences."""
         return self.verdict
 
+    def to_frame(self) -> Any:
+        """Return a pandas DataFrame of the Pareto front, as measured on the search's rows and without a certificate."""
+        measure = "agreement" if self.claim == "disagreement" else "accuracy"
+        return to_frame(
+            {
+                "cascade": point.cascade.in_words,
+                measure: point.stats.accuracy,
+                f"{self.cost_unit}_per_1k": point.cost_per_1k,
+            }
+            for point in self.points
+        )
+
     def __str__(self) -> str:
         return self.explain()
+
+    def __repr__(self) -> str:
+        return f"<Front of {len(self.points)} cascades: {self.verdict}>"

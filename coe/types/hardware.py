@@ -199,6 +199,10 @@ class Profiles(FrozenModel):
                 return profile
         return None
 
+    def __repr__(self) -> str:
+        models = ", ".join(dict.fromkeys(profile.member for profile in self.profiles))
+        return f"<{len(self.profiles)} profiles of {models}>"
+
 
 class Offer(ExtendedModel):
     """One kind of node that can be rented or is owned, and its price. CPU-only nodes have no accelerators."""
@@ -366,6 +370,9 @@ class Prices(FrozenModel):
         refuse_repeats([o.node_type for o in self.offers], "offers", "each offer needs a unique node_type")
         refuse_repeats([f"{a.model} of {a.provider}" for a in self.apis], "apis", "keep one price for each")
         return self
+
+    def __repr__(self) -> str:
+        return f"<Prices of {len(self.offers)} instance types and {len(self.apis)} hosted models>"
 
     def offer(self, node_type: str) -> Offer:
         """Return the offer for an instance type.

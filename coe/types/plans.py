@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from coe.types.base import (
     significant,
@@ -10,6 +11,7 @@ from coe.types.base import (
 from coe.types.hardware import Profiles, provenance
 from coe.types.load_limits import load_limits, proxy_per_s
 from coe.types.plan_parts import CostLine, PlanFields
+from coe.utils.frames import to_frame
 
 
 class Plan(PlanFields):
@@ -94,8 +96,28 @@ class Plan(PlanFields):
             sections.append(f"Profiles: {', '.join(origins)}")
         return "\n\n".join(sections) + "\n"
 
+    def to_frame(self) -> Any:
+        """Return a pandas DataFrame with a row for each deployment: its tier, models, device and replicas."""
+        return to_frame(
+            {
+                "tier": self.cascade.tier_of(placement.member) + 1,
+                "models": ", ".join(placement.members),
+                "node_type": placement.node_type,
+                "device": placement.api or self.device(placement).accelerator,
+                "replicas": placement.replicas,
+                "share": placement.share,
+                "batch_size": placement.batch_size,
+                "utilization": placement.utilisation,
+            }
+            for placement in self.placements
+        )
+
     def __str__(self) -> str:
         return self.explain()
+
+    def __repr__(self) -> str:
+        nodes = ", ".join(f"{node.count} x {node.node_type}" for node in self.nodes)
+        return f"<Plan '{self.name}': {self.cascade.in_words}; {nodes}>"
 
 
 def _headline(plan: Plan) -> str:

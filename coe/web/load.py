@@ -11,7 +11,6 @@ import asyncio
 import gc
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from time import perf_counter
@@ -20,6 +19,7 @@ from typing import Any
 import numpy as np
 
 from coe.types import FloatArray
+from coe.utils.event_loop import outside_event_loop
 from coe.web.http_client import ConnectionLost, HttpConnectionPool
 
 CONNECTIONS = 4096
@@ -145,14 +145,10 @@ async def send_request(pool: HttpConnectionPool, request: bytes, timeout_s: floa
 def run_load(work: Callable[[], Coroutine[Any, Any, Load]]) -> Load:
     """Run on a new event loop; in a thread where this one has a loop already, as in notebooks."""
     with _no_garbage_collection():
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            return _on_a_loop(work)
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(_on_a_loop, work).result()
+        return _on_a_loop(work)
 
 
+@outside_event_loop
 def _on_a_loop(work: Callable[[], Coroutine[Any, Any, Load]]) -> Load:
     """On uvloop, which comes with Ray Serve and takes 40% less time for a request; else on Python's own loop."""
     factory: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop

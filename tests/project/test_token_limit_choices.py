@@ -233,3 +233,7 @@ def test_a_text_beyond_the_certified_length_goes_to_the_last_tier(folder: Path, 
     counted = LONG_TEXTS["large"]
     assert [answer.tier for answer in asyncio.run(serve())] == tiers
     assert LONG_TEXTS["large"] == counted + 1
+
+    project = coe.open(folder)
+    project.predict(["a" * (length + 1)])
+    assert [*project._local_cascade._runners] == [("small", "large")[tiers[1]]]

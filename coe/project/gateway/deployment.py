@@ -17,6 +17,7 @@ from coe.project.folder import Notify, ProjectFolder
 from coe.project.gateway.access_notes import access_notes
 from coe.project.gateway.config import complete_config
 from coe.project.gateway.prompts import who_gets_prompts
+from coe.project.offers import offer_here
 from coe.project.other_applications import find_place
 from coe.project.rollout import (
     CONFIG,
@@ -24,7 +25,6 @@ from coe.project.rollout import (
     cluster_here,
     environment,
     fleet_here,
-    offer_here,
     packages,
     refuse_taken_ports,
     service_of,

@@ -15,6 +15,7 @@ import orjson
 from coe.cost.tokens import TokenUsage
 from coe.errors import Unavailable
 from coe.types.servers import SpeedRun
+from coe.utils.event_loop import outside_event_loop
 
 CONCURRENCIES = (1, 2, 4, 8, 16, 32, 64, 128, 256)
 RUN_S, FEWEST_EACH = 5.0, 3
@@ -50,11 +51,11 @@ class ServerTimer:
         Raises `Unavailable` where a request fails.
         """
         prompt, completion = round(prompt_tokens), max(FEWEST_TOKENS, round(completion_tokens))
-        words = max(4, prompt - asyncio.run(self._warm_up()))
+        words = max(4, prompt - outside_event_loop(asyncio.run)(self._warm_up()))
         runs: list[SpeedRun] = []
 
         def run(clients: int, words: int, tokens: int) -> None:
-            runs.append(asyncio.run(self._run(clients, words, tokens)))
+            runs.append(outside_event_loop(asyncio.run)(self._run(clients, words, tokens)))
             tell(runs[-1])
 
         for clients in CONCURRENCIES:

@@ -17,6 +17,7 @@ from coe.errors import Command
 from coe.planner.cpu_time import CpuTime
 from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyway_advice
 from coe.project.classifiers.check.instance_notes import CheaperTypes
+from coe.project.classifiers.check.notebook_view import check_html
 from coe.project.classifiers.check.owned_gpus import owned_fleet_lines
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
@@ -115,6 +116,12 @@ class Check:
             ["Warnings", *warnings] if warnings else [],
             [f"next: {tip}"] if tip else [],
         )
+
+    def __repr__(self) -> str:
+        return str(self)
+
+    def _repr_html_(self) -> str:
+        return check_html(str(self), self.plan)
 
     def details(self) -> str:
         """Return what `str()` leaves out: the sources of the saving, the load, the alternatives and all notes."""

@@ -11,7 +11,7 @@ from coe.members.code import unload_modules
 from coe.project.classifiers.check.scaling_notes import deployment_notes
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import file_references, project_digests, project_serve_config
-from coe.project.classifiers.serve.target_nodes import choose_target
+from coe.project.classifiers.serve.target_nodes import Target, choose_target
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.file import FILE
 from coe.project.folder import Notify
@@ -34,32 +34,48 @@ def build_application(project: ClassifierProject, *, is_local: bool, needs_nodes
     """
     unload_modules(project.folder)  # after `serve run --reload`, this process may have the previous version
 
-    _check_builder_support(project)
-    settings = project.file.service
+    check_builder_support(project)
     target = choose_target(project, is_local=is_local, needs_nodes=needs_nodes, notify=notify)
+
+    # Upload through Ray even for a single node, whose other processes cannot import from the project's folder.
+    return blueprint_for(project, target, "cluster", notify)
+
+
+def blueprint_for(
+    project: ClassifierProject, target: Target, code_place: Where, notify: Notify, *, has_http: bool = True
+) -> Blueprint:
+    """Package a project's models for a target.
+
+    Args:
+        project: The project to serve.
+        target: Its plan and nodes.
+        code_place: `cluster` uploads the packages through Ray, and `local` keeps them in the project's cache.
+        notify: Receives progress messages.
+        has_http: Whether the router takes HTTP requests itself.
+    """
+    settings = project.file.service
     for note in deployment_notes(target.plan, settings.scaling, project.stages.requirements.load):
         notify(note)
 
     samples = sample_files(project, target.plan, notify)
 
-    # Upload through Ray even for a single node, whose other processes cannot import from the project's folder.
     with upgrade_notes(project, target.plan, notify):
-        code = packages(project, "cluster", file_references(target.plan, settings.access.tokens), notify, samples)
+        code = packages(project, code_place, file_references(target.plan, settings.access.tokens), notify, samples)
 
     is_apart = target.may_be_apart and service.has_direct_ingress()
     where: Where = "local" if target.is_local else "cluster"
-    config = project_serve_config(project, target.plan, where, code, is_apart=is_apart)
+    config = project_serve_config(project, target.plan, where, code, is_apart=is_apart, has_http=has_http)
     return Blueprint(
         args=CascadeArgs.model_validate(config["applications"][0]["args"]),
         places=target.places,
-        digests=project_digests(project, target.plan, "cluster", samples),
+        digests=project_digests(project, target.plan, code_place, samples),
         config=config,
         name=project.file.name,
         route_prefix=settings.route_prefix if "route_prefix" in settings.model_fields_set else None,
     )
 
 
-def _check_builder_support(project: ClassifierProject) -> None:
+def check_builder_support(project: ClassifierProject) -> None:
     """Raise `InvalidInput` if the project needs something that an application builder cannot provide."""
     if project.file.name is None and project.name.startswith("_ray_pkg_"):
         rule = (

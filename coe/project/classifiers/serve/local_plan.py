@@ -15,7 +15,7 @@ from coe.cost import accelerators
 from coe.cost.machines import MODELS_HERE
 from coe.cost.own_machines import GpuGroup
 from coe.cost.rentals import MAX_NAME
-from coe.project.rollout import offer_here
+from coe.project.offers import offer_here
 from coe.types import Offer, Placement, Plan, PlannedNodes, RouterPlacement
 from coe.types.hardware import OWN_PRICE, is_dated
 

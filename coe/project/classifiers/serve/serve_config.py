@@ -41,6 +41,7 @@ def project_serve_config(
     name: str | None = None,
     is_apart: bool = False,
     tokens: str | None = None,
+    has_http: bool = True,
 ) -> dict[str, Any]:
     """Return the content of `serve.yaml` for a plan, with the project's `service` settings.
 
@@ -52,6 +53,7 @@ def project_serve_config(
         name: The application's name. Defaults to the project's.
         is_apart: Whether a router may run on a node other than the head.
         tokens: The path of the tokens file on the nodes, if it is not uploaded with the code.
+        has_http: Whether the routers take HTTP requests themselves.
 
     Raises:
         InvalidInput: A file that the service needs would not be uploaded.
@@ -103,7 +105,7 @@ def project_serve_config(
         scaling=scaling,
         audits=audits,
         tracing=settings.tracing,
-        host=listens_on(host, access, is_apart=is_apart),
+        host=listens_on(host, access, is_apart=is_apart and has_http),
         port=settings.port,
         grpc_port=settings.grpc_port,
         readiness=settings.readiness,

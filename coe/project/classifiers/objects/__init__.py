@@ -1,0 +1,1 @@
+"""Writes a project from Python objects, for `Project.create` and `CascadeClassifier.save`."""
