@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 import warnings
 from collections.abc import Mapping, Sequence
@@ -24,12 +25,12 @@ from coe.cascade.search import search
 from coe.cascade.thresholds import threshold_front
 from coe.classifier.export import (
     Guarantee,
-    check_existing_project,
     record_spent_error_budget,
-    write_estimator,
-    write_project_file,
+    save_project,
 )
+from coe.classifier.fit_params import FitParams
 from coe.classifier.inference import predict_classes, predict_one, predict_probabilities, stack
+from coe.classifier.mlflow_export import mlflow_options
 from coe.classifier.splitting import FROZEN_SHARES, SHARES, DataSplit, split_rows
 from coe.classifier.timing import Timer
 from coe.classifier.validation import (
@@ -39,15 +40,16 @@ from coe.classifier.validation import (
     check_finite,
     estimators_by_name,
     first_rejecting_nan,
+    is_fitted,
     normalize_labels,
     warn_if_prefit,
+    warn_if_retrained,
 )
 from coe.cost.calls import call_costs
 from coe.data.labels import listed, spelled
 from coe.data.saving import as_file
 from coe.errors import InvalidInput, Problem
 from coe.members.prefit import cloned, unfrozen
-from coe.storage import files
 from coe.students.in_memory import fit_students
 from coe.students.recipe import Targets
 from coe.types import BEST, Cascade, Certificate, Costs, Front, Tier
@@ -70,9 +72,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
     Args:
         estimators: A list of classifiers or of (name, classifier) pairs, which may be pipelines. They are cloned and
-            trained. Estimators that stay as they were fitted (`FrozenEstimator`, ``prefit``) cause a warning, because
-            the certificate is valid only if `fit` receives none of their training rows. Alternatively, one fitted
-            classifier: ``fit(X)`` then needs no `y`, and distills cheap students from that model's predictions.
+            trained on half of the rows, except for a `FrozenEstimator`. Alternatively, one fitted classifier:
+            ``fit(X)`` then needs no `y`, and distills cheap students from that model's predictions.
         max_loss: The largest allowed drop in accuracy relative to the reference model; 0.01 is one percentage point.
             Without `y`, the largest allowed fraction of rows on which the cascade disagrees with the fitted model.
         min_gain: If set, it replaces `max_loss`: the cascade must be at least this much more accurate than the
@@ -86,6 +87,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         confidence: The confidence level of the certificate.
         random_state: An int, a `RandomState` or None. It controls the split into training, calibration and
             certification rows, and seeds the estimators that have no `random_state` set.
+        prefit: Whether to certify fitted estimators as they are. `fit` must then receive none of their training rows.
 
     Attributes:
         cascade_: The selected `Cascade`: the estimators of each tier, and the rule by which the tier answers.
@@ -96,6 +98,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         reference_cost_: The cost of the reference model alone, in the same unit. A time is that of its own `predict`.
         named_estimators_: The trained estimators, by name.
         classes_: The sorted class labels.
+        training_: A sentence that says which estimators `fit` trained, and on how many rows.
 
     Examples:
         >>> from sklearn.datasets import make_classification
@@ -116,9 +119,12 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     cost_: float
     reference_cost_: float
     classes_: NDArray[Any]
+    training_: str
     named_estimators_: Mapping[str, Any]
 
-    min_gain: float | None = None  # the default for pickles of earlier releases
+    # The defaults for pickles of earlier releases.
+    min_gain: float | None = None
+    prefit = False
 
     # Users' pickles contain the next five attributes, so their names must not change.
     _held_back: tuple[Any, CountedOnce] | None
@@ -143,6 +149,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         reference: str = BEST,
         confidence: float = 0.95,
         random_state: Any = None,
+        prefit: bool = False,
     ) -> None:
         self.estimators = estimators
         self.max_loss = max_loss
@@ -152,16 +159,19 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self.reference = reference
         self.confidence = confidence
         self.random_state = random_state
+        self.prefit = prefit
 
-    def fit(self, X: Any, y: Any = None, groups: Any = None) -> Self:  # noqa: N803  # scikit-learn's name
+    def fit(self, X: Any, y: Any = None, groups: Any = None, **fit_params: Any) -> Self:  # noqa: N803
         """Train the estimators, search their cascades, and certify the cheapest one that meets the guarantee.
 
         Args:
-            X: The input rows, as a dense array-like or a DataFrame.
+            X: The input rows, as a dense array-like, or a pandas or polars DataFrame.
             y: The labels, of shape (n_samples,). Without labels, `estimators` must be one fitted classifier, and `X`
                 should not contain its training rows.
             groups: The group of each row, such as a patient id, of shape (n_samples,). Pass it if rows are not
                 independent. Each group is assigned to a single split, and the certificate then applies to new groups.
+            **fit_params: `sample_weight` for training all estimators, and ``NAME__PARAMETER`` for the `fit` of one,
+                such as ``trees__eval_set``, which must contain no rows of `X`. The certificate uses no weights.
 
         Returns:
             The fitted classifier.
@@ -178,6 +188,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self._is_label_free = y is None and is_one_fitted_model
         if self._is_label_free and self.min_gain is not None:
             raise ValueError("min_gain needs labels: pass y, or use max_loss")
+        if (self._is_label_free or self.prefit) and any(value is not None for value in fit_params.values()):
+            raise ValueError(f"{', '.join(fit_params)} would have no effect, because your estimators are not trained")
         if self._is_label_free:
             return self._fit_students(estimators, X, groups)
 
@@ -194,15 +206,21 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         if len(self.classes_) < 2:
             raise ValueError(f"y must contain at least two classes, got one class in n_samples={len(y)}")
         groups = as_groups(groups, len(y))
-        warn_if_prefit(estimators)
+        params = FitParams(fit_params, estimators, len(y))
+
+        if self.prefit:
+            estimators = {name: FrozenEstimator(estimator) for name, estimator in estimators.items()}
+        else:
+            warn_if_prefit(estimators)
+            warn_if_retrained(estimators)
 
         shares = FROZEN_SHARES if all(map(_is_frozen, estimators.values())) else SHARES
         split = split_rows(x, labels, len(self.classes_), groups, shares, self._draw_seed())
         estimators = {name: self._clone_with_seed(estimator) for name, estimator in estimators.items()}
         if reason := split.why_too_small(self._allowed_loss, 1 - self.confidence):
-            return self._fit_reference_alone(estimators, x, y, groups, reason)
+            return self._fit_reference_alone(estimators, x, y, groups, reason, params)
 
-        self._fit_estimators(estimators, _safe_indexing(x, split.training_rows), y[split.training_rows])
+        self._fit_estimators(estimators, x, y, split.training_rows, params)
         return self._select_cascade(x, split)
 
     def predict(self, X: Any) -> NDArray[Any]:  # noqa: N803
@@ -236,8 +254,36 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             self.cascade_, self.named_estimators_, self.classes_, x, self._scales, has_threshold=self._has_threshold
         )
 
+    def explain(self) -> str:
+        """Return the cascade, its certificate, and what `fit` trained, in words."""
+        check_is_fitted(self)
+        return f"{self.cascade_.explain()} {getattr(self, 'training_', '')}".rstrip()
+
+    def drop_rows(self) -> Self:
+        """Delete the held-out rows that `save` needs, so that a pickle does not contain them.
+
+        Estimators such as nearest neighbors and SVMs still contain their training rows.
+
+        Returns:
+            This classifier.
+        """
+        check_is_fitted(self)
+        self._held_back = None
+        self._held_groups = None
+        return self
+
+    def mlflow_options(self) -> dict[str, Any]:
+        """Return the keyword arguments for `mlflow.sklearn.log_model` and `save_model`.
+
+        They store the code of `coe` with the model. Otherwise MLflow would install an unrelated package of that name.
+        """
+        check_is_fitted(self)
+        return mlflow_options(self.named_estimators_.values())
+
     def save(self, folder: str | Path) -> Path:
         """Write a project that `coe.open` reads and `coe up` serves: coe.yaml, the estimators and the held-out rows.
+
+        Every estimator is reloaded first, and must answer the held-out rows as it does in memory.
 
         An existing coe.yaml that lists these estimators and rows is kept, including its `promise` key. The project
         repeats the search with costs in dollars, and its certificate accounts for the test that `fit` already ran on
@@ -251,24 +297,17 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         Raises:
             InvalidInput: If no rows were held out, if a cell is not a number, text or date, or if an existing coe.yaml
-                lists different models, groups or rows. The estimators may have been trained on other rows.
+                lists different models, groups or rows. Also if a reloaded estimator fails or answers differently.
         """
         check_is_fitted(self)
         if self._held_back is None:
-            remedy = "fit it on more rows, or allow a larger loss"
+            remedy = "fit it on more rows, or allow a larger loss; and save it before `drop_rows`"
             raise InvalidInput(Problem("save", "needs held-out rows", "too few rows to hold any out", remedy))
 
         folder = Path(folder)
         x, held_out = self._held_back
         labels = None if self._is_label_free else held_out.labels
         data, content = as_file(x, labels, held_out.splits, self.classes_, HELD_OUT_STEM, self._held_groups)
-        check_existing_project(folder, set(self.named_estimators_), data)
-
-        folder.mkdir(parents=True, exist_ok=True)
-        files.write_atomically(folder / data["file"], lambda file: file.write(content))
-        models = {
-            name: write_estimator(estimator, name, folder, x) for name, estimator in self.named_estimators_.items()
-        }
 
         guarantee = Guarantee(
             reference=self.cascade_.compared.reference if self.cascade_.compared else BEST,
@@ -277,11 +316,32 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             confidence=self.confidence,
             is_label_free=self._is_label_free,
         )
-        write_project_file(folder, models, data, guarantee)
+        save_project(folder, self.named_estimators_, x, data, content, guarantee)
 
         assert self.cascade_.certificate is not None  # even the reference model alone has one
         record_spent_error_budget(folder, self.cascade_.certificate.looks)
         return folder
+
+    def __getstate__(self) -> Any:
+        if (held_out := getattr(self, "_held_back", None)) is not None:
+            warnings.warn(
+                f"This pickle contains {len(held_out[0]):,} rows of X, with all their columns. To leave them out, call "
+                "drop_rows() first.",
+                stacklevel=2,
+            )
+        return super().__getstate__()
+
+    def __copy__(self) -> Self:
+        """Copy without the warning of `__getstate__`."""
+        duplicate = object.__new__(type(self))
+        duplicate.__dict__ = dict(self.__dict__)
+        return duplicate
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
+        duplicate = copy.copy(self)
+        memo[id(self)] = duplicate
+        duplicate.__dict__ = copy.deepcopy(self.__dict__, memo)
+        return duplicate
 
     def __sklearn_tags__(self) -> Any:
         tags = super().__sklearn_tags__()
@@ -305,7 +365,12 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
                 if not 0 < limit < 1:
                     raise ValueError(f"max_class_loss must be between 0 and 1, got {limit}")
 
-        names = list(estimators_by_name(self.estimators))
+        estimators = estimators_by_name(self.estimators)
+        names = list(estimators)
+        if self.prefit and (unfitted := [name for name, model in estimators.items() if not is_fitted(model)]):
+            raise ValueError(
+                f"prefit=True, but {', '.join(unfitted)} is not fitted; wrap it in FrozenEstimator if it is cloned"
+            )
         if self.reference not in (BEST, *names):
             raise ValueError(f"reference '{self.reference}' is not one of the estimators: {', '.join(names)}")
         if self.costs is not None and (missing := [name for name in names if name not in self.costs]):
@@ -335,7 +400,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         if not reason and len(np.unique(y_train)) < 2:
             reason = "The model predicts the same class for all training rows, so no student can be trained."
         if reason:
-            return self._fit_reference_alone({name: FrozenEstimator(teacher)}, x, y, groups, reason)
+            return self._fit_reference_alone(
+                {name: FrozenEstimator(teacher)}, x, y, groups, reason, FitParams({}, (), 0)
+            )
 
         def label_rows(rows: Any) -> Targets:
             probs, answers = predict_one(teacher, name, self.classes_, rows)
@@ -344,14 +411,20 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         x_train = _safe_indexing(x, split.training_rows)
         students = fit_students(teacher, x_train, self.classes_, label_rows, self._draw_seed())
         self.named_estimators_ = Bunch(**students, **{name: teacher})
+        self.training_ = f"Students of {name} were trained on {len(y_train):,} of the {len(y):,} rows."
         return self._select_cascade(x, split)
 
-    def _fit_estimators(self, estimators: Mapping[str, Any], x: Any, y: NDArray[Any]) -> None:
+    def _fit_estimators(
+        self, estimators: Mapping[str, Any], x: Any, y: NDArray[Any], rows: NDArray[Any], params: FitParams
+    ) -> None:
         """Fit the estimators that are not frozen, and check that no estimator has a class that `y` lacks."""
-        fitted = {
-            name: unfrozen(estimator) if _is_frozen(estimator) else estimator.fit(x, y)
-            for name, estimator in estimators.items()
-        }
+        trained = [name for name, estimator in estimators.items() if not _is_frozen(estimator)]
+        fitted = {name: unfrozen(estimator) for name, estimator in estimators.items()}
+
+        x_train = _safe_indexing(x, rows)
+        for name in trained:
+            fitted[name] = fitted[name].fit(x_train, y[rows], **params.for_estimator(name, fitted[name], rows))
+        self.training_ = _describe_training(trained, len(rows), len(y), params.has_weights)
 
         classes = self.classes_.tolist()
         for name, estimator in fitted.items():
@@ -365,11 +438,11 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self.named_estimators_ = Bunch(**fitted)
 
     def _fit_reference_alone(
-        self, estimators: Mapping[str, Any], x: Any, y: NDArray[Any], groups: Groups, reason: str
+        self, estimators: Mapping[str, Any], x: Any, y: NDArray[Any], groups: Groups, reason: str, params: FitParams
     ) -> Self:
         """Fit only the reference model, on all rows, and warn with the reason why there is no cascade."""
         name = _most_accurate(estimators, x, y, groups) if self.reference == BEST else self.reference
-        self._fit_estimators({name: estimators[name]}, x, y)
+        self._fit_estimators({name: estimators[name]}, x, y, np.arange(len(y)), params)
 
         self.cascade_ = Cascade(tiers=(Tier(members=(name,)),))
         self.certificate_ = None
@@ -417,7 +490,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
                 reason = f"{front.reference} alone: it is the cheapest estimator, so no cascade costs less."
             else:
                 reason = self.cascade_.explain()
-            warnings.warn(reason, stacklevel=3)
+            warnings.warn(f"{reason} {self.training_}", stacklevel=3)
         return self
 
     def _fit_scales(self, table: PredictionTable, reference: str) -> None:
@@ -521,6 +594,16 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
 def _is_frozen(estimator: Any) -> bool:
     return unfrozen(estimator) is not estimator
+
+
+def _describe_training(names: Sequence[str], training_rows: int, rows: int, has_weights: bool) -> str:
+    if not names:
+        return "No estimator was trained."
+
+    text = f"Trained on {training_rows:,} of the {rows:,} rows: {', '.join(names)}."
+    if training_rows < rows:
+        text += " Trained on all rows, they may be more accurate."
+    return f"{text} The weights applied only to training." if has_weights else text
 
 
 def _most_accurate(estimators: Mapping[str, Any], x: Any, y: NDArray[Any], groups: Groups) -> str:

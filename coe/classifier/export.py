@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import json
+import shutil
+import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
-from coe.data.saving import trees_as_file
 from coe.errors import InvalidInput, Problem
-from coe.members.runners.sklearn_runner import save_estimator, saving_with_categories
 from coe.project.cache import ProjectCache
+from coe.project.classifiers.objects.examples import Examples
+from coe.project.classifiers.objects.models import Estimator
+from coe.project.classifiers.objects.verification import verify_models
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE
-from coe.project.file import FILE, read_project
+from coe.project.file import FILE, ProjectFile, read_project
 from coe.storage import files
+from coe.storage.parsing import flow_yaml
 from coe.storage.permissions import private_folder
 from coe.types import Looks
 from coe.types.cascades import accuracy_line
@@ -74,18 +80,60 @@ def check_existing_project(folder: Path, model_names: set[str], data: Mapping[st
         raise InvalidInput(Problem(f"{path}: data.group", rule, project.data.group or "", remedy))
 
 
-def write_estimator(estimator: Any, name: str, folder: Path, x: Any) -> str | dict[str, Any]:
-    """Write an estimator that reads rows like `x`, and return its entry for the `models` key."""
-    if saving_with_categories(estimator):
-        file_name, entry, content = trees_as_file(estimator, x, name)
-        files.write_atomically(folder / file_name, lambda file: file.write(content))
-        return entry
+def save_project(
+    folder: Path, estimators: Mapping[str, Any], x: Any, data: Mapping[str, str], content: bytes, guarantee: Guarantee
+) -> None:
+    """Write a project to a temporary folder, verify its estimators, and copy it to `folder`.
 
-    path = folder / f"{name}.skops"
-    custom_classes = save_estimator(estimator, path)
-    if custom_classes:
-        return {"sklearn": path.name, "trusted": custom_classes}
-    return path.name
+    Args:
+        folder: The project folder. An existing coe.yaml is kept.
+        estimators: The fitted estimators by name.
+        x: The held-out rows.
+        data: The `data` key that describes them.
+        content: The content of their file.
+        guarantee: The guarantee that `fit` was given.
+    """
+    check_existing_project(folder, set(estimators), data)
+    objects = {name: Estimator(estimator) for name, estimator in estimators.items()}
+
+    with TemporaryDirectory() as temporary:
+        staging = Path(temporary)
+        (staging / data["file"]).write_bytes(content)
+        models = {name: estimator.write(staging, name, x) for name, estimator in objects.items()}
+        written = sorted(staging.iterdir())
+
+        write_project_file(staging, models, data, guarantee)
+        verify_models(staging, objects, Examples(x), first_id=1 if data["file"].endswith(".npz") else 0)
+        if (folder / FILE).exists():
+            _warn_of_kept_settings(folder, read_project(staging), guarantee)
+
+        folder.mkdir(parents=True, exist_ok=True)
+        for path in written:
+            with path.open("rb") as source:
+                files.write_atomically(folder / path.name, partial(shutil.copyfileobj, source))
+
+    write_project_file(folder, models, data, guarantee)
+
+
+def _warn_of_kept_settings(folder: Path, new: ProjectFile, guarantee: Guarantee) -> None:
+    """Warn if the existing coe.yaml has another guarantee, or names other files, than the classifier needs."""
+    kept = read_project(folder)
+
+    lines = []
+    if _limits(kept) != _limits(new):
+        lines += guarantee.yaml_lines()
+    for name, entry in new.models.items():
+        file_name = entry if isinstance(entry, str) else next(iter(entry.values()))
+        if file_name not in str(kept.models[name]):
+            lines.append(f"{name}: {flow_yaml(entry)}")
+
+    if lines:
+        message = f"{folder / FILE} is kept, but differs from this classifier. To match it, write: {'; '.join(lines)}"
+        warnings.warn(message, stacklevel=4)
+
+
+def _limits(file: ProjectFile) -> dict[str, Any]:
+    return {} if file.promise is None else file.promise.model_dump(include={"accuracy", "differs", "each_class"})
 
 
 def write_project_file(folder: Path, models: Mapping[str, Any], data: Mapping[str, str], guarantee: Guarantee) -> None:

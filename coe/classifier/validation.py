@@ -70,6 +70,23 @@ def warn_if_prefit(estimators: Mapping[str, Any]) -> None:
         )
 
 
+def warn_if_retrained(estimators: Mapping[str, Any]) -> None:
+    """Warn that `fit` discards the training of estimators that are fitted but not frozen."""
+    fitted = [name for name, estimator in estimators.items() if is_fitted(estimator) and not is_prefit(estimator)]
+    if fitted:
+        warnings.warn(
+            f"Already fitted: {', '.join(fitted)}. `fit` trains new copies on half of X, and the certificate is about "
+            "those copies. To certify the fitted models as they are, pass prefit=True.",
+            stacklevel=3,
+        )
+
+
+def is_fitted(estimator: Any) -> bool:
+    """Return whether a classifier has been trained."""
+    classes = getattr(estimator, "classes_", None)
+    return classes is not None and len(classes) > 0
+
+
 def first_rejecting_nan(estimators: Any) -> Any:
     """Return the first estimator that rejects missing values, or None. Meta-estimators validate their own input."""
     for estimator in estimators_by_name(estimators).values():
@@ -92,7 +109,9 @@ def check_finite(x: Any, estimators: Any) -> None:
 
 
 def as_rows(x: Any) -> Any:
-    """Return a DataFrame unchanged, and any other dense input as an array."""
+    """Return a pandas or polars DataFrame as one of pandas, and any other dense input as an array."""
+    if hasattr(x, "to_pandas") and hasattr(x, "columns"):
+        return x.to_pandas()
     if hasattr(x, "iloc"):
         return x
     if issparse(x):
@@ -112,6 +131,11 @@ def as_groups(groups: Any, row_count: int) -> Groups:
     """Return the group ID of each row. Raises `ValueError` for a wrong length or a missing value."""
     if groups is None:
         return None
+
+    values = np.asarray(groups)
+    if values.dtype.kind == "f" and (values[np.isfinite(values)] % 1).any():
+        message = "groups has fractions. If these are weights, pass them by name: fit(X, y, sample_weight=weights)"
+        warnings.warn(message, stacklevel=3)
 
     try:
         return group_names(groups, row_count)

@@ -87,7 +87,8 @@ def test_later_tiers_receive_only_escalated_rows(
 ) -> None:
     x, _ = digits
     asked: dict[str, int] = {}
-    watched = pickle.loads(pickle.dumps(model))
+    with pytest.warns(UserWarning, match="rows of X"):
+        watched = pickle.loads(pickle.dumps(model))
     predict_one = inference.predict_one
 
     def counting(estimator: Any, name: str, classes: Any, rows: Any) -> Any:
