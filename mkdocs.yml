@@ -77,6 +77,7 @@ nav:
       - Interfaces:
           - reference.md
           - python-api.md
+          - pytorch.md
           - http-grpc-apis.md
           - extending.md
       - Models and data:

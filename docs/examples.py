@@ -296,7 +296,7 @@ def main() -> int:
     parser.add_argument("pages", nargs="*", type=Path, help="default: all pages with examples")
     parser.add_argument("--check", action="store_true", help="change nothing, and fail if a page is stale")
     arguments = parser.parse_args()
-    all_pages = [*filter(has_examples, sorted(DOCS.glob("*.md"))), *DOCS.glob("*.ipynb")]
+    all_pages = [*filter(has_examples, sorted(DOCS.glob("*.md"))), DOCS / "notebook.ipynb"]
     pages = [page.resolve() for page in arguments.pages] or all_pages
 
     has_failed = False
