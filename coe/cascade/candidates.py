@@ -18,8 +18,9 @@ from coe.cascade.counts import PairedCounts, class_counts, class_passes, referen
 from coe.cascade.forecast import PlannedTest
 from coe.cascade.recall import rarest_of_each_row
 from coe.cascade.sweep import RecallTargets
-from coe.types import Cascade, Claim, FrontPoint
+from coe.types import Cascade, Claim, Front, FrontPoint
 from coe.types.label_sets import recall_names
+from coe.types.pool import STUDENT
 from coe.types.tables import PredictionTable
 
 _MAX_CANDIDATES = 12
@@ -49,6 +50,8 @@ _FIT_BIAS_ROWS = 3000
 
 MAIN_SHARE = 0.9
 """The share of the level for the more promising of the candidates and the threshold path."""
+
+_PATH_SHARE_WITH_STUDENT = 0.75
 
 _MARGIN_DEVIATION = 2**0.5
 """The standard deviation of the difference between a cascade's margins on two samples, each with an error of 1."""
@@ -128,6 +131,30 @@ def ordered_candidates(
 
     kept = evenly_spaced(len(ordered), _MAX_CANDIDATES)
     return tuple(point for index, point in enumerate(ordered) if index in kept or point is preferred)
+
+
+def with_cpu_student(front: Front) -> Front:
+    """Also test the safest student that costs more per call than the reference model, if it is likely to pass.
+
+    A call is cheapest on a busy GPU. But a low load leaves that GPU idle, and a quantized copy on a small CPU node then
+    rents less.
+    """
+
+    def margin(point: FrontPoint) -> float:
+        return min_safety_margin(point, front.claim, front.epsilon)
+
+    students = [point for point in front.singles if point.cascade.members[0].startswith(STUDENT)]
+    untested = [
+        point for point in students if point.cost_per_1k >= front.alone.cost_per_1k and point not in front.candidates
+    ]
+    safest = max(untested, key=margin, default=None)
+    if safest is None or safest.missed is not None or margin(safest) < _PLAUSIBLE_MARGIN:
+        return front
+
+    # If the candidates hold most of the level, a failure at their start would waste it.
+    if front.candidates and not (front.path and front.path_share == MAIN_SHARE):
+        return front.model_copy(update={"candidates": (*front.candidates, safest)})
+    return front.model_copy(update={"candidates": (safest, *front.candidates), "path_share": _PATH_SHARE_WITH_STUDENT})
 
 
 def expensive_leaders(points: Sequence[FrontPoint], reference: FrontPoint, claim: Claim) -> tuple[FrontPoint, ...]:

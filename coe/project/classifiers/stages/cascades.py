@@ -16,6 +16,7 @@ from pathlib import Path
 import numpy as np
 
 from coe.cascade.accuracy_bounds import bound_all, with_ladder
+from coe.cascade.candidates import with_cpu_student
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
 from coe.cascade.rules import rule
 from coe.cascade.search import SPLIT, budget_choices, search
@@ -191,7 +192,10 @@ class Cascades:
             for front, costs in zip(fronts, prices, strict=True):
                 choices += budget_choices(front, table, costs, space)
             return with_ladder(fronts[-1], choices)
-        return united_front(*fronts) if len(fronts) > 1 else fronts[0]
+
+        front = united_front(*fronts) if len(fronts) > 1 else fronts[0]
+        has_gpus = any(offer.accelerators_per_node for offer in self._pricing.hardware.profiled.offers)
+        return with_cpu_student(front) if has_gpus else front
 
     def _search_at(self, table: PredictionTable, costs: CallCosts, workload: Workload) -> Front:
         project = self._project
