@@ -19,6 +19,7 @@ from coe.data.time_order import holds_dates, row_times, sorted_time_column, spli
 from coe.errors import CoeError
 from coe.members.discovery import entries, models_in
 from coe.project.text_proposal import TextTable, is_multi_label_head, text_table
+from coe.types.pool import STUDENTS
 
 HELD_OUT = {"test", "testing", "holdout", "heldout", "valid", "validation", "val", "eval", "dev", "rest"}
 TRAINING = {"train", "training"}
@@ -56,7 +57,7 @@ def proposal(folder: Path) -> str | None:
         return None
 
     models = models_in(folder, folder)
-    models.pop(folder, None)
+    models = {path: form for path, form in models.items() if path != folder and folder / STUDENTS not in path.parents}
     kinds = {kind for form in models.values() for kind in form}
     tables = list(_tables(folder, models)) if models else []
     image_folders = _image_folders(folder) if kinds <= _IMAGE_KINDS else []
@@ -205,7 +206,7 @@ def _tables(folder: Path, models: Mapping[Path, Any]) -> Iterator[Path]:
     """Table files, and folders of parts in place of their files."""
     wholes: list[Path] = []
     for path in entries(folder):
-        if path in models or not set(wholes).isdisjoint(path.parents):
+        if path in models or not {*wholes, folder / STUDENTS}.isdisjoint(path.parents):
             continue
         if path.is_file():
             has_table_name = ending_of(path) in FORMATS or path.suffix.lower() == ".zip"

@@ -99,3 +99,15 @@ def test_a_table_of_customers_is_no_table_of_texts(tmp_path: Path) -> None:
     pd.DataFrame({"name": names, **numbers}).to_csv(tmp_path / "rows.csv", index=False)
 
     assert proposal(tmp_path) is None
+
+
+def test_the_reference_the_rare_classes_and_the_dates_are_named(tmp_path: Path) -> None:
+    (tmp_path / "coe-students").mkdir()
+    for name in ("today", "coe-students/minilm"):
+        save_bert(tmp_path / name, ("good", "bad"), problem_type=None)
+    content = propose(tmp_path, {"sent": pd.date_range("2026-01-01", periods=ROWS), "label": repeated("good", "bad")})
+
+    assert list(content["models"]) == ["today"]
+    assert (content["promise"]["accuracy"], content["promise"]["each_class"]) == ("within 1% of today", "auto")
+    assert content["data"]["time"] == "sent"
+    validated_pool(tmp_path, content)

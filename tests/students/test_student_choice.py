@@ -201,10 +201,10 @@ def test_the_loss_of_a_rare_class_gets_a_warning_whose_remedy_is_accepted(projec
     promise = {"differs": "at most 10%", **LOAD}
 
     check = project("rare", students=["ngrams"], promise=promise).check()
-    (warning,) = [note for note in map(str, check.notes) if "rare class" in note]
+    (warning,) = [note for note in check.warnings if "the plan misses" in note]
     limited = project("rare", students=["ngrams"], promise=promise | yaml.safe_load(warning.split("`")[1]))
 
-    assert "rows of 'bad' where large finds" in warning
+    assert "rows of 'bad' (large: none)" in warning
     assert limited.front().max_class_loss == {"bad": 0.1}
 
 
