@@ -6,6 +6,7 @@ import copy
 import math
 import warnings
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
@@ -31,7 +32,7 @@ from coe.classifier.export import (
 from coe.classifier.fit_params import FitParams
 from coe.classifier.inference import predict_classes, predict_one, predict_probabilities, stack
 from coe.classifier.mlflow_export import mlflow_options
-from coe.classifier.splitting import FROZEN_SHARES, SHARES, DataSplit, split_rows
+from coe.classifier.splitting import FROZEN_SHARES, SHARES, DataSplit, read_times, split_rows
 from coe.classifier.timing import Timer
 from coe.classifier.validation import (
     Groups,
@@ -88,6 +89,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         random_state: An int, a `RandomState` or None. It controls the split into training, calibration and
             certification rows, and seeds the estimators that have no `random_state` set.
         prefit: Whether to certify fitted estimators as they are. `fit` must then receive none of their training rows.
+        time: The column of a DataFrame `X` with each row's date or time. The earliest rows then train, and the latest
+            ones certify, in consecutive blocks. The estimators still receive the column.
 
     Attributes:
         cascade_: The selected `Cascade`: the estimators of each tier, and the rule by which the tier answers.
@@ -125,6 +128,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     # The defaults for pickles of earlier releases.
     min_gain: float | None = None
     prefit = False
+    time: str | None = None
 
     # Users' pickles contain the next five attributes, so their names must not change.
     _held_back: tuple[Any, CountedOnce] | None
@@ -150,6 +154,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         confidence: float = 0.95,
         random_state: Any = None,
         prefit: bool = False,
+        time: str | None = None,
     ) -> None:
         self.estimators = estimators
         self.max_loss = max_loss
@@ -160,6 +165,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self.confidence = confidence
         self.random_state = random_state
         self.prefit = prefit
+        self.time = time
 
     def fit(self, X: Any, y: Any = None, groups: Any = None, **fit_params: Any) -> Self:  # noqa: N803
         """Train the estimators, search their cascades, and certify the cheapest one that meets the guarantee.
@@ -215,7 +221,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             warn_if_retrained(estimators)
 
         shares = FROZEN_SHARES if all(map(_is_frozen, estimators.values())) else SHARES
-        split = split_rows(x, labels, len(self.classes_), groups, shares, self._draw_seed())
+        split = split_rows(x, labels, len(self.classes_), groups, shares, self._draw_seed(), read_times(x, self.time))
         estimators = {name: self._clone_with_seed(estimator) for name, estimator in estimators.items()}
         if reason := split.why_too_small(self._allowed_loss, 1 - self.confidence):
             return self._fit_reference_alone(estimators, x, y, groups, reason, params)
@@ -307,7 +313,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         folder = Path(folder)
         x, held_out = self._held_back
         labels = None if self._is_label_free else held_out.labels
-        data, content = as_file(x, labels, held_out.splits, self.classes_, HELD_OUT_STEM, self._held_groups)
+        data, content = as_file(x, labels, held_out.splits, self.classes_, HELD_OUT_STEM, self._held_groups, self.time)
 
         guarantee = Guarantee(
             reference=self.cascade_.compared.reference if self.cascade_.compared else BEST,
@@ -393,7 +399,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         labels = np.searchsorted(self.classes_, y)
         groups = as_groups(groups, len(y))
 
-        split = split_rows(x, labels, len(self.classes_), groups, SHARES, self._draw_seed())
+        split = split_rows(x, labels, len(self.classes_), groups, SHARES, self._draw_seed(), read_times(x, self.time))
         y_train = y[split.training_rows]
 
         reason = split.why_too_small(self.max_loss, 1 - self.confidence)
@@ -465,6 +471,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self._held_groups = None if split.groups is None else split.groups[held_out.rows]
 
         table = self._prediction_table(x_held_out, held_out, split.caps)
+        if split.blocks is not None:
+            table = replace(table, blocks=split.blocks[held_out.rows])
         front = self._search(table, x_held_out)
         certified = certify_all(front, table)
         cheapest = certified[0]
@@ -481,6 +489,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self.cost_ = comparison.cost_per_1k
         self.reference_cost_ = comparison.reference_cost_per_1k
         self.certificate_ = self.cascade_.certificate
+        if self.cascade_.recall_warning:
+            warnings.warn(self.cascade_.recall_warning, stacklevel=3)
 
         if self.cascade_.members == (front.reference,):
             self.certificate_ = None
@@ -552,7 +562,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         classes = self.classes_.tolist()
         for label in self.max_class_loss:
-            if label not in classes:
+            if label not in classes and label not in map(spelled, classes):
                 available = listed(list(map(str, classes)))
                 raise ValueError(f"max_class_loss names {label!r}, which is not a label in y: {available}")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import dataclass
 from typing import Any
 
@@ -10,7 +11,15 @@ import numpy as np
 from coe.cascade.counts import PairedCounts, required_labels
 from coe.classifier.validation import Groups
 from coe.data.dataset import content_hashes, drawn_splits
-from coe.types import IntArray
+from coe.data.time_order import (
+    describe_time_order,
+    first_times_of_groups,
+    row_times,
+    sorted_time_column,
+    splits_by_time,
+    time_blocks,
+)
+from coe.types import FloatArray, IntArray
 from coe.types.tables import CountedOnce, group_caps
 
 SHARES = {"train": 0.5, "calibration": 0.15, "certification": 0.35}
@@ -29,6 +38,7 @@ class DataSplit:
         distinct: The rows that count as evidence, with their labels and splits.
         groups: The group of every row, or None.
         caps: The limits on the rows of one group, as in a `PredictionTable`. Empty without groups.
+        blocks: The block in time of every row, or None.
     """
 
     shares: dict[str, float]
@@ -37,6 +47,7 @@ class DataSplit:
     distinct: CountedOnce
     groups: Groups
     caps: tuple[int, ...]
+    blocks: IntArray | None = None
 
     @property
     def held_out(self) -> CountedOnce:
@@ -85,11 +96,23 @@ class DataSplit:
 
 
 def split_rows(
-    x: Any, labels: IntArray, class_count: int, groups: Groups, shares: dict[str, float], seed: int
+    x: Any,
+    labels: IntArray,
+    class_count: int,
+    groups: Groups,
+    shares: dict[str, float],
+    seed: int,
+    times: FloatArray | None = None,
 ) -> DataSplit:
-    """Assign rows to splits at random. A group stays in one split; without groups, so do duplicate rows."""
+    """Assign rows to splits at random, or by their times. A group stays in one split, and duplicates count in one."""
     hashes = content_hashes(x)
-    splits = drawn_splits(hashes, seed, shares, groups=hashes if groups is None else groups)
+    if times is None:
+        splits = drawn_splits(hashes, seed, shares, groups=hashes if groups is None else groups)
+        blocks = None
+    else:
+        times = first_times_of_groups(times, groups)
+        splits = splits_by_time(times, shares)
+        blocks = time_blocks(times, splits, "time")
     distinct = CountedOnce.of(hashes, labels, splits, groups)
 
     caps: tuple[int, ...] = ()
@@ -98,4 +121,17 @@ def split_rows(
         is_untested = distinct.splits != "certification"
         caps = group_caps(groups[distinct.rows][is_untested], distinct.labels[is_untested], class_count)
 
-    return DataSplit(shares, len(labels), np.flatnonzero(splits == "train"), distinct, groups, caps)
+    return DataSplit(shares, len(labels), np.flatnonzero(splits == "train"), distinct, groups, caps, blocks)
+
+
+def read_times(x: Any, column: str | None) -> FloatArray | None:
+    """Return the times in a DataFrame's column. Without a column, warn if the rows are sorted by a date."""
+    columns = {str(name): x.iloc[:, index].to_numpy() for index, name in enumerate(getattr(x, "columns", ()))}
+    if column is not None:
+        if column not in columns:
+            raise ValueError(f"time must name a column of the DataFrame X, got {column!r}")
+        return row_times(columns[column], lambda row: f"X[{column!r}], row {row}")
+
+    if sorted_by := sorted_time_column(columns):
+        warnings.warn(f"{describe_time_order(sorted_by)} pass time={sorted_by!r}.", stacklevel=3)
+    return None

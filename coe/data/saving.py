@@ -26,17 +26,20 @@ def as_file(
     classes: NDArray[Any],
     stem: str,
     groups: NDArray[np.str_] | None = None,
+    time: str | None = None,
 ) -> tuple[dict[str, str], bytes]:
     """The entry `data` of a `coe.yaml` with the file's name, and the file's content.
 
     x: numbers, texts, or a DataFrame of mixed columns with gaps.    y: None for rows without labels.
+    time: the column of x with the times.
 
     Raises `InvalidInput` for cells that no file holds.
     """
     names = np.array(list(map(spelled, classes)))
     arrays = _plain(x)
-    if arrays is None:
-        return as_table_file(x, np.full(len(splits), None) if y is None else names[y], splits, stem, groups)
+    if arrays is None or time is not None:
+        keys, table = as_table_file(x, np.full(len(splits), None) if y is None else names[y], splits, stem, groups)
+        return keys | ({} if time is None else {"time": time}), table
     content = io.BytesIO()
     more: dict[str, Any] = {} if groups is None else {"groups": groups}
     labels: dict[str, Any] = {} if y is None else {"y": y, "classes": names}

@@ -12,6 +12,7 @@ from pathlib import Path
 from coe.data.dataset import DataSet, content_hashes, positions_of, read_data
 from coe.data.labels import spelled
 from coe.data.table_files import is_table, parts_by_content
+from coe.data.time_order import describe_time_order
 from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
 from coe.members.code import fingerprint
 from coe.members.images.options import states_geometry, with_fast_preprocessing
@@ -298,12 +299,8 @@ def _has_opaque_model(project: ProjectFolder) -> bool:
 
 
 def _time_order_warning(project: ProjectFolder, column: str) -> str:
-    warning = Remedy(
-        f"The rows are sorted by '{column}', but are split at random. Rows from the same period are alike, so the "
-        "certificate may not hold later. To certify on the latest rows, write ",
-        DataKeys(file=data_settings(project).file, time=column),
-        ".",
-    )
+    keys = DataKeys(file=data_settings(project).file, time=column)
+    warning = Remedy(f"{describe_time_order(column)} write ", keys, ".")
     return str(with_project_values(warning, project))
 
 
