@@ -7,6 +7,8 @@ idle; one that is half full needs no idle replica, and where others hardly come 
 tier is called with the batch, in turns over its placements; a call waits for the replica that is free first. When all have
 answered, the batch's queries end or join the next tier's queue. These are the rules of `coe.router`. Each router does its own
 work, on queries and on calls, one piece after the other.
+
+Every replica runs at its share. The time slicing of GPUs is checked against the router's simulator instead.
 """
 
 from __future__ import annotations

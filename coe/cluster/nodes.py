@@ -151,7 +151,7 @@ def replica_cpus(plan: Plan, node_types: Iterable[str], scaling: Scaling | None 
     deployed = deployed_placements(plan, scaling)
     on_cpus = [p for p in deployed if p.api is None and not plan.device(p).accelerators_per_node]
     placements = [p for p in on_cpus if p.node_type in selected]
-    return sum(p.share * replica_bounds(plan, p, scaling).maximum for p in placements)
+    return sum(p.reserved_share * replica_bounds(plan, p, scaling).maximum for p in placements)
 
 
 def router_cpus(plan: Plan, node: Node, node_types: Iterable[str], scaling: Scaling | None = None) -> float:

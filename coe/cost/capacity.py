@@ -1,8 +1,7 @@
 """The duration of batches, their size under load, and the capacity of a replica.
 
-A replica is planned to use at most its share of a device's time, memory and vCPUs. Ray does not partition a GPU: processes take
-turns on it. Since no neighbour is planned above its share, a replica gets the throughput of its own; `coe.planner.check` bounds
-its latency by the number of processes.
+A replica is planned with the throughput of its share of a device's time. Ray does not partition a GPU: busy processes
+take turns on it, which the simulators reproduce. `coe.cost.gpu_memory` has the separate rules for a GPU's memory.
 """
 
 from __future__ import annotations
@@ -216,29 +215,37 @@ def _service_s(profile: Profile, quantile: Quantile = "p50") -> Callable[[float]
 
 SHARES = (1.0, 0.5, 0.25, 0.125)
 """The shares of a device that a replica may have. Powers of two pack exactly: whatever fits by sum fits on the devices."""
-MEMORY_SHARES = (0.875, 0.75, 0.625)
-"""The shares of a GPU for a model that needs over half of its memory. They leave the rest to other models."""
+MAJOR_SHARES = (0.875, 0.75, 0.625)
+"""The shares of a GPU above one half. They let one process leave the rest to others if memory allows no second copy."""
 WIDE_SHARES = (2.0, 4.0, 8.0, 16.0, 32.0)
 """The numbers of vCPUs that one CPU replica may own, for their threads or their memory."""
 MAX_MODEL_THREADS = 8
 
 
-def fits(profile: Profile, offer: Offer, share: float = 1.0, batch_size: int = 1) -> bool:
-    """True where the offer is available and `share` of its memory holds the member with such a batch, and its process."""
+def replica_gib(profile: Profile, offer: Offer, batch_size: int = 1) -> float:
+    """Return the memory that a replica needs on its device, including the CUDA context on a GPU."""
     timing = next((t for t in profile.timings if t.batch_size >= batch_size), profile.timings[-1])
-    needed_gib = max(profile.memory_gib, timing.memory_gib or 0.0)
-    if offer.accelerators_per_node:
-        needed_gib += CONTEXT_GIB
-        is_real = offer.market != "simulated"
-        if is_real and share < 1 and share * offer.memory_gib / offer.accelerators_per_node < GPU_PROCESS_GIB:
-            return False
-    return offer.quota != 0 and needed_gib <= share * offer.device_memory_gib
+    context_gib = CONTEXT_GIB if offer.accelerators_per_node else 0.0
+    return max(profile.memory_gib, timing.memory_gib or 0.0) + context_gib
+
+
+def holds_gpu_process(offer: Offer, share: float) -> bool:
+    """Return whether the main memory that belongs to a share of a GPU is enough for one process."""
+    if not offer.accelerators_per_node or offer.market == "simulated" or share >= 1:
+        return True
+    return share * offer.memory_gib / offer.accelerators_per_node >= GPU_PROCESS_GIB
+
+
+def fits(profile: Profile, offer: Offer, share: float = 1.0, batch_size: int = 1) -> bool:
+    """Return whether the offer is available, and `share` of its memory holds a replica with such a batch."""
+    has_room = replica_gib(profile, offer, batch_size) <= share * offer.device_memory_gib
+    return offer.quota != 0 and has_room and holds_gpu_process(offer, share)
 
 
 def replica_shares(profile: Profile, offer: Offer) -> tuple[float, ...]:
     """Return the shares worth planning. Several vCPUs are, if the model gains from threads or needs their memory."""
     if offer.accelerators_per_node and not profile.token_rates and not fits(profile, offer, SHARES[1]):
-        return (*SHARES, *MEMORY_SHARES)
+        return (*SHARES, *MAJOR_SHARES)
     if offer.accelerators_per_node or offer.market == "simulated" or profile.token_rates:
         return SHARES
 

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from coe.cost.capacity import MEMORY_SHARES, SHARES, fits
+from coe.cost.capacity import MAJOR_SHARES, SHARES, fits
 from coe.types import FloatArray, IntArray, Offer, Profile
 
 HEAD_GIB = 2.0
@@ -164,31 +164,44 @@ def whole_slots(share: float, slot: float) -> float:
     """Return the part of a GPU that a replica makes unavailable to those whose share is `slot`, a power of two."""
     if share < slot:
         return 0.0
-    return slot * math.ceil(share / slot) if share in MEMORY_SHARES else share
+    return slot * math.ceil(share / slot) if share in MAJOR_SHARES else share
 
 
 def gpus_for(replicas: Sequence[tuple[float, _Count]]) -> FloatArray:
     """Return the number of GPUs that replicas fill, before rounding up.
 
     A share is a power of two, or a number of eighths above one half. The replicas therefore fit if, for each size of
-    slot, those at least that large fit by sum in whole slots.
+    slot, those at least that large fit by sum in whole slots. For the reservations of colocated replicas, which may be
+    any fraction, the result is exact up to one GPU and a lower bound beyond it.
 
     Args:
         replicas: The share and the number of replicas of each deployment. The numbers may be arrays of one shape.
     """
+    if any(share not in (0.0, *SHARES, *MAJOR_SHARES) for share, _ in replicas):
+        return _min_gpus_for(replicas)
+
     gpus = np.zeros(())
     for slot in gpu_slots([share for share, _ in replicas]):
         gpus = np.maximum(gpus, sum(whole_slots(share, slot) * np.asarray(count) for share, count in replicas))
     return gpus
 
 
+def _min_gpus_for(replicas: Sequence[tuple[float, _Count]]) -> FloatArray:
+    """Return the sum of any fractions, or the GPUs for the number of replicas above some size if that is more."""
+    gpus = np.zeros(()) + sum(share * np.asarray(count) for share, count in replicas)
+    for min_share in {share for share, _ in replicas if 0 < share <= 1}:
+        as_large = sum(np.asarray(count) for share, count in replicas if share >= min_share)
+        gpus = np.maximum(gpus, as_large / int(1 / min_share + 1e-9))
+    return gpus
+
+
 def gpu_slots(shares: Sequence[float]) -> list[float]:
     """Return the sizes of slot that decide whether replicas with these shares fit."""
-    has_memory_share = any(share in MEMORY_SHARES for share in shares)
+    has_major_share = any(share in MAJOR_SHARES for share in shares)
     smallest = min(shares, default=1.0)
-    return sorted({smallest, *SHARES[1:]}) if has_memory_share else [smallest]
+    return sorted({smallest, *SHARES[1:]}) if has_major_share else [smallest]
 
 
 def replicas_in(devices: float, share: float) -> int:
     """Return the number of replicas with one share that fit on the GPUs or vCPUs of a node."""
-    return int(devices) if share in MEMORY_SHARES else int(devices / share)
+    return int(devices) if share in MAJOR_SHARES else int(devices / share)

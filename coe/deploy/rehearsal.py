@@ -243,7 +243,9 @@ def check_placement(plan: Plan, node_types: dict[str, str], replica_nodes: dict[
 
 
 def _deployments(plan: Plan) -> list[_Deployment]:
-    models = [_Deployment(item.deployment, item.node_type, item.replicas, item.share) for item in plan.placements]
+    models = [
+        _Deployment(item.deployment, item.node_type, item.replicas, item.reserved_share) for item in plan.placements
+    ]
     router_share = 0.0 if plan.router.shares_node else 1.0
     return [*models, _Deployment(ROUTER, plan.router.node_type, plan.router.replicas, router_share)]
 

@@ -17,7 +17,8 @@ The problem:
 
 The solver:
 
-    milp              the mixed-integer linear program; the only module that uses SciPy's solver
+    milp              the mixed-integer linear program; `node_constraints` has its rows for nodes and links
+    linear_model      sparse variables and rows; the only module that uses SciPy's solver
     branch_and_bound  divides the latency SLO among the tiers
     wider_search      extends it to every batch size, and to fallback columns
     relaxation        the problem without queues, which bounds the cost of every plan

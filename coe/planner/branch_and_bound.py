@@ -17,16 +17,13 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from functools import partial
 from typing import NamedTuple
 
-from coe.cost.capacity import SHARES
 from coe.errors import Unavailable
-from coe.planner.check import crowding, latency_faults, out_of_memory, price
-from coe.planner.columns import Column
+from coe.planner.check import out_of_memory, price
 from coe.planner.milp import MilpSolution, Program
 from coe.planner.packing import on_cheapest_nodes
 from coe.planner.problem import PlacementProblem, Solution
@@ -85,16 +82,12 @@ def solve(
     bound = cost if proved else min(cost, search.bound_usd_per_hour)
     solution = replace(solution, proved=proved, bound_usd_per_hour=bound)
 
-    solve_again = partial(solve, time_limit_s=time_limit_s, below_usd_per_hour=below_usd_per_hour, remaining=remaining)
-    node_type = _crowded_node_type(problem, solution)
-    if node_type is not None:
-        return _repair_crowding(problem, solution, node_type, solve_again)
-
     # Memory rarely binds and makes the program much larger, so it is a lazy constraint.
     solution = merge_replicas(problem, solution)
     short_of_memory = problem.short_of_memory.union(out_of_memory(problem, solution))
     if short_of_memory != problem.short_of_memory:
-        return solve_again(replace(problem, short_of_memory=short_of_memory))
+        constrained = replace(problem, short_of_memory=short_of_memory)
+        return solve(constrained, time_limit_s, below_usd_per_hour=below_usd_per_hour, remaining=remaining)
     return solution
 
 
@@ -105,7 +98,7 @@ def is_feasible(problem: PlacementProblem) -> bool:
         return False
 
     solution = on_cheapest_nodes(problem, first.replicas, first.flows_per_s)
-    if _crowded_node_type(problem, solution) is None and not out_of_memory(problem, solution):
+    if not out_of_memory(problem, solution):
         return True
     return solve(problem) is not None
 
@@ -260,56 +253,3 @@ class _Search:
 
         # HiGHS uses the other half of the allowed gap.
         self._cutoff_usd_per_hour = solution.usd_per_hour * (1 - self._problem.gap / 2)
-
-
-# --- Crowded GPUs ---
-# Replicas with unequal shares of one GPU slow each other down (see `crowding`). The MILP does not model this, so a
-# solution that misses the SLO for that reason is repaired afterward.
-
-
-def _crowded_node_type(problem: PlacementProblem, solution: Solution) -> str | None:
-    """Return a node type with unequal shares if the solution misses the SLO, and otherwise None."""
-    if not latency_faults(problem, solution):
-        return None
-
-    for c in solution.replicas:
-        if crowding(problem, solution, c) > 1:
-            return problem.columns[c].offer.node_type
-    return None
-
-
-def _repair_crowding(
-    problem: PlacementProblem,
-    crowded: Solution,
-    node_type: str,
-    solve_again: Callable[[PlacementProblem], Solution | None],
-) -> Solution | None:
-    """Return the cheapest solution among restrictions of the problem in which crowding on `node_type` is harmless.
-
-    The result keeps the lower bound of `crowded`, so it is proved optimal only if it costs no more.
-    """
-    repairs = []
-    for columns in _crowding_safe_columns(problem, node_type):
-        restricted = solve_again(replace(problem, columns=tuple(columns.values())))
-        if restricted is None:
-            continue
-
-        repair = restricted.renumbered(list(columns))
-        repair = replace(repair, proved=crowded.proved, bound_usd_per_hour=crowded.bound_usd_per_hour)
-        if price(problem, repair) <= price(problem, crowded) + USD_TOLERANCE:
-            return repair
-        repairs.append(replace(repair, proved=False))
-
-    return min(repairs, key=partial(price, problem), default=None)
-
-
-def _crowding_safe_columns(problem: PlacementProblem, node_type: str) -> Iterator[dict[int, Column]]:
-    """Yield the columns of each restriction, by their original numbers."""
-    columns = dict(enumerate(problem.columns))
-    on_gpus = {c for c, column in columns.items() if column.offer.node_type == node_type and not column.on_vcpus}
-    fractional = {c for c in on_gpus if 0 < columns[c].share < 1}
-
-    # Either budget for the worst crowding, or divide all shared GPUs equally.
-    yield columns | {c: columns[c].crowded() for c in fractional}
-    for share in SHARES[1:]:
-        yield {c: column for c, column in columns.items() if c not in fractional or column.share == share}

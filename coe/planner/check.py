@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from coe.cost.capacity import expected_batch, service_s
+from coe.cost.gpu_memory import GpuUse, fit_on_one_gpu
 from coe.cost.model import SECONDS_PER_HOUR, price_factor
 from coe.cost.node_room import gpus_for, model_vcpus, routers_by_node, usable_gib
 from coe.planner.columns import Column
@@ -164,41 +165,12 @@ def column_latency_s(column: Column, flows_per_s: tuple[float, ...]) -> float:
     return max(served_s, default=min(column.latency_s))
 
 
-def crowding(problem: PlacementProblem, solution: Solution, column: int) -> float:
-    """Return the factor by which a replica on a shared GPU may be slower than its share implies.
-
-    A GPU divides its time equally among busy processes, whatever their shares: a half beside four eighths gets a fifth
-    of the time. The factor is 1 if all shares on the node type are equal.
-    """
-    replica = problem.columns[column]
-    if not 0 < replica.share < 1 or not replica.takes_turns:
-        return 1.0
-
-    neighbors = []
-    for c, count in solution.replicas.items():
-        other = problem.columns[c]
-        is_on_same_gpus = other.offer.node_type == replica.offer.node_type and not other.on_vcpus
-        if count and 0 < other.share < 1 and is_on_same_gpus:
-            neighbors.append((other.share, count))
-
-    # Ray may put any replica on this GPU. In the worst case, the smallest ones fill it.
-    free_share = 1 - replica.share
-    processes = 1
-    for share, count in sorted(neighbors):
-        added = int(free_share / share)
-        if share < replica.share:
-            added = min(count, added)
-        free_share -= added * share
-        processes += added
-    return max(1.0, processes * replica.share)
-
-
 def tier_latencies_s(problem: PlacementProblem, solution: Solution) -> tuple[float, ...]:
     """Return the latency bound of each tier, which is that of its slowest replica."""
     slowest_s = [0.0] * problem.tiers
     for c, flows_per_s in solution.flows_per_s.items():
         column = problem.columns[c]
-        latency_s = column_latency_s(column, flows_per_s) * crowding(problem, solution, c)
+        latency_s = column_latency_s(column, flows_per_s)
         slowest_s[column.tier] = max(slowest_s[column.tier], latency_s)
     return tuple(slowest_s)
 
@@ -228,6 +200,14 @@ def out_of_memory(problem: PlacementProblem, solution: Solution) -> list[str]:
         if nodes and (overflows or needed_gib > (nodes + TOLERANCE) * usable_gib(offer)):
             node_types.append(offer.node_type)
     return node_types
+
+
+def colocated_replicas(problem: PlacementProblem, replicas: Mapping[int, int], offer: Offer) -> dict[int, GpuUse]:
+    """Return the replicas that must fit on one GPU of an offer, by column; none if every share covers its memory."""
+    columns = {c: problem.columns[c] for c in _replicas_on(problem, replicas, offer)}
+    if not any(column.needs_colocation for column in columns.values()):
+        return {}
+    return {c: GpuUse(col.share, col.min_reservation, replicas[c]) for c, col in columns.items() if col.shares_gpu}
 
 
 def _overflows(column: Column, replicas: int, nodes: int, *, has_head: bool) -> bool:
@@ -391,6 +371,9 @@ def _packing_faults(
         yield f"{offer.node_type} is packed beyond its {nodes} nodes"
     elif not _fits_on_vcpus(problem, offer, on_vcpus, nodes, routers):
         yield f"the replicas on {offer.node_type} do not fit beside the routers"
+
+    if not fit_on_one_gpu(list(colocated_replicas(problem, replicas, offer).values())):
+        yield f"the colocated replicas on {offer.node_type} exceed the time or the memory of one GPU"
 
     max_gpus = problem.max_gpus.get(offer.node_type)
     if max_gpus is not None and gpus > max_gpus + TOLERANCE:

@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from coe.cost.capacity import (
     GPU_PROCESS_GIB,
+    MAJOR_SHARES,
     SHARES,
     as_served,
     expected_batch,
     fits,
+    holds_gpu_process,
     replica_shares,
     replica_throughput_per_s,
     tier_latency_s,
 )
 from coe.cost.fees import egress_usd
+from coe.cost.gpu_memory import min_reservation
 from coe.cost.model import priced_vcpus, usd_per_busy_s, usd_per_item
 from coe.cost.network import within_bandwidth
 from coe.cost.node_room import (
@@ -67,11 +70,10 @@ class Column:
         site: The site of the replicas; empty for the site where queries arrive.
         api: The name of a hosted model in the price list; None for a column on nodes.
         host_s_per_item: The vCPU seconds that a replica on a GPU spends on decoding one item.
-        takes_turns: Whether replicas run batches on a real GPU, which divides its time equally among processes.
-            `latency_s` then assumes that all replicas on the GPU have equal shares.
+        min_reservation: The least part of a GPU that a replica reserves; see `coe.cost.gpu_memory`.
         on_vcpus: Whether replicas run on the vCPUs of a GPU node, and not on its GPUs.
-        is_fallback: Whether the column is used only if that lowers the cost: threads, vCPUs in place of a GPU, or
-            one of `MEMORY_SHARES`.
+        is_fallback: Whether the column is used only if that lowers the cost: threads, vCPUs in place of a GPU, one
+            of `MAJOR_SHARES`, or colocation.
         memory_gib: The memory that a replica takes of its node, not counting that of a GPU.
         min_latency_s: The time of a single query on an idle replica, at the slow end of an estimate's error.
     """
@@ -89,7 +91,7 @@ class Column:
     site: str = ""
     api: str | None = None
     host_s_per_item: float = 0.0
-    takes_turns: bool = False
+    min_reservation: float = 0.0
     on_vcpus: bool = False
     is_fallback: bool = False
     memory_gib: float = 0.0
@@ -138,11 +140,15 @@ class Column:
         """The number of `replicas_per_node` for which Ray's head node has no memory."""
         return replicas_lost_to_head(self.offer, self.memory_gib, self.replicas_per_node)
 
-    def crowded(self) -> Column:
-        """Return the column with its worst-case latency, when busy replicas of the smallest share fill its GPU."""
-        processes = 1 + (1 - self.share) / SHARES[-1]
-        slowdown = self.share * processes
-        return replace(self, latency_s=tuple(slowdown * seconds for seconds in self.latency_s), takes_turns=False)
+    @property
+    def shares_gpu(self) -> bool:
+        """Whether a replica has less than a whole GPU."""
+        return 0 < self.share < 1 and not self.uses_vcpus
+
+    @property
+    def needs_colocation(self) -> bool:
+        """Whether a replica needs more of a GPU's memory than of its time."""
+        return self.min_reservation > self.share
 
     def mixed_per_s(self, classes: Sequence[float]) -> float:
         """Return the throughput of a busy replica, given the traffic share of each class of queries."""
@@ -177,6 +183,7 @@ def node_columns(
     *,
     on_vcpus: bool = False,
     written_share: float | None = None,
+    may_colocate: bool = False,
 ) -> list[Column]:
     """Return a column for each batch size and share with which the member fits on the offer.
 
@@ -190,6 +197,7 @@ def node_columns(
         workload: The load and the SLO of the cascade.
         on_vcpus: Whether to use the vCPUs of a GPU node. `profile` is then that of its CPU side.
         written_share: The share that `placement` fixes, if any.
+        may_colocate: Whether to include all shares of a GPU's time, even those that do not cover the model's memory.
     """
     sites = workload.sites
     link = None if sites is None else sites.link(offer.site)
@@ -199,7 +207,8 @@ def node_columns(
     device = priced_vcpus(offer) if on_vcpus else offer
     has_gpu = device.accelerators_per_node > 0
     usable = without_system_reserve(device)
-    candidates = writable_shares(profile, device) & {written_share} or replica_shares(profile, usable)
+    planned = (*SHARES, *MAJOR_SHARES) if may_colocate else replica_shares(profile, usable)
+    candidates = writable_shares(profile, device) & {written_share} or planned
     shares = [share for share in candidates if has_gpu or share <= model_vcpus(offer)]
     profile_by_share = {
         share: within_bandwidth(as_served(profile, device, share), device, workload.payload) for share in shares
@@ -215,7 +224,9 @@ def node_columns(
 
         for share, node_profile in profile_by_share.items():
             is_accepted = share == written_share and fits_as_written(profile, device, share, batch_size)
-            if not is_accepted and not fits(profile, usable, share, batch_size):
+            host = device if share == written_share else usable
+            is_colocated = may_colocate and fits_only_colocated(profile, host, share, batch_size)
+            if not is_accepted and not is_colocated and not fits(profile, usable, share, batch_size):
                 continue
 
             if is_language_model:
@@ -236,9 +247,9 @@ def node_columns(
                 fee_usd_per_item=fee_usd,
                 site="" if link is None else link.to_site,
                 host_s_per_item=timing.host_s / batch_size if has_gpu and not is_language_model else 0.0,
-                takes_turns=has_gpu and offer.market != "simulated" and not is_language_model,
+                min_reservation=min_reservation(profile, device, share, batch_size) if has_gpu else 0.0,
                 on_vcpus=on_vcpus,
-                is_fallback=share not in SHARES,
+                is_fallback=share not in SHARES or is_colocated,
                 memory_gib=_node_memory_gib(profile, usable, share),
                 min_latency_s=node_profile.timings[0].latency_p50_s * (profile.error_factor or 1.0) / share,
             )
@@ -246,8 +257,17 @@ def node_columns(
     return columns
 
 
+def fits_only_colocated(profile: Profile, device: Offer, share: float, batch_size: int = 1) -> bool:
+    """Return whether a GPU holds a model, but this share of its memory does not."""
+    if not device.accelerators_per_node or profile.token_rates or not holds_gpu_process(device, share):
+        return False
+    return fits(profile, device, 1.0, batch_size) and not fits(profile, device, share)
+
+
 def writable_shares(profile: Profile, device: Offer) -> set[float]:
     """Return the shares that `placement` may fix: the planner's own, with and without the system reserve."""
+    if device.accelerators_per_node and not profile.token_rates:
+        return {*SHARES, *MAJOR_SHARES}
     return {*replica_shares(profile, device), *replica_shares(profile, without_system_reserve(device))}
 
 

@@ -143,5 +143,6 @@ def _is_as_good(a: Column, b: Column) -> bool:
         all(a_per_s >= b_per_s * (1 - _ROUNDING) for a_per_s, b_per_s in zip(a.full_per_s, b.full_per_s, strict=True))
         and all(a_s <= b_s * (1 + _ROUNDING) for a_s, b_s in zip(a.latency_s, b.latency_s, strict=True))
         and a.fee_usd_per_item <= b.fee_usd_per_item
+        and (a.min_reservation <= b.min_reservation or not a.needs_colocation)
         and a.site in ("", b.site)
     )

@@ -16,6 +16,7 @@ Parameters:
     p_c     the number of replicas that fit on one node
     h_c     the vCPU seconds that a GPU replica needs to decode one item
     g_c, H  the memory that a replica takes of its node, and that of Ray's head and the routers
+    w_c     the part of a GPU that a replica must reserve for its memory
     R, v_o  the number of routers, and the vCPUs that each takes on a node of offer o
     N_o     the fewest nodes of offer o that hold the routers
 
@@ -55,15 +56,19 @@ for each offer o, with sums over its columns:
     (12) whole machines     n_o = n_o'                                           for the parts of one machine
     (13) quota              n_o <= quota_o                                       as a bound on the variable
 
-and for each site:
+for each site:
 
     (14) bandwidth          sum_{c at the site} f_c <= link capacity
+
+and for each offer on which a column with w_c > s_c is used, over its columns with less than a whole GPU:
+
+    (15) colocation         sum_c s_c x_c <= 1,  sum_c w_c x_c <= 1              see `coe.cost.gpu_memory`
 
 Constraints (2) and (4) to (7) are disjunctive. They are stated once for each batch size b of the tier, over the columns
 with that size, and their lower bounds are multiplied by z_tb. A member with one class and no fees needs no flows:
 (2) and (3) then collapse into the covering constraint sum_c u q_c x_c >= d_m. Shares are powers of two, so the
-aggregate constraint (9) is enough for the replicas to fit on individual devices. A model that needs over half of a
-GPU's memory may also take eighths above one half; (9) then has a row for each size of slot (`coe.cost.node_room`).
+aggregate constraint (9) is enough for the replicas to fit on individual devices. If a GPU's memory is scarce, a
+model may also take eighths above one half; (9) then has a row for each size of slot (`coe.cost.node_room`).
 
 The latency SLO is not in the program. It requires sum_t L_t <= SLO over the tiers on the latency path, where L_t is the
 latency of the slowest column that tier t uses. A program covers one `Region`, which caps each L_t by leaving out slower
@@ -74,17 +79,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 
-from coe.cost.capacity import MEMORY_SHARES
+from coe.cost.capacity import MAJOR_SHARES
 from coe.cost.model import SECONDS_PER_HOUR
-from coe.cost.node_room import gpu_slots, room_lost_to_router, usable_gib, vcpu_room, whole_slots
 from coe.errors import Unavailable
+from coe.planner.linear_model import LinearModel, Terms
+from coe.planner.node_constraints import NodeConstraints
 from coe.planner.problem import PlacementProblem
 from coe.planner.regions import Region, shared_batch_size, usable_columns
-from coe.types import SURVIVING_UTILISATION, Offer
+from coe.types import SURVIVING_UTILISATION
 
 # SciPy's statuses. HiGHS's presolve reports 4 for "infeasible or unbounded", and no program here is unbounded.
 _OPTIMAL = 0
@@ -95,9 +100,6 @@ _MIN_TIME_S = 1e-3
 _MAX_NODES = 20_000
 """The size of HiGHS's search tree at which it returns its best solution with a bound."""
 _IDLE_REPLICA_PENALTY_USD = 1e-6
-
-_Terms = Sequence[tuple[int, float]]
-"""A linear expression, as (variable, coefficient) pairs."""
 
 
 @dataclass(frozen=True)
@@ -119,59 +121,6 @@ class MilpSolution:
     proved: bool
 
 
-class _LinearModel:
-    """Nonnegative variables and sparse linear constraints, both numbered in order of creation.
-
-    That order decides which of several optimal solutions HiGHS returns, so changing it changes plans.
-    """
-
-    def __init__(self) -> None:
-        self.upper_bounds: list[float] = []
-        self._is_integer: list[bool] = []
-        self._entries: list[tuple[int, int, float]] = []
-        self._row_lower: list[float] = []
-        self._row_upper: list[float] = []
-
-    @property
-    def num_variables(self) -> int:
-        return len(self.upper_bounds)
-
-    def add_variable(self, upper: float, *, integer: bool = False) -> int:
-        """Add a variable between 0 and `upper`, and return its number."""
-        self.upper_bounds.append(float(upper))
-        self._is_integer.append(integer)
-        return self.num_variables - 1
-
-    def add_binary(self) -> int:
-        return self.add_variable(1, integer=True)
-
-    def add_constraint(self, terms: _Terms, *, lower: float = -np.inf, upper: float = np.inf) -> None:
-        """Add the constraint lower <= sum(terms) <= upper."""
-        row = len(self._row_lower)
-        self._entries += [(row, variable, coefficient) for variable, coefficient in terms]
-        self._row_lower.append(lower)
-        self._row_upper.append(upper)
-
-    def minimize(self, objective: np.ndarray, options: Any, *, relax: bool = False) -> Any:
-        """Run HiGHS and return SciPy's result. `relax` drops the integrality constraints."""
-        # SciPy's optimizer is slow to import, and only planning needs it.
-        from scipy.optimize import Bounds, LinearConstraint, milp
-        from scipy.sparse import coo_array
-
-        rows, variables, coefficients = (np.array(values) for values in zip(*self._entries, strict=True))
-        shape = (len(self._row_lower), self.num_variables)
-        matrix = coo_array((coefficients, (rows, variables)), shape=shape).tocsr()
-        is_integer = [False] * self.num_variables if relax else self._is_integer
-
-        return milp(
-            objective,
-            constraints=LinearConstraint(matrix, np.array(self._row_lower), np.array(self._row_upper)),
-            bounds=Bounds(np.zeros(self.num_variables), np.array(self.upper_bounds)),
-            integrality=np.array(is_integer, dtype=np.int64),
-            options=options,
-        )
-
-
 class Program:
     """The MILP of one region, with the symbols and constraint numbers of the module's docstring.
 
@@ -186,7 +135,7 @@ class Program:
         self._columns = problem.columns
         self._serves_class = usable_columns(problem, region)
         self._with_flows = with_flows
-        self._model = _LinearModel()
+        self._model = LinearModel()
         self._is_trivially_infeasible = False
 
         # Each of these maps an index to the number of its variable.
@@ -205,14 +154,7 @@ class Program:
             self._add_batch_size_choice(tier)
         for member in problem.tier_of:
             self._add_member_constraints(member)
-        for offer in problem.offers:
-            self._add_packing(offer)
-        self._add_router_placement()
-        for offer in problem.offers:
-            self._add_decoding(offer)
-            self._add_memory(offer)
-        self._add_whole_machines()
-        self._add_bandwidth_limits()
+        NodeConstraints(problem, self._model, self._x, self._n, self._r, self._f, self._by_node_type).add_all()
 
     # --- Objectives and solving ---
 
@@ -373,7 +315,7 @@ class Program:
                 return True
         return False
 
-    def _add_at_least(self, terms: _Terms, minimum: float, z: int | None) -> None:
+    def _add_at_least(self, terms: Terms, minimum: float, z: int | None) -> None:
         """Add sum(terms) >= minimum * z, or sum(terms) >= minimum if `z` is None.
 
         The row is divided by `minimum`, which makes the solver's tolerance relative.
@@ -486,8 +428,9 @@ class Program:
             # Constraint (1) already selects one batch size, and `usable_columns` normally leaves one share.
             columns = {c: self._columns[c] for c in self._by_node_type.get(node_type, ())}
             columns = {c: column for c, column in columns.items() if column.member == member}
-            has_memory_share = any(column.share in MEMORY_SHARES for column in columns.values())
-            has_several_shares = problem.has_one_share or node_type in problem.short_of_memory or has_memory_share
+            has_major_share = any(column.share in MAJOR_SHARES for column in columns.values())
+            counts_memory = node_type in problem.short_of_memory or node_type in problem.colocation_types
+            has_several_shares = problem.has_one_share or counts_memory or has_major_share
 
             groups: dict[int, list[int]] = {}
             for c, column in columns.items():
@@ -501,105 +444,11 @@ class Program:
                 for x in group:
                     model.add_constraint([(x, 1.0), (is_used, -model.upper_bounds[x])], upper=0)
 
-    # --- Constraints on offers and sites ---
-
-    def _add_packing(self, offer: Offer) -> None:
-        """Add constraint (9) for the GPUs and the vCPUs."""
-        on_gpus = self._shares_on(offer, vcpus=False)
-        for slot in gpu_slots([share for _, share in on_gpus]) if on_gpus else ():
-            gpus = (self._n[offer.node_type], -float(offer.devices_per_node))
-            taken = [(x, whole_slots(share, slot)) for x, share in on_gpus]
-            self._model.add_constraint([*taken, gpus], upper=0)
-            if offer.node_type in self._problem.max_gpus:
-                self._model.add_constraint(taken, upper=self._problem.max_gpus[offer.node_type])
-
-        # A share needs a row of its own if it cannot fill the room that smaller shares can.
-        on_vcpus = self._shares_on(offer, vcpus=True)
-        router_vcpus = self._problem.router_vcpus(offer)
-        routers_per_node = self._problem.max_routers_on(offer)
-        min_shares: dict[tuple[float, float], float] = {}
-        for share in sorted({share for _, share in on_vcpus}):
-            lost = room_lost_to_router(offer, share, router_vcpus, routers_per_node)
-            min_shares.setdefault((vcpu_room(offer, share), lost), share)
-
-        for (room, lost), min_share in min_shares.items():
-            replicas = [(x, share) for x, share in on_vcpus if share >= min_share]
-            for_routers = self._problem.router_replicas * lost
-            self._add_node_resource(offer, replicas, for_routers, per_node=room)
-
-    def _add_memory(self, offer: Offer) -> None:
-        """Add constraint (9) for the memory."""
-        if offer.node_type not in self._problem.short_of_memory:
-            return
-
-        columns = {self._x[c]: self._columns[c] for c in self._columns_on(offer)}
-        replicas = [(x, column.memory_gib) for x, column in columns.items()]
-        self._add_node_resource(offer, replicas, self._problem.routers_gib(offer), per_node=usable_gib(offer))
-
-        for x, column in columns.items():
-            lost = column.replicas_lost_to_head
-            if lost or column.is_limited_by_memory:
-                self._add_node_resource(offer, [(x, 1.0)], lost, per_node=column.replicas_per_node)
-
-    def _add_router_placement(self) -> None:
-        """Add constraints (10)."""
-        if self._r:
-            self._model.add_constraint([(r, 1.0) for r in self._r.values()], lower=1, upper=1)
-
-        for offer in self._problem.routers:
-            needed = (self._r[offer.node_type], -float(self._problem.router_nodes(offer)))
-            self._model.add_constraint([(self._n[offer.node_type], 1.0), needed], lower=0)
-
-    def _add_decoding(self, offer: Offer) -> None:
-        """Add constraint (11), if it can be binding."""
-        problem = self._problem
-        if offer.node_type not in problem.short_of_vcpus:
-            return
-
-        decoding = [
-            (self._f[c, 0], self._columns[c].host_s_per_item / problem.target_utilisation)
-            for c in self._columns_on(offer)
-            if (c, 0) in self._f
-        ]
-        replicas = [*decoding, *self._shares_on(offer, vcpus=True)]
-        for_routers = problem.router_replicas * problem.router_vcpus(offer)
-        self._add_node_resource(offer, replicas, for_routers, per_node=offer.vcpus)
-
-    def _add_node_resource(self, offer: Offer, replicas: _Terms, for_routers: float, per_node: float) -> None:
-        """Add sum(replicas) + for_routers r_o <= per_node n_o."""
-        if not replicas:
-            return
-
-        routers = [(self._r[offer.node_type], for_routers)] if offer.node_type in self._r else []
-        self._model.add_constraint([*replicas, *routers, (self._n[offer.node_type], -per_node)], upper=0)
-
-    def _add_whole_machines(self) -> None:
-        """Add constraint (12)."""
-        for first, *others in self._problem.machines:
-            if first in self._n:
-                for other in others:
-                    self._model.add_constraint([(self._n[first], 1.0), (self._n[other], -1.0)], lower=0, upper=0)
-
-    def _add_bandwidth_limits(self) -> None:
-        """Add constraint (14)."""
-        for site, limit_per_s in self._problem.link_items_per_s.items():
-            flows = [(flow, 1.0) for (c, _), flow in self._f.items() if self._columns[c].site == site]
-            self._model.add_constraint(flows, upper=limit_per_s)
-
     # --- Index sets and coefficients ---
 
     def _columns_of(self, member: str) -> list[int]:
         """Return the member's columns that are usable in the region."""
         return [c for c in self._problem.columns_of[member] if c in self._x]
-
-    def _columns_on(self, offer: Offer) -> list[int]:
-        """Return the usable columns whose replicas take devices of this offer."""
-        return self._by_node_type.get(offer.node_type, [])
-
-    def _shares_on(self, offer: Offer, *, vcpus: bool) -> _Terms:
-        """Return sum_c s_c x_c over the columns on the offer's vCPUs, or over those on its GPUs."""
-        columns = [c for c in self._columns_on(offer) if self._columns[c].uses_vcpus == vcpus]
-        return [(self._x[c], self._columns[c].share) for c in columns]
 
     def _capacity_per_s(self, c: int) -> float:
         """Return u q_c, or 0 if the column is too slow for any class of queries."""

@@ -171,7 +171,7 @@ def find_device(free: Sequence[float], offer: Offer, placement: Placement) -> in
 
 def device_shares(placement: Placement, first: int) -> dict[int, float]:
     """Return the share that a replica takes of each device, from its first one."""
-    return dict.fromkeys(range(first, first + math.ceil(placement.share)), min(1.0, placement.share))
+    return dict.fromkeys(range(first, first + math.ceil(placement.share)), min(1.0, placement.reserved_share))
 
 
 def pack_nodes(plan: Plan) -> list[PackedNode]:
@@ -192,7 +192,7 @@ def pack_nodes(plan: Plan) -> list[PackedNode]:
             nodes.append(PackedNode(offer, count, free_devices(plan, offer, is_router=count > 0, routers=count)))
 
     self_hosted = [placement for placement in plan.placements if not placement.api]
-    for placement in sorted(self_hosted, key=lambda placement: -placement.share):
+    for placement in sorted(self_hosted, key=lambda placement: -placement.reserved_share):
         for _ in range(placement.replicas):
             _assign_replica(nodes, placement)
     return nodes

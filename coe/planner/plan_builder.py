@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from coe.cost.capacity import MAX_MODEL_THREADS, RouterTime, proxy_query_s, service_s, thread_speedup
+from coe.cost.gpu_memory import reservation
 from coe.cost.item_work import replica_work, with_work, work_by_length
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
 from coe.cost.network import bandwidth_bytes_per_s, router_traffic
@@ -16,6 +17,7 @@ from coe.planner.candidates import PlacedCandidate, PlanningInputs
 from coe.planner.check import (
     busy_device_s_per_s,
     busy_s_per_item,
+    colocated_replicas,
     column_price_factor,
     expected_batches,
     tier_latencies_s,
@@ -173,6 +175,7 @@ def _placements(placed: PlacedCandidate, inputs: PlanningInputs) -> tuple[Placem
         group = problem.shared.get(column.member)
         members = group or (column.member,)
         work = replica_work(members, column.device, share, inputs.sample, inputs.profiles, placed.stats.work)
+        colocated = colocated_replicas(problem, solution.replicas, column.offer)
 
         placement = Placement(
             member=column.member,
@@ -192,6 +195,7 @@ def _placements(placed: PlacedCandidate, inputs: PlanningInputs) -> tuple[Placem
             price_factor=column_price_factor(problem, solution, c),
             shared=shared_models(group, profiles, column.device, share, mean_batch[c]) if group else (),
             work_by_length=work_by_length(work, inputs.sample),
+            memory_share=reservation(colocated[c], list(colocated.values())) if c in colocated else None,
         )
         placements.append(placement)
     return tuple(placements)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 
+from coe.cost.capacity import SHARES, fits, replica_gib
 from coe.cost.fees import HOSTED
 from coe.cost.model import without_profile
 from coe.cost.node_room import ROUTER_GIB, head_gib, model_vcpus
@@ -100,6 +101,11 @@ class PlacementProblem:
         }
 
     @cached_property
+    def colocation_types(self) -> frozenset[str]:
+        """The node types on which the memory of a GPU is a constraint of its own."""
+        return frozenset(column.offer.node_type for column in self.columns if column.needs_colocation)
+
+    @cached_property
     def router_types(self) -> frozenset[str]:
         """The node types of `routers`."""
         return frozenset(offer.node_type for offer in self.routers)
@@ -188,6 +194,8 @@ class PlacementProblem:
         """Return an upper bound on a column's replicas: `enough_replicas`, or as many as fit within the quota."""
         quota = self.quota[column.offer.node_type]
         enough = self.enough_replicas(column)
+        if column.needs_colocation:
+            enough = min(enough, int(1 / column.min_reservation))
         if quota is None or not column.share:
             return enough
         return min(enough, int(quota * column.devices_per_node / column.share))
@@ -237,7 +245,7 @@ def build_problem(
     """Build the problem of placing a cascade.
 
     Serverless offers are left out, because they cannot join a Ray cluster. So are columns that need more memory than
-    their share has, even if that leaves a member without any; `coe.planner.conflicts` then explains why.
+    they can get, even if that leaves a member without any; `coe.planner.conflicts` then explains why.
 
     Args:
         cascade: The cascade to place.
@@ -383,6 +391,8 @@ def _all_columns(
     pins: Pins,
 ) -> Iterator[Column]:
     """Yield the columns of all members, in a fixed order."""
+    colocatable = {offer.node_type: _colocatable(offer, demand_per_s, profiles, workload) for offer in offers}
+
     for number, tier in enumerate(cascade.tiers):
         # A staged tier calls its members one after another, so it takes up to this many times its slowest member.
         stages = len(tier.members) if tier.dispatch == "staged" else 1
@@ -396,33 +406,52 @@ def _all_columns(
                 is_allowed = offer.node_type in pinned_types or not pinned_types
                 if is_allowed and offer.accelerator != HOSTED and not offer.for_routers:
                     written_share = pinned_types.get(offer.node_type)
-                    yield from _offer_columns(
-                        member, number, stages, offer, by_accelerator, demand_per_s[member], workload, written_share
+                    may_colocate = member in colocatable[offer.node_type] or written_share is not None
+                    columns_of = partial(
+                        node_columns,
+                        member,
+                        number,
+                        stages,
+                        offer,
+                        demand_per_s=demand_per_s[member],
+                        workload=workload,
+                        written_share=written_share,
                     )
+                    yield from _offer_columns(columns_of, offer, by_accelerator, may_colocate=may_colocate)
 
             if member in hosted:
                 num_classes = len(_class_shares(member, profiles, offers, workload))
                 yield from hosted_columns(member, number, stages, hosted[member], router, num_classes, workload)
 
 
+def _colocatable(offer: Offer, demand_per_s: Mapping[str, float], profiles: Profiles, workload: Workload) -> set[str]:
+    """Return the members whose load fits on a part of one GPU, if there are several and one has more memory than work."""
+    members = set()
+    is_memory_bound = False
+    for member, rate_per_s in demand_per_s.items() if offer.accelerators_per_node else ():
+        profile = profiles.find(member, offer.accelerator)
+        if profile is None or profile.token_rates or not fits(profile, offer):
+            continue
+
+        item_s = min((timing.latency_p50_s - timing.host_s) / timing.batch_size for timing in profile.timings)
+        time_share = rate_per_s * item_s / workload.target_utilisation
+        if time_share < 1:
+            members.add(member)
+            memory_share = replica_gib(profile, offer) / offer.device_memory_gib
+            is_memory_bound |= memory_share > max(SHARES[-1], time_share)
+
+    return members if is_memory_bound and len(members) > 1 else set()
+
+
 def _offer_columns(
-    member: str,
-    tier: int,
-    stages: int,
-    offer: Offer,
-    profiles: Mapping[str, Profile],
-    demand_per_s: float,
-    workload: Workload,
-    written_share: float | None,
+    columns_of: Callable[..., list[Column]], offer: Offer, profiles: Mapping[str, Profile], *, may_colocate: bool
 ) -> Iterator[Column]:
     """Yield a member's columns on an offer's devices, and then on the vCPUs beside its GPUs."""
-    columns_of = partial(node_columns, member, tier, stages, offer, written_share=written_share)
-
     profile = profiles.get(offer.accelerator)
     if profile is not None:
-        yield from columns_of(profile, demand_per_s, workload)
+        yield from columns_of(profile, may_colocate=may_colocate and offer.accelerators_per_node > 0)
 
     cpu_profile = profiles.get(offer.cpu_side.accelerator) if offer.accelerators_per_node else None
     if cpu_profile is not None and not cpu_profile.token_rates:
-        for column in columns_of(cpu_profile, demand_per_s, workload, on_vcpus=True):
+        for column in columns_of(cpu_profile, on_vcpus=True):
             yield column if profile is None else replace(column, is_fallback=True)

@@ -15,7 +15,7 @@ from coe.planner.regions import Region
 
 
 def path_latencies_s(problem: PlacementProblem, solution: MilpSolution) -> dict[int, float]:
-    """Return the latency of the slowest column in each tier on the path, without the crowding of shared GPUs."""
+    """Return the latency of the slowest column in each tier on the path."""
     slowest_s = dict.fromkeys(problem.path, 0.0)
     for c in solution.replicas:
         column = problem.columns[c]

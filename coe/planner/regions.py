@@ -11,7 +11,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from coe.cost.capacity import MEMORY_SHARES
+from coe.cost.capacity import MAJOR_SHARES
 from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem
 
@@ -165,7 +165,8 @@ def usable_columns(problem: PlacementProblem, region: Region) -> dict[int, Serve
 
         for (node_type, *_), group in groups.items():
             # Larger shares need fewer processes, and so less memory.
-            usable |= group if node_type in problem.short_of_memory else _undominated_columns(problem, group)
+            counts_memory = node_type in problem.short_of_memory or node_type in problem.colocation_types
+            usable |= group if counts_memory else _undominated_columns(problem, group)
     return usable
 
 
@@ -175,7 +176,7 @@ def _undominated_columns(problem: PlacementProblem, group: Mapping[int, ServesCl
 
     def dominates(a: int, b: int) -> bool:
         share = problem.columns[a].share
-        if share in MEMORY_SHARES and share != problem.columns[b].share:
+        if share in MAJOR_SHARES and share != problem.columns[b].share:
             return False  # the rest of its GPU may stay empty
         return all(of_a >= of_b * (1 - 1e-12) for of_a, of_b in zip(throughput[a], throughput[b], strict=True))
 

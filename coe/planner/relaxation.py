@@ -22,7 +22,7 @@ def without_queues(problem: PlacementProblem) -> PlacementProblem:
             full_per_s=max(column.full_per_s for column in series),
             latency_s=(series[0].min_latency_s,),
             host_s_per_item=min(column.host_s_per_item for column in series),
-            takes_turns=False,
+            min_reservation=series[0].min_reservation,
         )
         columns.append(column)
 

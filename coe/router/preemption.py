@@ -6,7 +6,7 @@ in the remaining gaps.
 
 Shares are powers of two, or eighths above one half. If they fit together (`coe.cost.node_room.gpus_for`), some GPU has
 room for a replica beside those that are at least as large. Each step displaces only smaller replicas, so the steps end
-with all replicas running, wherever Ray puts them.
+with all replicas running, wherever Ray puts them. Colocated replicas reserve other fractions, but all fit on one GPU.
 """
 
 from __future__ import annotations

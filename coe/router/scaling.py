@@ -163,9 +163,9 @@ def nodes_of_type(offer: Offer, router: RouterPlacement, placed: Sequence[tuple[
     on_vcpus = []
     for placement, replicas in placed:
         if placement.api is None and placement.node_type == offer.node_type:
-            devices = devices + placement.device_share * replicas
+            devices = devices + (placement.memory_share or placement.device_share) * replicas
             if offer.accelerators_per_node and not placement.on_vcpus:
-                on_gpus.append((placement.share, replicas))
+                on_gpus.append((placement.reserved_share, replicas))
             if placement.on_vcpus or placement.share > 1:
                 on_vcpus.append((placement.share, replicas))
 
@@ -195,7 +195,7 @@ def replicas_per_node(plan: Plan, placement: Placement) -> int:
     """Return the number of a placement's replicas that fill an empty node."""
     offer = plan.offer(placement.node_type)
     devices = model_vcpus(offer) if placement.on_vcpus else offer.devices_per_node
-    return replicas_in_memory(offer, placement.memory_gib, replicas_in(devices, placement.share))
+    return replicas_in_memory(offer, placement.memory_gib, replicas_in(devices, placement.reserved_share))
 
 
 def _replicas_lost_with_node(plan: Plan, placement: Placement) -> int:

@@ -3,6 +3,9 @@
 The analytic latency bound takes every estimated timing at the slow end of its error. To keep that margin, a plan beyond
 the bound must meet its SLO twice: as planned, and with all batches that slow. The second run has a load that is lower
 by the same factor, because the margin on throughput is the target utilization.
+
+Both runs hold each replica to its share of a GPU, because Ray may give it busy neighbors. The full simulation then lets
+the processes on each GPU take turns, which shows whether small replicas crowd out a large one.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import numpy as np
 
 from coe.cascade.evaluate import Routing, route
 from coe.planner.candidates import Acceptance, PlacedCandidate, PlanningInputs
-from coe.planner.check import crowding, latency_faults
+from coe.planner.check import latency_faults
 from coe.planner.plan_builder import build_plan
 from coe.simulator import compiled_engine, verify
 from coe.simulator.arrivals import stream
@@ -100,7 +103,7 @@ class Judge:
         return {p.deployment: profile_of(plan, p, self._inputs.profiles).error_factor or 1.0 for p in plan.placements}
 
     def _scenarios(self, plan: Plan, slowdowns: Slowdowns) -> Iterator[tuple[Network, QueryLoad]]:
-        network = network_of(plan, self._inputs.profiles, self._inputs.sample)
+        network = network_of(plan, self._inputs.profiles, self._inputs.sample).at_fixed_shares()
         load = self._load(plan)
 
         factors = np.array([slowdowns.get(placement.deployment, 1.0) for placement in placements_of(plan)])
@@ -137,7 +140,7 @@ def _slowdown_factors(placed: PlacedCandidate) -> list[float]:
         return []
 
     columns = sorted(placed.solution.replicas)
-    return [(problem.columns[c].profile.error_factor or 1.0) * crowding(problem, placed.solution, c) for c in columns]
+    return [problem.columns[c].profile.error_factor or 1.0 for c in columns]
 
 
 def _slowdowns(placed: PlacedCandidate, plan: Plan) -> Slowdowns:
@@ -150,10 +153,12 @@ def _performance_key(placed: PlacedCandidate) -> Hashable:
     problem = placed.problem
 
     deployments = []
+    gpu_types: dict[str, int] = {}
     for c, replicas in sorted(placed.solution.replicas.items()):
         column = problem.columns[c]
         speed = (column.batch_size, column.full_per_s, column.latency_s, column.min_latency_s)
-        deployments.append((column.member, replicas, placed.solution.flows_per_s[c], speed))
+        neighbors = gpu_types.setdefault(column.offer.node_type, len(gpu_types)) if column.shares_gpu else None
+        deployments.append((column.member, replicas, placed.solution.flows_per_s[c], speed, neighbors))
     return placed.cascade.tiers, problem.router_replicas, tuple(deployments), tuple(_slowdown_factors(placed))
 
 

@@ -300,4 +300,4 @@ def _node_counts(plan: Plan) -> set[tuple[str, int]]:
 
 
 def _reservation(placement: Placement) -> tuple[int, int, float, bool]:
-    return placement.replicas, placement.min_replicas, placement.share, placement.on_vcpus
+    return placement.replicas, placement.min_replicas, placement.reserved_share, placement.on_vcpus

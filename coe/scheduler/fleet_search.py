@@ -116,6 +116,9 @@ class FleetSearch:
             own_layout = self._layouts.of_solution(relaxed.problem, relaxed.solution)
             self._try(nodes, [*self._layouts.best(nodes), own_layout])
 
+        if not all(self._layouts.replica_types.values()):  # a written share needs colocation
+            return self._best
+
         machines = self._machines()
         for machine in machines:
             self._search((), [machine])

@@ -17,6 +17,7 @@ from coe.cost.capacity import SHARES
 from coe.cost.node_room import room_lost_to_router, vcpu_room
 from coe.planner.batch_sizes import column_series
 from coe.planner.check import member_faults
+from coe.planner.columns import Series
 from coe.planner.problem import PlacementProblem, Solution
 from coe.scheduler.queueing import Deployments, Estimate, Pool, ReplicaType, estimate_latency
 
@@ -107,10 +108,15 @@ class Layouts:
         self._tiers = [problem.members_of(tier) for tier in range(problem.tiers)]
 
         self.replica_types: dict[str, dict[Pool, list[ReplicaType]]] = {member: {} for member in problem.tier_of}
+        self._by_series: dict[Series, ReplicaType] = {}
         for key, columns in sorted(column_series(problem.columns).items(), key=lambda entry: -entry[0].share):
             if columns[0].min_latency_s <= budgets_s[columns[0].tier]:
                 replica_type = ReplicaType(tuple(columns))
-                self.replica_types[key.member].setdefault(replica_type.pool, []).append(replica_type)
+                self._by_series[key] = replica_type
+
+                # Only the solver colocates replicas, because the beam counts nothing but time.
+                if not replica_type.largest.needs_colocation:
+                    self.replica_types[key.member].setdefault(replica_type.pool, []).append(replica_type)
 
         self._options = cache(self._list_options)
         self._fastest_s = cache(self._lowest_latency_s)
@@ -142,9 +148,7 @@ class Layouts:
         deployments: dict[str, Deployments] = dict.fromkeys(self.replica_types, ())
         for c, count in solution.replicas.items():
             series = problem.columns[c].series
-            candidates = chain.from_iterable(self.replica_types[series.member].values())
-            replica_type = next(candidate for candidate in candidates if candidate.largest.series == series)
-            deployments[series.member] += ((replica_type, count),)
+            deployments[series.member] += ((self._by_series[series], count),)
         return {member: Allotment(used, self._estimate(member, used)) for member, used in deployments.items()}
 
     # --- The beam ---

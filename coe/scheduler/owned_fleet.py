@@ -1,4 +1,4 @@
-"""What a plan leaves of the GPU servers that are paid for anyway, and the highest load that they carry."""
+"""Computes the free GPUs and the maximum throughput of owned and reserved GPU servers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _LOADS_PER_S = frozenset(float(f"{0.001 * 1.04**step:.2g}") for step in range(60
 
 
 class FleetUse(FrozenModel):
-    """How one cascade uses a fleet.
+    """The free GPUs and the maximum throughput of the owned servers when they run one cascade.
 
     Attributes:
         free_gpus: The GPUs without a replica at the planned load, by type. None if the fleet cannot carry that load.

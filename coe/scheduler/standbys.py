@@ -208,6 +208,7 @@ class _Search:
             "replicas": replicas,
             "min_replicas": self._min_replicas,
             "share": column.share,
+            "memory_share": None,
             "on_vcpus": column.on_vcpus,
             "traffic": 0.0,
             "is_standby": True,

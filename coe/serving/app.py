@@ -99,7 +99,7 @@ def application_on(
     routers = max(plan.router.replicas, args.max_routers)
     common = {} if logging is None else {"logging_config": logging}
     # Serve starts replicas in this order. With the largest shares first, none has to be preempted.
-    largest_first = sorted(deployed_placements(plan, args.scaling), key=lambda p: -p.share)
+    largest_first = sorted(deployed_placements(plan, args.scaling), key=lambda p: -p.reserved_share)
     handles = {p.deployment: _member(args, p, places, common, build_id) for p in largest_first}
     handles |= keeper_of(args.code.values(), on_head=args.scaling is not None)
     deployment = serve.deployment(BoundRouter if is_bound else Router).options(
@@ -141,7 +141,7 @@ def _member(
     plan, name = args.plan, placement.deployment
     offer, model = plan.device(placement), placement.api
     kind, options = (
-        (MemberReplica, replica_options(offer, placement.share))
+        (MemberReplica, replica_options(offer, placement.reserved_share))
         if model is None
         else (HostedReplica, hosted_options(offer))
     )

@@ -166,7 +166,7 @@ def _unequal_shares(plan: Plan) -> list[dict[str, float]]:
     by_node_type: dict[str, dict[str, float]] = defaultdict(dict)
     for placement in plan.all_placements:
         if placement.api is None and plan.device(placement).accelerators_per_node:
-            by_node_type[placement.node_type][placement.deployment] = placement.share
+            by_node_type[placement.node_type][placement.deployment] = placement.reserved_share
     return [shares for shares in by_node_type.values() if len(set(shares.values())) > 1]
 
 

@@ -67,9 +67,13 @@ class MemberReplica:
         replica = serve.get_replica_context().replica_id.unique_id
         node = ray.get_runtime_context().get_node_id()
         is_planned_for_cpus = placement.on_vcpus or placement.share > 1
-        device = Device(share=placement.share) if is_planned_for_cpus else device_of(offer, placement.share)
+        device = (
+            Device(share=placement.share)
+            if is_planned_for_cpus
+            else device_of(offer, placement.share, placement.memory_share)
+        )
         self._self_check_alerts: dict[str, str] = {}
-        self._reservation = GpuReservation(node, ",".join(map(str, ray.get_gpu_ids())), placement.share)
+        self._reservation = GpuReservation(node, ",".join(map(str, ray.get_gpu_ids())), placement.reserved_share)
         self._drained_s = math.inf
 
         def load_and_check(member: str) -> Checked:
@@ -290,7 +294,7 @@ class HostedReplica:
         )
 
 
-def device_of(offer: Offer, share: float) -> Device | None:
+def device_of(offer: Offer, share: float, memory_share: float | None = None) -> Device | None:
     """The device of a replica on this node, which is of that offer. A simulated GPU is a CPU.
 
     None for `coe up --local`, which runs a plan for other machines on whatever this one has.
@@ -299,7 +303,7 @@ def device_of(offer: Offer, share: float) -> Device | None:
         return None
     if not offer.accelerators_per_node or offer.market == "simulated" or simulated_device() is not None:
         return CPU
-    return Device(offer.accelerator, share, offer.accelerator_memory_gib, decoding_threads(offer, share))
+    return Device(offer.accelerator, share, offer.accelerator_memory_gib, decoding_threads(offer, share), memory_share)
 
 
 def loaded_on(device: Device | None, member: Member, pool: Pool, base_dir: Path) -> Checked:
@@ -366,7 +370,8 @@ def _warm_up(runner: Checked, pool: Pool, placement: Placement, device: Device) 
         except Exception as error:  # a function may read JSON, say, which the made-up item is not
             if device.gpu and is_out_of_memory(error):
                 remedy = "measure its memory with coe plan --measure, or give it a larger share under `placement`"
-                reason = f"a batch of {size} does not fit in {device.share:g} of its memory; {remedy}"
+                share = device.memory_share or device.share
+                reason = f"a batch of {size} does not fit in {share:g} of its memory; {remedy}"
                 raise unusable(placement.member, device, reason) from error
             if device.gpu and _OF_A_GPU.search(str(error)):
                 raise unusable(placement.member, device, " ".join(str(error).split())[:300]) from error

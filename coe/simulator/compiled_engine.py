@@ -10,6 +10,9 @@ Replicas of a placement are a heap of the times at which they are free; batches 
 are done. No memory is allocated per query or per batch. Each router has queues of its own and gets every so many-th query; the
 replicas are shared. A lane is a tier of one router. A router has one processor: its work is done in the order in which it comes,
 and a query joins the first tier's queue when its part is done.
+
+The end of a call on a shared GPU depends on later calls (`coe.simulator.shared_gpus`). Such calls wait in a linked list for
+each placement, and their starts and ends are events.
 """
 
 from __future__ import annotations
@@ -21,8 +24,20 @@ import numpy as np
 from coe.cost.capacity import MAX_BATCH_WORK
 from coe.router.capacity import MIN_LONE_ARRIVALS
 from coe.simulator.network import Network, QueryLoad
+from coe.simulator.shared_gpus import NO_GPU
 from coe.types import FloatArray, IntArray
 from coe.utils.compiled import compiled, inner
+
+_NONE = -1
+_CALL = np.dtype(
+    [(name, np.int64) for name in ("placement", "count", "number", "next")]
+    + [(name, np.float64) for name in ("asked_s", "start_s", "work_s")]
+)
+"""A call on a shared GPU. `next` is the call that waits behind it, and `work_s` is the work that it has left."""
+_STATION = np.dtype([("first", np.int64), ("last", np.int64)])
+"""The ends of a placement's list of waiting calls."""
+_PROCESS = np.dtype([("call", np.int64), ("since_s", np.float64), ("speed", np.float64)])
+"""A replica on a shared GPU: its call, and the time since which it has had this speed or has been idle."""
 
 
 @dataclass(frozen=True)
@@ -126,6 +141,8 @@ def _arguments(network: Network, load: QueryLoad, jitter: FloatArray) -> tuple[o
         network.item_work,
         network.batching_work,
         np.ascontiguousarray(jitter),
+        network.gpu,
+        network.time_slices,
         *_initial_state(network, len(load.arrival_s)),
     )
 
@@ -145,9 +162,17 @@ def _initial_state(network: Network, queries: int) -> tuple[object, ...]:
     batch_count, batch_lane, done_numbers = np.zeros((3, slots), dtype=np.int64)
     free_slots, done_times = np.arange(slots - 1, -1, -1), np.empty(slots)
     free_at, credit = np.zeros(network.replicas.sum()), np.zeros(len(network.replicas))
+    batch_number, next_member, open_calls, to_continue = np.zeros((4, slots), dtype=np.int64)
+    replied_s = np.zeros(slots)
+
+    calls = np.zeros(slots * len(network.member_tier), dtype=_CALL)
+    stations = np.full(len(network.replicas), _NONE, dtype=_STATION)
+    processes = np.full(len(network.gpu), _NONE, dtype=_PROCESS)
+    busy_on = np.zeros(len(network.gpu), dtype=np.int64)
     return (
         *(joined_s, router_free_s, coming, queue, head, tail, under_way, last_s, alone),
         *(batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit),
+        *(batch_number, next_member, open_calls, to_continue, replied_s, calls, stations, processes, busy_on),
     )
 
 
@@ -221,13 +246,82 @@ def _seconds_for(work, times_s):  # type: ignore[no-untyped-def]
     return times_s[below] + (work - below) * (times_s[below + 1] - times_s[below])
 
 
+@inner
+def _pick_placement(first, last, traffic, credit):  # type: ignore[no-untyped-def]
+    """Choose among a member's placements by smooth weighted round robin."""
+    chosen = first
+    if last - first > 1:
+        total = 0.0
+        for i in range(first, last):
+            credit[i] += traffic[i]
+            total += traffic[i]
+            if credit[i] > credit[chosen]:
+                chosen = i
+        credit[chosen] -= total
+    return chosen
+
+
+@inner
+def _enqueue(number, calls, station):  # type: ignore[no-untyped-def]
+    """Append a call to its placement's waiting list."""
+    calls[number].next = _NONE
+    if station.first == _NONE:
+        station.first = number
+    else:
+        calls[station.last].next = number
+    station.last = number
+
+
+@inner
+def _longest_idle(processes, first, last):  # type: ignore[no-untyped-def]
+    """Return the replica in a range that has been idle longest, or `_NONE` if all are busy."""
+    chosen = _NONE
+    for i in range(first, last):
+        if processes[i].call == _NONE and (chosen == _NONE or processes[i].since_s < processes[chosen].since_s):
+            chosen = i
+    return chosen
+
+
+@inner
+def _update_gpus(now, first_replica, gpu, time_slices, calls, stations, processes, busy_on):  # type: ignore[no-untyped-def]
+    """Start waiting calls and renew all speeds. Return the time of the next event, and the replica that it frees."""
+    event_s, ending = np.inf, _NONE
+    for p in range(len(stations)):
+        station = stations[p]
+        while station.first != _NONE:
+            call = calls[station.first]
+            if call.asked_s > now:
+                event_s = min(event_s, call.asked_s)
+                break
+            idle = _longest_idle(processes, first_replica[p], first_replica[p + 1])
+            if idle == _NONE:
+                break
+            processes[idle].call, processes[idle].since_s, call.start_s = station.first, now, now
+            busy_on[gpu[idle]] += 1
+            station.first = call.next
+
+    for i in range(len(processes)):
+        process = processes[i]
+        if process.call == _NONE:
+            continue
+        call = calls[process.call]
+        call.work_s = max(0.0, call.work_s - process.speed * (now - process.since_s))
+        process.since_s = now
+        process.speed = min(time_slices[call.placement, 1], 1 / busy_on[gpu[i]]) / time_slices[call.placement, 0]
+        if now + call.work_s / process.speed < event_s:
+            event_s, ending = now + call.work_s / process.speed, i
+    return event_s, ending
+
+
 @compiled(_nrt=False, error_model="numpy")  # It allocates nothing, and reference counts would take half of its time.
 def _simulate(  # type: ignore[no-untyped-def]
     arrival_s, item, end_tier, asked,
     routers, router_query_s, router_call_s, batch_size, in_flight, at_work, wait_s, staged,
     member_tier, first_placement, first_replica, traffic, hop_s, service_s, item_work, batching_work, jitter,
+    gpu, time_slices,
     joined_s, router_free_s, coming, queue, head, tail, under_way, last_s, alone,
     batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit,
+    batch_number, next_member, open_calls, to_continue, replied_s, calls, stations, processes, busy_on,
     since_s, done_s, by_tier, by_placement, entered_s, batched_s, log, log_times, keep,
 ):  # fmt: skip
     """Run all events, and return the number of calls."""
@@ -237,10 +331,14 @@ def _simulate(  # type: ignore[no-untyped-def]
     # a literal 0 has a type of its own, for which the functions that get it would be compiled once more
     pending = sent = call_number = next_arrival = np.int64(0)
     free_count = slots
+    members = len(member_tier)
+    gpu_event_s, ending = np.inf, np.int64(_NONE)
     while True:
         now = np.inf
         kind = 0
-        if pending > 0:
+        if gpu_event_s < now:
+            now, kind = gpu_event_s, 5
+        if pending > 0 and done_times[0] < now:
             now, kind = done_times[0], 1
         if next_arrival < queries and arrival_s[next_arrival] < now:
             now, kind = arrival_s[next_arrival], 2
@@ -258,7 +356,23 @@ def _simulate(  # type: ignore[no-untyped-def]
                     now, kind = due, 3
         if now == np.inf:
             break
-        if kind == 1:
+        continuing = 0
+        has_gpu_change = kind == 5
+        if kind == 5 and ending != _NONE:
+            process = processes[ending]
+            call, slot = calls[process.call], process.call // members
+            process.call, process.since_s = _NONE, now
+            busy_on[gpu[ending]] -= 1
+            if keep:
+                log_times[call.number, 1] = call.start_s
+            if call.asked_s >= since_s:
+                by_placement[call.placement, 3] += call.count * (call.start_s - call.asked_s)
+                by_placement[call.placement, 4] += call.count * (now - call.start_s)
+            replied_s[slot] = max(replied_s[slot], now + hop_s[call.placement])
+            open_calls[slot] -= 1
+            if open_calls[slot] == 0:
+                to_continue[0], continuing = slot, 1
+        elif kind == 1:
             # the number of a batch is sent * slots + slot, so that order and slot are one integer
             slot = done_numbers[0] % slots
             _pop(done_times, done_numbers, pending)
@@ -323,58 +437,76 @@ def _simulate(  # type: ignore[no-untyped-def]
                         batched_s[q, t] = now
                 head[u] += count
                 under_way[u] += 1
-                r = u // tiers
-                replied_s = now
-                for m in range(len(member_tier)):
-                    if member_tier[m] != t:
-                        continue
-                    n, asked_s = count, now
-                    if staged[t]:
-                        n, asked_s = 0, replied_s
-                        for j in range(count):
-                            n += asked[item[batch_of[slot, j]], m]
-                        if n == 0:
-                            break
-                    if router_call_s > 0:
-                        router_free_s[r] = max(now, router_free_s[r]) + router_call_s
-                        asked_s = max(router_free_s[r], asked_s + router_call_s)
-                    first, last = first_placement[m], first_placement[m + 1]
-                    p = first
-                    if last - first > 1:
-                        total = 0.0
-                        for i in range(first, last):
-                            credit[i] += traffic[i]
-                            total += traffic[i]
-                            if credit[i] > credit[p]:
-                                p = i
-                        credit[p] -= total
+                batch_number[slot], next_member[slot], replied_s[slot] = sent * slots + slot, 0, now
+                sent += 1
+                to_continue[continuing] = slot
+                continuing += 1
+
+        # Each new batch, and one whose calls on shared GPUs have ended, calls the members that it has left.
+        for position in range(continuing):
+            slot = to_continue[position]
+            r, t, count = batch_lane[slot] // tiers, batch_lane[slot] % tiers, batch_count[slot]
+            while next_member[slot] < members and not (staged[t] and open_calls[slot] > 0):
+                m = next_member[slot]
+                next_member[slot] += 1
+                if member_tier[m] != t:
+                    continue
+                n, asked_s = count, now
+                if staged[t]:
+                    n, asked_s = 0, replied_s[slot]
+                    for j in range(count):
+                        n += asked[item[batch_of[slot, j]], m]
+                    if n == 0:
+                        break
+                if router_call_s > 0:
+                    router_free_s[r] = max(now, router_free_s[r]) + router_call_s
+                    asked_s = max(router_free_s[r], asked_s + router_call_s)
+                p = _pick_placement(first_placement[m], first_placement[m + 1], traffic, credit)
+
+                busy = service_s[p, n]
+                if is_sized:
+                    work = 0.0
+                    for j in range(count):
+                        row = item[batch_of[slot, j]]
+                        if not staged[t] or asked[row, m]:
+                            work += item_work[p, row]
+                    busy = _seconds_for(work, service_s[p])
+                busy *= jitter[p, call_number % jitters]
+
+                start, duration_s = asked_s, 0.0
+                if len(gpu) > 0 and gpu[first_replica[p]] != NO_GPU:
+                    call = calls[slot * members + m]
+                    call.placement, call.count, call.number = p, n, call_number
+                    call.asked_s, call.work_s = asked_s, busy
+                    _enqueue(slot * members + m, calls, stations[p])
+                    open_calls[slot] += 1
+                    has_gpu_change = True
+                else:
                     lane = free_at[first_replica[p] : first_replica[p + 1]]
-                    start = max(asked_s, lane[0])
-                    busy = service_s[p, n]
-                    if is_sized:
-                        work = 0.0
-                        for j in range(count):
-                            row = item[batch_of[slot, j]]
-                            if not staged[t] or asked[row, m]:
-                                work += item_work[p, row]
-                        busy = _seconds_for(work, service_s[p])
-                    busy *= jitter[p, call_number % jitters]
+                    start, duration_s = max(asked_s, lane[0]), busy
                     lane[0] = start + busy
                     _sift_down(lane)
-                    if keep:
-                        log[call_number, 0], log[call_number, 1], log[call_number, 2] = m, p, n
-                        log_times[call_number, 0] = asked_s
-                        log_times[call_number, 1] = start
-                        log_times[call_number, 2] = busy
-                    call_number += 1
-                    if asked_s >= since_s:
-                        by_placement[p, 0] += 1
-                        by_placement[p, 1] += n
-                        by_placement[p, 2] += busy
-                        by_placement[p, 3] += n * (start - asked_s)
-                        by_placement[p, 4] += n * busy
-                    replied_s = max(replied_s, start + busy + hop_s[p])
-                _push(done_times, done_numbers, pending, replied_s, sent * slots + slot)
+                    replied_s[slot] = max(replied_s[slot], start + busy + hop_s[p])
+
+                if keep:
+                    log[call_number, 0], log[call_number, 1], log[call_number, 2] = m, p, n
+                    log_times[call_number, 0] = asked_s
+                    log_times[call_number, 1] = start
+                    log_times[call_number, 2] = busy
+                call_number += 1
+                if asked_s >= since_s:
+                    by_placement[p, 0] += 1
+                    by_placement[p, 1] += n
+                    by_placement[p, 2] += busy
+                    by_placement[p, 3] += n * (start - asked_s)
+                    by_placement[p, 4] += n * duration_s
+
+            if open_calls[slot] == 0:
+                _push(done_times, done_numbers, pending, replied_s[slot], batch_number[slot])
                 pending += 1
-                sent += 1
+
+        if has_gpu_change:
+            gpu_event_s, ending = _update_gpus(
+                now, first_replica, gpu, time_slices, calls, stations, processes, busy_on
+            )
     return call_number

@@ -13,6 +13,7 @@ from coe.planner.packing import device_shares, find_device, free_devices, pack_n
 from coe.router.preemption import Gpu, Resident, replicas_to_preempt
 from coe.router.scaling import node_bounds
 from coe.simulator.arrivals import stream
+from coe.simulator.shared_gpus import SharedGpu
 from coe.simulator.stations import SimulatedReplica, Station
 from coe.types import Offer, Plan, Scenario
 from coe.types.records import NodeSpan
@@ -43,6 +44,7 @@ class Node:
     """Set when the node is up, or gone before that."""
     gone: asyncio.Event = field(default_factory=asyncio.Event)
     replacement: Node | None = None
+    gpus: dict[int, SharedGpu] = field(default_factory=dict)
 
     @property
     def is_router(self) -> bool:
@@ -137,14 +139,17 @@ class Machines:
         located: dict[Resident, tuple[Node, SimulatedReplica]] = {}
         for node, device in itertools.product(nodes, range(plan.device(placement).accelerators_per_node)):
             residents = {
-                Resident(r.station.placement.deployment, f"{node.number}.{n}", r.station.placement.share): (node, r)
+                Resident(r.station.placement.deployment, f"{node.number}.{n}", r.station.placement.reserved_share): (
+                    node,
+                    r,
+                )
                 for n, r in enumerate(node.replicas)
                 if r.device == device and not r.is_leaving
             }
             gpus.append(Gpu(node.devices[device], tuple(residents)))
             located |= residents
 
-        preempted = [located[resident] for resident in replicas_to_preempt(gpus, placement.share)]
+        preempted = [located[resident] for resident in replicas_to_preempt(gpus, placement.reserved_share)]
         if not preempted:
             return None
 
@@ -390,7 +395,7 @@ class Machines:
         return node
 
     def _put(self, node: Node, station: Station, device: int) -> SimulatedReplica:
-        replica = SimulatedReplica(station, device)
+        replica = SimulatedReplica(station, device, gpu=node.gpus.setdefault(device, SharedGpu()))
         for taken, share in device_shares(station.placement, device).items():
             node.devices[taken] -= share
         node.replicas.append(replica)

@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from coe.cascade.evaluate import Routing, route
-from coe.cost.capacity import RouterTime, as_served, at_work, batches_in_flight, in_flight, part_of
+from coe.cost.capacity import RouterTime, as_served, at_work, batches_in_flight, in_flight, part_of, service_s
 from coe.cost.fees import HOSTED
 from coe.cost.item_work import batch_times_s, planned_profiles, replica_work
 from coe.cost.network import within_bandwidth
@@ -19,6 +19,7 @@ from coe.cost.shared_replicas import placement_profile
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import link_delay_s
 from coe.simulator.arrivals import stream
+from coe.simulator.shared_gpus import TimeSlice, assign_gpus
 from coe.types import BoolArray, FloatArray, IntArray, Placement, Plan, Profile, Profiles
 from coe.types.tables import PredictionTable
 
@@ -41,6 +42,9 @@ class Network:
     If the items differ in size, `service_s` is indexed by a batch's work, and is proportional to it beyond its end.
     item_work: (placements, rows), the work of each row of the table.  batching_work: (tiers, rows), the work by which a
     router limits a batch. Both have no columns if all items count as 1.
+
+    gpu: (replicas,), each replica's shared GPU or `NO_GPU`; empty if every replica runs at its share.
+    time_slices: (placements, 2), the `TimeSlice` of those on shared GPUs.
     """
 
     batch_size: IntArray
@@ -60,6 +64,8 @@ class Network:
     router_call_s: float = 0.0
     item_work: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
     batching_work: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
+    gpu: IntArray = field(default_factory=lambda: np.empty(0, dtype=np.int64))
+    time_slices: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
 
     def __post_init__(self) -> None:
         for array in (self.batch_size, self.in_flight, self.at_work, self.replicas):
@@ -73,6 +79,10 @@ class Network:
     def tiers(self) -> int:
         """Number of tiers."""
         return len(self.batch_size)
+
+    def at_fixed_shares(self) -> Network:
+        """Return the network in which each replica gets exactly its share of a GPU, whatever its neighbors do."""
+        return replace(self, gpu=np.empty(0, dtype=np.int64))
 
 
 @dataclass(frozen=True)
@@ -133,6 +143,7 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
         item_work = np.array([np.ones(len(table)) if r.item_work is None else r.item_work for r in replicas])
         batching_work = np.array([_batching_work([p for own in tier for p in own], table) for tier in placed])
 
+    slices = [time_slice_of(plan, placement, profiles) for placement in placements]
     starts = np.cumsum([0, *(len(own) for own in by_member)])
     return Network(
         batch_size=np.array(batch_size, dtype=np.int64),
@@ -152,6 +163,8 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
         router_call_s=router.call_s,
         item_work=item_work,
         batching_work=batching_work,
+        gpu=assign_gpus(placements, [time_slice is not None for time_slice in slices]),
+        time_slices=np.array([time_slice or (1.0, 1.0) for time_slice in slices], dtype=np.float64),
     )
 
 
@@ -199,6 +212,23 @@ def profile_of(plan: Plan, placement: Placement, profiles: Profiles, *, has_tail
 
     device = plan.device(placement)
     return within_bandwidth(as_served(profile, device, placement.share), device, plan.workload.payload)
+
+
+def time_slice_of(plan: Plan, placement: Placement, profiles: Profiles) -> TimeSlice | None:
+    """Return a replica's use of a shared GPU. None if it has none, batches internally, or only imitates a GPU."""
+    device = plan.device(placement)
+    if placement.api or placement.share >= 1 or not device.accelerators_per_node or device.market == "simulated":
+        return None
+
+    profile = placement_profile(placement, device.accelerator, profiles)
+    if profile is None or profile.token_rates:
+        return None
+
+    # Beside idle neighbors, a batch takes as long as it was timed.
+    batch = min(placement.expected_batch, profile.timings[-1].batch_size)
+    alone_s = service_s(profile, batch) + profile.call_s
+    device_s = service_s(as_served(profile, device, placement.share), batch)
+    return TimeSlice(placement.share, min(1.0, max(placement.share, device_s / alone_s)))
 
 
 def service_times(placement: Placement, profile: Profile, needed: int, work: ArrayLike) -> FloatArray:

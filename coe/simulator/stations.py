@@ -17,7 +17,8 @@ import numpy as np
 
 from coe.cost.capacity import service_s
 from coe.planner.columns import covering_rate
-from coe.simulator.network import HOP_PART, jitter_sigma, replica_model, service_times
+from coe.simulator.network import HOP_PART, jitter_sigma, replica_model, service_times, time_slice_of
+from coe.simulator.shared_gpus import SharedGpu, TimeSlice, finish
 from coe.types import IntArray, Placement, Plan, Profiles
 from coe.types.tables import PredictionTable
 
@@ -51,6 +52,8 @@ class SimulatedReplica:
     is_leaving: bool = False
     up_since_s: float = 0.0
     working: dict[asyncio.Future[None], None] = field(default_factory=dict)
+    gpu: SharedGpu = field(default_factory=SharedGpu)
+    idle_since_s: float = 0.0
 
     def start(self) -> None:
         """Accept calls from now on."""
@@ -75,7 +78,9 @@ class SimulatedReplica:
 class Station:
     """The replicas of one deployment, and the calls that wait for them."""
 
-    def __init__(self, placement: Placement, work: Work, hop_s: float, load_s: float) -> None:
+    def __init__(
+        self, placement: Placement, work: Work, hop_s: float, load_s: float, time_slice: TimeSlice | None = None
+    ) -> None:
         self.placement, self.hop_s, self.load_s = placement, hop_s, load_s
         self.replicas: list[SimulatedReplica] = []
         self.ended: list[tuple[float, float]] = []
@@ -84,6 +89,7 @@ class Station:
         self.slowdown = 1.0
         """A factor on the duration of all work."""
         self._work = work
+        self._time_slice = time_slice
         self._waiting: deque[tuple[float, asyncio.Future[SimulatedReplica]]] = deque()
 
     def replica_s(self, since_s: float, until_s: float) -> float:
@@ -111,18 +117,23 @@ class Station:
         asked_s = loop.time()
         replica = await self._taken(part.room)
         start_s = loop.time()
-        done: asyncio.Future[None] = loop.create_future()
         seconds = self.slowdown * part.seconds
-        timer = loop.call_later(seconds, lambda: None if done.done() else done.set_result(None))
+        if self._time_slice is None:
+            done: asyncio.Future[None] = loop.create_future()
+            timer = loop.call_later(seconds, finish, done)
+            done.add_done_callback(lambda _: timer.cancel())
+        else:
+            done = replica.gpu.start(seconds, self._time_slice)
+
         replica.working[done] = None
         try:
             await done
         finally:
-            timer.cancel()
+            replica.idle_since_s = loop.time()
             replica.working.pop(done, None)
             replica.room += part.room
             self.hand_on()
-        return start_s - asked_s, seconds, part.room * seconds
+        return start_s - asked_s, loop.time() - start_s, part.room * seconds
 
     async def _taken(self, room: float) -> SimulatedReplica:
         """A replica with enough room, which is reserved."""
@@ -135,6 +146,8 @@ class Station:
 
     def _with_room(self, room: float) -> SimulatedReplica | None:
         there = [r for r in self.replicas if r.is_up and not r.is_leaving and r.room >= room - _ROUNDING]
+        if self._time_slice is not None:  # like the routers, which thereby spread the calls over the GPUs
+            return min(there, key=lambda r: r.idle_since_s, default=None)
         return max(there, key=lambda r: r.room, default=None)
 
     def hand_on(self) -> None:
@@ -202,4 +215,4 @@ def station_of(
         seconds = float(service_times(placement, profile, placement.batch_size, item_work[rows].sum()))
         return [ReplicaWork(1.0, seconds * factor())]
 
-    return Station(placement, by_batch, hop_s, profile.load_s)
+    return Station(placement, by_batch, hop_s, profile.load_s, time_slice_of(plan, placement, profiles))

@@ -47,6 +47,7 @@ class Placement(ExtendedModel):
         "price_factor",
         "memory_gib",
         "work_by_length",
+        "memory_share",
     )
     member: Name
     node_type: Name
@@ -82,6 +83,13 @@ class Placement(ExtendedModel):
     """The memory that a replica takes of its node, not counting that of a GPU; None if it is unknown."""
     work_by_length: SizeCurve | None = None
     """An item's work by its length, where 1 is the mean item that the times above hold for. None if all are equal."""
+    memory_share: Positive | None = None
+    """The share of a GPU's memory that each replica owns; None if that is `share`, its share of the GPU's time."""
+
+    @property
+    def reserved_share(self) -> float:
+        """The part of a GPU, or the vCPUs, that each replica requests from Ray."""
+        return self.memory_share or self.share
 
     @property
     def members(self) -> tuple[str, ...]:

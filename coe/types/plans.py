@@ -138,8 +138,9 @@ def _tier_lines(plan: Plan) -> list[str]:
         lines += [
             f"     {p.member} through the API of {p.api}, at most {p.batch_size} requests in flight"
             if p.api
-            else f"     {p.replicas} x {p.deployment} on {p.share:g} {plan.device(p).accelerator} each, batch "
-            f"size <= {p.batch_size} (expected {p.expected_batch:.1f}), utilization {p.utilisation:.0%}"
+            else f"     {p.replicas} x {p.deployment} on {p.share:g} {plan.device(p).accelerator} each, "
+            + (f"with {p.memory_share:.0%} of its memory, " if p.memory_share else "")
+            + f"batch size <= {p.batch_size} (expected {p.expected_batch:.1f}), utilization {p.utilisation:.0%}"
             for p in plan.placements
             if p.member in tier.members
         ]

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from benchmarks.planning import exhaustive_placement
-from coe.cost.capacity import MEMORY_SHARES
+from coe.cost.capacity import MAJOR_SHARES
 from coe.planner import branch_and_bound
 from coe.planner.check import check, price
 from coe.planner.dominance import without_dominated_offers
@@ -32,7 +32,7 @@ def with_shared_nodes(seed: int) -> PlacementProblem:
     columns = (replace(c, offer=offers[c.offer.node_type]) for c in problem.columns)
     return replace(
         problem,
-        columns=tuple(c for c in columns if c.offer.accelerators_per_node or c.share not in MEMORY_SHARES),
+        columns=tuple(c for c in columns if c.offer.accelerators_per_node or c.share not in MAJOR_SHARES),
         offers=tuple(offers.values()),
         routers=tuple(sorted(offers.values(), key=lambda o: o.usd_per_hour)),
         router_replicas=int(rng.integers(1, 3)),

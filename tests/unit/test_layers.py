@@ -27,7 +27,7 @@ IMPORTS = {
     "ledger": "errors types storage",
     "cost": "errors utils types storage data",
     "cascade": "errors utils types cost",
-    "planner": "errors types cost cascade",
+    "planner": "errors utils types cost cascade",
     "router": "errors utils types cost cascade",
     "report": "errors utils types cost cascade planner router",
     "gateway.routes": "errors utils types llm data cost cascade report",
@@ -114,7 +114,7 @@ HEAVY = {
         "deployments/",
     ),
     "scipy.optimize": (
-        "coe/planner/milp.py",
+        "coe/planner/linear_model.py",
         "coe/profiling/roofline.py",
         "coe/methods/temperature_scaling.py",
         "coe/project/load/subtotals.py",

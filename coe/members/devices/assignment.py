@@ -35,13 +35,15 @@ class Device:
     """Of the whole GPU."""
     threads: int = 1
     """For decoding images."""
+    memory_share: float | None = None
+    """The share of the GPU's memory, if it is not `share`."""
 
     @property
     def limit_bytes(self) -> int | None:
         """The most memory that the model may take, so that it fails and not a neighbour; None with a GPU to itself."""
         if self.share == 1 or not self.memory_gib:
             return None
-        return max(1, int((self.share * self.memory_gib - CONTEXT_GIB) * GIB))
+        return max(1, int(((self.memory_share or self.share) * self.memory_gib - CONTEXT_GIB) * GIB))
 
 
 CPU = Device()

@@ -20,7 +20,14 @@ _RESTRICTED_MODES = {"Exclusive_Process": "admits only one process", "Prohibited
 
 
 class Occupancy(NamedTuple):
-    """Why replicas may fail on a GPU, which has this index in `nvidia-smi`, and the remedy."""
+    """A warning that replicas may fail to start on a GPU, because another job uses it or its mode restricts it.
+
+    Attributes:
+        device_id: The GPU's index in `nvidia-smi`.
+        uuid: The GPU's UUID.
+        text: A description of the problem.
+        remedy: How to resolve it.
+    """
 
     device_id: str
     uuid: str

@@ -19,14 +19,15 @@ import yaml
 from coe.cost import accelerators, instance_types, machines
 from coe.cost.capacity import SHARES
 from coe.cost.fees import HOSTED
+from coe.cost.gpu_memory import min_reservation
 from coe.cost.node_room import fits_as_written, replicas_in, usable_gib, vcpu_room
 from coe.errors import Command, InvalidInput, Problem, gathered
-from coe.planner.columns import writable_shares
+from coe.planner.columns import fits_only_colocated, writable_shares
 from coe.planner.pins import Pin, Pins
 from coe.planner.sharing import can_share
 from coe.project.classifiers.keys.cascade_key import cascade_entries
 from coe.project.entries import Place, Places
-from coe.types import Offer, Plan, Prices, Profiles
+from coe.types import Offer, Plan, Prices, Profile, Profiles
 
 CPU = "CPU"
 """The value of `machine` that matches every instance type without a GPU, or else the vCPUs of the GPU nodes."""
@@ -92,7 +93,7 @@ def _pin(member: str, place: Place, prices: Prices, profiles: Profiles, location
 
     # If the entry gives a count but no share, every replica gets a whole device.
     share = place.share or (1.0 if place.replicas or place.nodes else None)
-    offers = _feasible_offers(member, devices, share or max(shares), profiles, location)
+    offers = _feasible_offers(member, devices, share or max(shares), place.replicas, profiles, location)
 
     offer_profiles = [profiles.find(member, offer.accelerator) for offer in offers]
     max_batch_size = max(profile.timings[-1].batch_size for profile in offer_profiles if profile)
@@ -199,7 +200,7 @@ def _has_name(offer: Offer, name: str) -> bool:
 
 
 def _feasible_offers(
-    member: str, offers: Sequence[Offer], share: float, profiles: Profiles, location: str
+    member: str, offers: Sequence[Offer], share: float, replicas: int | None, profiles: Profiles, location: str
 ) -> list[Offer]:
     """Return the offers on which a replica with this share of a device can run.
 
@@ -207,7 +208,7 @@ def _feasible_offers(
         InvalidInput: There are none, because the model does not fit, has no timing, or runs only on CPUs.
     """
     profiled = [(offer, profile) for offer in offers if (profile := profiles.find(member, offer.accelerator))]
-    feasible = [offer for offer, profile in profiled if fits_as_written(profile, offer, share)]
+    feasible = [offer for offer, profile in profiled if _fits(profile, offer, share, replicas)]
     if feasible:
         return feasible
 
@@ -233,6 +234,13 @@ def _feasible_offers(
 
     remedy = f"write `{member}: {CPU}`"
     raise InvalidInput(Problem(location, f"runs only on CPUs, so it cannot use {names}", remedy=remedy))
+
+
+def _fits(profile: Profile, offer: Offer, share: float, replicas: int | None) -> bool:
+    """Return whether a share covers a model's memory, or a given number of replicas fits on one GPU without that."""
+    if replicas and fits_only_colocated(profile, offer, share):
+        return replicas * min_reservation(profile, offer, share) <= 1
+    return fits_as_written(profile, offer, share)
 
 
 def _offer_name(offer: Offer) -> str:

@@ -52,8 +52,9 @@ def on_this_machine(plan: Plan, gpus: Sequence[GpuGroup] = (), cpu_only: Collect
     """
     cpus, *gpu_offers = offers = local_offers(gpus, plan.nodes[0].date)
 
+    self_hosted = [p for p in plan.placements if p.api is None]
     moved: dict[str, list[Placement]] = defaultdict(list)
-    for placement in sorted((p for p in plan.placements if p.api is None), key=lambda p: -p.share * p.replicas):
+    for placement in sorted(self_hosted, key=lambda p: -p.share * p.replicas):
         usable = gpu_offers if set(placement.members).isdisjoint(cpu_only) else []
         target = _gpu_for(plan.device(placement), usable, moved) or cpus
         moved[target.node_type].append(placement)
@@ -141,7 +142,8 @@ def _merged(placements: Sequence[Placement], node_type: str) -> list[Placement]:
 
 
 def _share_cpu(placements: Sequence[Placement]) -> list[Placement]:
-    return [p.model_copy(update={"replicas": 1, "share": 1 / len(placements), "on_vcpus": False}) for p in placements]
+    changes = {"replicas": 1, "share": 1 / len(placements), "memory_share": None, "on_vcpus": False}
+    return [placement.model_copy(update=changes) for placement in placements]
 
 
 def _fit_gpus(placements: Sequence[Placement], gpus: int) -> list[Placement]:
@@ -155,13 +157,15 @@ def _fit_gpus(placements: Sequence[Placement], gpus: int) -> list[Placement]:
 
     # With this limit, the replicas fit in whatever order they start.
     max_share = (RAY_UNITS // math.ceil(len(fitted) / gpus)) / RAY_UNITS
-    return [p.model_copy(update={"share": min(p.share, max_share)}) for p in fitted]
+    return [p.model_copy(update={"share": min(p.reserved_share, max_share), "memory_share": None}) for p in fitted]
 
 
 def gpus_needed(placements: Sequence[Placement]) -> int:
     """Return the number of GPUs that replicas occupy if the largest start first, as they do in Ray Serve."""
     free_units: list[int] = []
-    for units in sorted((int(p.share * RAY_UNITS) for p in placements for _ in range(p.replicas)), reverse=True):
+    for units in sorted(
+        (int(p.reserved_share * RAY_UNITS) for p in placements for _ in range(p.replicas)), reverse=True
+    ):
         gpu = next((gpu for gpu, free in enumerate(free_units) if free >= units), None)
         if gpu is None:
             free_units.append(RAY_UNITS - units)

@@ -1,0 +1,163 @@
+"""Constraints (9) to (15) of the placement program: what fits on nodes and links. `coe.planner.milp` states them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from coe.cost.node_room import gpu_slots, room_lost_to_router, usable_gib, vcpu_room, whole_slots
+from coe.planner.linear_model import LinearModel, Terms
+from coe.planner.problem import PlacementProblem
+from coe.types import Offer
+
+
+@dataclass(frozen=True)
+class NodeConstraints:
+    """Adds the constraints to a model that has its variables.
+
+    Attributes:
+        problem: The placement problem.
+        model: The model to extend.
+        x: The variables for replicas, by column.
+        n: Those for nodes, by node type.
+        r: Those for the routers' node type.
+        f: Those for flows, by column and class of queries.
+        by_node_type: The columns of `x` that take devices, by node type.
+    """
+
+    problem: PlacementProblem
+    model: LinearModel
+    x: Mapping[int, int]
+    n: Mapping[str, int]
+    r: Mapping[str, int]
+    f: Mapping[tuple[int, int], int]
+    by_node_type: Mapping[str, list[int]]
+
+    def add_all(self) -> None:
+        """Add all constraints."""
+        for offer in self.problem.offers:
+            self._add_packing(offer)
+        self._add_router_placement()
+        for offer in self.problem.offers:
+            self._add_decoding(offer)
+            self._add_memory(offer)
+            self._add_colocation(offer)
+        self._add_whole_machines()
+        self._add_bandwidth_limits()
+
+    def _add_packing(self, offer: Offer) -> None:
+        """Add constraint (9) for the GPUs and the vCPUs."""
+        on_gpus = self._shares_on(offer, vcpus=False)
+        for slot in gpu_slots([share for _, share in on_gpus]) if on_gpus else ():
+            gpus = (self.n[offer.node_type], -float(offer.devices_per_node))
+            taken = [(x, whole_slots(share, slot)) for x, share in on_gpus]
+            self.model.add_constraint([*taken, gpus], upper=0)
+            if offer.node_type in self.problem.max_gpus:
+                self.model.add_constraint(taken, upper=self.problem.max_gpus[offer.node_type])
+
+        # A share needs a row of its own if it cannot fill the room that smaller shares can.
+        on_vcpus = self._shares_on(offer, vcpus=True)
+        router_vcpus = self.problem.router_vcpus(offer)
+        routers_per_node = self.problem.max_routers_on(offer)
+        min_shares: dict[tuple[float, float], float] = {}
+        for share in sorted({share for _, share in on_vcpus}):
+            lost = room_lost_to_router(offer, share, router_vcpus, routers_per_node)
+            min_shares.setdefault((vcpu_room(offer, share), lost), share)
+
+        for (room, lost), min_share in min_shares.items():
+            replicas = [(x, share) for x, share in on_vcpus if share >= min_share]
+            for_routers = self.problem.router_replicas * lost
+            self._add_node_resource(offer, replicas, for_routers, per_node=room)
+
+    def _add_memory(self, offer: Offer) -> None:
+        """Add constraint (9) for the memory."""
+        if offer.node_type not in self.problem.short_of_memory:
+            return
+
+        columns = {self.x[c]: self.problem.columns[c] for c in self._columns_on(offer)}
+        replicas = [(x, column.memory_gib) for x, column in columns.items()]
+        self._add_node_resource(offer, replicas, self.problem.routers_gib(offer), per_node=usable_gib(offer))
+
+        for x, column in columns.items():
+            lost = column.replicas_lost_to_head
+            if lost or column.is_limited_by_memory:
+                self._add_node_resource(offer, [(x, 1.0)], lost, per_node=column.replicas_per_node)
+
+    def _add_router_placement(self) -> None:
+        """Add constraints (10)."""
+        if self.r:
+            self.model.add_constraint([(r, 1.0) for r in self.r.values()], lower=1, upper=1)
+
+        for offer in self.problem.routers:
+            needed = (self.r[offer.node_type], -float(self.problem.router_nodes(offer)))
+            self.model.add_constraint([(self.n[offer.node_type], 1.0), needed], lower=0)
+
+    def _add_decoding(self, offer: Offer) -> None:
+        """Add constraint (11), if it can be binding."""
+        problem = self.problem
+        if offer.node_type not in problem.short_of_vcpus:
+            return
+
+        decoding = [
+            (self.f[c, 0], self.problem.columns[c].host_s_per_item / problem.target_utilisation)
+            for c in self._columns_on(offer)
+            if (c, 0) in self.f
+        ]
+        replicas = [*decoding, *self._shares_on(offer, vcpus=True)]
+        for_routers = problem.router_replicas * problem.router_vcpus(offer)
+        self._add_node_resource(offer, replicas, for_routers, per_node=offer.vcpus)
+
+    def _add_node_resource(self, offer: Offer, replicas: Terms, for_routers: float, per_node: float) -> None:
+        """Add sum(replicas) + for_routers r_o <= per_node n_o."""
+        if not replicas:
+            return
+
+        routers = [(self.r[offer.node_type], for_routers)] if offer.node_type in self.r else []
+        self.model.add_constraint([*replicas, *routers, (self.n[offer.node_type], -per_node)], upper=0)
+
+    def _add_whole_machines(self) -> None:
+        """Add constraint (12)."""
+        for first, *others in self.problem.machines:
+            if first in self.n:
+                for other in others:
+                    self.model.add_constraint([(self.n[first], 1.0), (self.n[other], -1.0)], lower=0, upper=0)
+
+    def _add_bandwidth_limits(self) -> None:
+        """Add constraint (14)."""
+        for site, limit_per_s in self.problem.link_items_per_s.items():
+            flows = [(flow, 1.0) for (c, _), flow in self.f.items() if self.problem.columns[c].site == site]
+            self.model.add_constraint(flows, upper=limit_per_s)
+
+    def _add_colocation(self, offer: Offer) -> None:
+        """Add constraints (15), with the upper bounds of the replicas as big M."""
+        model = self.model
+        columns = {
+            self.x[c]: self.problem.columns[c] for c in self._columns_on(offer) if self.problem.columns[c].shares_gpu
+        }
+        if not any(column.needs_colocation for column in columns.values()):
+            return
+
+        is_colocated = model.add_binary()
+        oversized = [(x, column.min_reservation) for x, column in columns.items() if column.needs_colocation]
+        model.add_constraint([*oversized, (is_colocated, -1.0)], upper=0)
+
+        time = [(x, column.share) for x, column in columns.items()]
+        memory = [(x, column.min_reservation) for x, column in columns.items()]
+
+        # A member uses one column of an offer. Without colocation, its memory is within its time.
+        max_gpus: dict[str, float] = {}
+        for x, column in columns.items():
+            max_gpus[column.member] = max(max_gpus.get(column.member, 0.0), column.share * model.upper_bounds[x])
+
+        big_m = sum(max_gpus.values())
+        for terms in (time, memory):
+            model.add_constraint([*terms, (is_colocated, big_m)], upper=1 + big_m)
+
+    def _columns_on(self, offer: Offer) -> list[int]:
+        """Return the usable columns whose replicas take devices of this offer."""
+        return self.by_node_type.get(offer.node_type, [])
+
+    def _shares_on(self, offer: Offer, *, vcpus: bool) -> Terms:
+        """Return sum_c s_c x_c over the columns on the offer's vCPUs, or over those on its GPUs."""
+        columns = [c for c in self._columns_on(offer) if self.problem.columns[c].uses_vcpus == vcpus]
+        return [(self.x[c], self.problem.columns[c].share) for c in columns]

@@ -1,0 +1,102 @@
+"""Time slicing: the busy processes on a GPU get equal parts of it, whatever their shares.
+
+A batch's *work* is its duration at the replica's planned share, which is also the time that it is billed for. With k
+busy processes, the batch runs at `min(max_part, 1 / k) / share` times that speed. `max_part` is 1 unless the replica
+spends time on a vCPU, which idle neighbors do not shorten.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+
+from coe.types import IntArray, Placement
+
+NO_GPU = -1
+_ROUNDING = 1e-9
+
+
+class TimeSlice(NamedTuple):
+    """A replica's planned share of a GPU, and the largest part that it can use."""
+
+    share: float
+    max_part: float
+
+    def speed(self, busy_processes: int) -> float:
+        """Return the seconds of work that the replica does per second."""
+        return min(self.max_part, 1 / busy_processes) / self.share
+
+
+def assign_gpus(placements: Sequence[Placement], is_sliced: Sequence[bool]) -> IntArray:
+    """Return the number of each replica's shared GPU, or `NO_GPU`, by first fit in decreasing order of reservation."""
+    owners = [number for number, placement in enumerate(placements) for _ in range(placement.replicas)]
+    sliced = [replica for replica, owner in enumerate(owners) if is_sliced[owner]]
+
+    gpus = np.full(len(owners), NO_GPU, dtype=np.int64)
+    free_by_type: dict[str, dict[int, float]] = defaultdict(dict)
+    for replica in sorted(sliced, key=lambda replica: -placements[owners[replica]].reserved_share):
+        placement = placements[owners[replica]]
+        free = free_by_type[placement.node_type]
+
+        # A new GPU gets the number of its first replica.
+        gpu = next((gpu for gpu, room in free.items() if room >= placement.reserved_share - _ROUNDING), replica)
+        free[gpu] = free.get(gpu, 1.0) - placement.reserved_share
+        gpus[replica] = gpu
+    return gpus
+
+
+@dataclass
+class _Batch:
+    time_slice: TimeSlice
+    work_s: float
+
+
+class SharedGpu:
+    """The batches in progress on one GPU, on the event loop's clock."""
+
+    def __init__(self) -> None:
+        self._batches: dict[asyncio.Future[None], _Batch] = {}
+        self._updated_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self, work_s: float, time_slice: TimeSlice) -> asyncio.Future[None]:
+        """Start a batch, and return a future for its end. A future that is canceled or fails frees the GPU, too."""
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done.add_done_callback(self._remove)
+
+        self._advance()
+        self._batches[done] = _Batch(time_slice, work_s)
+        self._schedule_next_end()
+        return done
+
+    def _remove(self, done: asyncio.Future[None]) -> None:
+        self._advance()
+        del self._batches[done]
+        self._schedule_next_end()
+
+    def _advance(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        for batch in self._batches.values():
+            batch.work_s -= (now_s - self._updated_s) * batch.time_slice.speed(len(self._batches))
+        self._updated_s = now_s
+
+    def _schedule_next_end(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+        busy = len(self._batches)
+        left_s = {done: batch.work_s / batch.time_slice.speed(busy) for done, batch in self._batches.items()}
+        if left_s:
+            first = min(left_s, key=left_s.__getitem__)
+            self._timer = asyncio.get_running_loop().call_later(max(0.0, left_s[first]), finish, first)
+
+
+def finish(done: asyncio.Future[None]) -> None:
+    """End a batch, unless it has been canceled or has failed."""
+    if not done.done():
+        done.set_result(None)
