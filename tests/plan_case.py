@@ -53,3 +53,9 @@ def planned(
         reasons=reasons,
         pins=pins,
     )
+
+
+def at_fixed_shares(plan: Plan) -> Plan:
+    """Return a plan on simulated GPUs, where each replica runs at its share whatever its neighbors do."""
+    offers = tuple(offer.model_copy(update={"market": "simulated"}) for offer in plan.offers)
+    return plan.model_copy(update={"offers": offers})

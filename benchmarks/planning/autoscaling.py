@@ -27,7 +27,8 @@ from coe.cli.console import quiet_solver
 from coe.project.load.curve import read_load
 from coe.project.load.settings import LoadSettings
 from coe.report.views.month import node_ranges
-from coe.scheduler.month import cheapest_plan, with_month
+from coe.scheduler.month import with_month
+from coe.scheduler.month_search import cheapest_plan
 from coe.scheduler.request import PlanRequest
 from coe.types import Cascade, Scaling
 from coe.types.loads import LoadCurve, Month

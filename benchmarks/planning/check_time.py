@@ -3,7 +3,8 @@
     python -m benchmarks.planning.check_time [--against CHECKOUT] [--json OUT]
 
 The figures are CPU seconds of a first check, after the models have been run and timed. The first project is that of
-`coe init`. The others have made-up models with given timings, on three instance types.
+`coe init`. The others have made-up models with given timings, on three instance types. The last two have a written
+cascade on four GPU types, as a fixed fleet and autoscaled.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from benchmarks.figures import publish
 ROOT = Path(__file__).parents[2]
 SIZES = ((4, 5_000), (40, 5_000), (4, 50_000))
 """The numbers of models and of rows."""
+GPU_SPEEDS = {"T4": 1.0, "L4": 2.2, "A10G": 2.6}
 LIMIT_S = 90
 """The CPU seconds after which a check is stopped."""
 
@@ -74,10 +76,12 @@ def write_project(folder: Path, noise: Mapping[str, float], rows: int = 3000, **
     return folder
 
 
-def encoder_timings(launch_ms: float, item_ms: float, core_ms: float) -> dict[str, dict[int, str]]:
+def encoder_timings(
+    launch_ms: float, item_ms: float, core_ms: float, speeds: Mapping[str, float] = GPU_SPEEDS
+) -> dict[str, dict[int, str]]:
     """Return timings that kernel launches limit in small batches. `item_ms` is that of a T4."""
     timings = {"core": {1: f"{core_ms} ms", 8: f"{7 * core_ms} ms"}}
-    for gpu, speed in {"T4": 1.0, "L4": 2.2, "A10G": 2.6}.items():
+    for gpu, speed in speeds.items():
         timings[gpu] = {size: f"{max(launch_ms, 1 + size * item_ms / speed):.3f} ms" for size in (1, 4, 16, 64)}
     return timings
 
@@ -93,6 +97,22 @@ def write_sized_project(folder: Path, models: int, rows: int) -> Path:
         timings={**timings, "large": encoder_timings(15, 4.5, 280)},
         machines=["aws/c7i.xlarge", "aws/g4dn.xlarge", "aws/g6.xlarge"],
         promise={"accuracy": "within 2% of large", "p99": "500 ms", "load": "1000/s"},
+    )
+
+
+def write_gpu_project(folder: Path, *, is_autoscaled: bool) -> Path:
+    """Write a project with a cascade of three models on four GPU types, for a peak of 4,000 queries/s."""
+    speeds = {**GPU_SPEEDS, "L40S": 7.0}
+    small = encoder_timings(3.5, 0.17, 8, speeds)
+    load = {"mean": "1200/s", "peak": "4000/s"} if is_autoscaled else "4000/s"
+    return write_project(
+        folder,
+        {"first": 0.3, "second": 0.3, "large": 0.05},
+        timings={"first": small, "second": small, "large": encoder_timings(15, 4.5, 280, speeds)},
+        cascade=[{"ask": ["first", "second"], "answer_if": "all agree and confidence >= 0.8"}, "large"],
+        machines=["aws/g4dn.xlarge", "aws/g6.xlarge", "aws/g5.xlarge", "aws/g6e.xlarge"],
+        promise={"accuracy": "within 2% of large", "p99": "150 ms", "load": load},
+        service={"scaling": is_autoscaled},
     )
 
 
@@ -130,6 +150,8 @@ def main() -> None:
         for models, rows in SIZES:
             name = f"{models} models, {rows:,} rows"
             projects[name] = write_sized_project(Path(folder, f"{models}-{rows}"), models, rows)
+        for name in ("fixed", "autoscaled"):
+            projects[f"four GPU types, {name}"] = write_gpu_project(Path(folder, name), is_autoscaled=name != "fixed")
 
         results = [
             {"project": name, **{column: check_s(checkout, project) for column, checkout in checkouts.items()}}

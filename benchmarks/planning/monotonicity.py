@@ -1,9 +1,11 @@
 """Check that an easier project never costs more.
 
-    python -m benchmarks.planning.monotonicity [--pairs 500] [--first-seed 100] [--json OUT]
+    python -m benchmarks.planning.monotonicity [--pairs 500] [--first-seed 100] [--months] [--traces FILE] [--json OUT]
 
 Each pair is a seeded project and one relaxation of it. A third of the projects have servers with four or eight GPUs and
 need several routers. Half of the others have an SLO within twice the fastest one.
+
+With `--months`, the projects autoscale, and their monthly invoices are compared.
 """
 
 from __future__ import annotations
@@ -17,12 +19,16 @@ import numpy as np
 
 import coe
 from benchmarks.figures import publish
+from benchmarks.planning.month_projects import add_month_arguments, month_plan, month_project, month_usd
 from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProject, benchmark_project, scaled_profiles
 from coe.cli.console import quiet_solver
 from coe.cost.machines import name_of
+from coe.types import Prices
 
 RELAXATIONS = ("more types", "machines: aws", "looser SLO", "faster timings", "lower load")
 TOLERANCE_USD = 1e-6
+MONTH_RELAXATIONS = ("more types", "higher quota", "looser SLO", "faster timings", "lower load")
+MONTH_TOLERANCE = 0.02
 
 
 def main() -> None:
@@ -31,7 +37,11 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=500)
     parser.add_argument("--first-seed", type=int, default=100)
     parser.add_argument("--json", metavar="OUT")
+    add_month_arguments(parser)
     args = parser.parse_args()
+    if args.months:
+        publish("monotonicity_months", compare_months(args), args.json)
+        return
 
     counts = {name: Counter({"pairs": 0, "had no plan": 0, "rent fell": 0, "rent rose": 0}) for name in RELAXATIONS}
     for seed in range(args.first_seed, args.first_seed + args.pairs):
@@ -48,6 +58,46 @@ def main() -> None:
     publish("monotonicity", [{"relaxation": name, **row} for name, row in counts.items()], args.json)
 
 
+def compare_months(args: argparse.Namespace) -> list[dict[str, object]]:
+    """Return a row for each relaxation of the autoscaled projects."""
+    ratios: dict[str, list[float]] = {}
+    for seed in range(args.first_seed, args.first_seed + args.pairs):
+        project = month_project(seed, args.traces)
+        name = MONTH_RELAXATIONS[seed % len(MONTH_RELAXATIONS)]
+        before, after = months_usd(project, seed, name)
+        if before < math.inf:
+            ratios.setdefault(name, []).append(after / before)
+        if after > (1 + MONTH_TOLERANCE) * before:
+            print(f"seed {seed}, {project.load.kind} load, {name}: ${before:,.0f}, then ${after:,.0f}")
+
+    return [
+        {
+            "relaxation": name,
+            "pairs with a plan": len(values),
+            "fell by over 2%": sum(ratio < 1 - MONTH_TOLERANCE for ratio in values),
+            "rose by over 2%": sum(ratio > 1 + MONTH_TOLERANCE for ratio in values),
+            "largest ratio": f"{max(values):.3f}",
+        }
+        for name, values in ratios.items()
+    ]
+
+
+def months_usd(project: SmallProject, seed: int, relaxation: str) -> tuple[float, float]:
+    """Return the monthly invoice of an autoscaled project, and that of its relaxation."""
+    if relaxation != "higher quota":
+        return month_usd(month_plan(project)), month_usd(month_plan(relaxed(project, relaxation, seed)))
+
+    # The cheapest rented type with GPUs gets the quota.
+    rented = (offer for offer in project.prices.offers if offer.accelerators_per_node and not offer.paid)
+    limited = min(rented, key=lambda offer: offer.usd_per_hour)
+
+    def usd_with(quota: int) -> float:
+        offers = (o.model_copy(update={"quota": quota}) if o is limited else o for o in project.prices.offers)
+        return month_usd(month_plan(replace(project, prices=Prices(offers=tuple(offers)))))
+
+    return usd_with(1 + seed % 3), usd_with(4 + seed % 7)
+
+
 def rents_usd_per_hour(project: SmallProject, seed: int, relaxation: str) -> tuple[float, float]:
     """Return the rent of a seeded project, and that of its relaxation."""
     return project.rent_usd_per_hour(), relaxed(project, relaxation, seed).rent_usd_per_hour()
@@ -62,7 +112,7 @@ def relaxed(project: SmallProject, relaxation: str, seed: int) -> SmallProject:
     if relaxation == "more types":
         listed = [name_of(offer) for offer in project.prices.offers]
         added = rng.choice([name for name in (*CPU_TYPES, *GPU_TYPES) if name not in listed], 2, replace=False)
-        return replace(project, prices=coe.machines([*listed, *added.tolist()]))
+        return replace(project, prices=Prices(offers=(*project.prices.offers, *coe.machines(added.tolist()).offers)))
     if relaxation == "machines: aws":
         return replace(project, prices=coe.machines(["aws"]))
     if relaxation == "looser SLO":

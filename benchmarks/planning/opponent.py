@@ -1,6 +1,6 @@
 """Try to beat the planner with a plain search that knows nothing of its integer program or its latency bound.
 
-    python -m benchmarks.planning.opponent [--projects 200] [--first-seed 5000] [--json OUT]
+    python -m benchmarks.planning.opponent [--projects 200] [--first-seed 5000] [--months] [--traces FILE] [--json OUT]
 
 For each seeded project, the opponent enumerates the largest fleets that cost over 5% less than the plan. On each, it
 draws a cascade, devices, shares and batch sizes at random, packs the replicas that the target utilization requires, and
@@ -9,6 +9,9 @@ timings. A third of the projects have servers with four or eight GPUs and need s
 an SLO within twice the fastest possible. If `coe` finds no plan, the opponent may spend `BUDGET_WITHOUT_PLAN`.
 
 As a control, the opponent also gets a budget of the plan's own cost. A weak search would rarely match it.
+
+With `--months`, the projects autoscale, and the opponent writes `placement` keys: instance types, shares, batch sizes
+and replicas. A key only removes choices, so it should never lower the month's invoice.
 """
 
 from __future__ import annotations
@@ -22,11 +25,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from benchmarks.figures import publish
+from benchmarks.planning.month_projects import add_month_arguments, month_plan, month_project, month_usd
 from benchmarks.planning.small_projects import SmallProject, benchmark_project
 from coe.cli.console import quiet_solver
 from coe.cost.capacity import routers_needed, service_s
+from coe.planner.pins import Pin, Pins
 from coe.planner.plan_builder import build_plan
 from coe.scheduler.acceptance import Judge
+from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheapest_fleet
 from coe.types import Cascade, Offer, Placement, Plan
 
@@ -39,6 +45,9 @@ BUDGET_WITHOUT_PLAN = 30.0
 """In dollars per hour."""
 MAX_FLEETS = 40
 """If more fleets are within the budget, this many are drawn, besides those of a single instance type."""
+
+PLACEMENTS = 5
+"""The `placement` keys that are drawn for one month."""
 
 Fleet = dict[Offer, int]
 
@@ -58,7 +67,11 @@ def main() -> None:
     parser.add_argument("--projects", type=int, default=200)
     parser.add_argument("--first-seed", type=int, default=5000)
     parser.add_argument("--json", metavar="OUT")
+    add_month_arguments(parser)
     args = parser.parse_args()
+    if args.months:
+        publish("opponent_months", [contest_months(args)], args.json)
+        return
 
     counts: Counter[str] = Counter({"projects": args.projects, "no plan": 0, "opponent wins": 0})
     for seed in range(args.first_seed, args.first_seed + args.projects):
@@ -81,6 +94,54 @@ def main() -> None:
     publish("opponent", [counts], args.json)
 
 
+def contest_months(args: argparse.Namespace) -> Counter[str]:
+    """Count the autoscaled projects on which a `placement` beats the plan."""
+    counts: Counter[str] = Counter({"projects": args.projects, "no plan": 0, "opponent wins": 0})
+    for seed in range(args.first_seed, args.first_seed + args.projects):
+        project = month_project(seed, args.traces)
+        plan = month_plan(project)
+        if plan is None:
+            counts["no plan"] += 1
+            continue
+
+        rng = random.Random(seed)
+        rivals = [month_plan(project, draw_pins(project, plan, rng)) for _ in range(PLACEMENTS)]
+        rival = min(
+            (rival for rival in rivals if meets_trace(rival) or not meets_trace(plan)), key=month_usd, default=None
+        )
+
+        counts["traces"] += project.load.kind == "trace"
+        counts["control: within 5%"] += month_usd(rival) <= (1 + MARGIN) * month_usd(plan)
+        if month_usd(rival) < (1 - MARGIN) * month_usd(plan):
+            counts["opponent wins"] += 1
+            print(f"seed {seed}: ${month_usd(plan):,.0f} {describe(plan)}")
+            print(f"  against ${month_usd(rival):,.0f} {describe(rival)}")
+    return counts
+
+
+def meets_trace(plan: Plan | None) -> bool:
+    """Return whether there is a plan, and it does not report that it misses the SLO on its trace."""
+    return plan is not None and (plan.month.headroom is None or plan.month.headroom.is_met)
+
+
+def draw_pins(project: SmallProject, plan: Plan, rng: random.Random) -> Pins:
+    """Return a random `placement` for the last model, near its planned batch size, and sometimes for another."""
+    pins = []
+    for member in ["large", *rng.sample(project.cascade.members[:-1], rng.randint(0, 1))]:
+        planned = next(placement for placement in plan.placements if placement.member == member)
+        on_vcpus = member != "large" and (rng.random() < 0.5 or not project.profiles.find(member, "T4"))
+        node_types = [offer.node_type for offer in project.prices.offers if on_vcpus or offer.accelerators_per_node]
+        chosen = rng.choice([node_types, rng.sample(node_types, 1)])
+
+        largest = project.profiles.profiles[0].timings[-1].batch_size
+        batch_size = rng.choice([None, min(largest, math.ceil(planned.batch_size * 2 ** rng.uniform(-2, 2)))])
+        share = rng.choice([None, None, 1.0, 0.5, 0.25])
+        has_count = share is not None and rng.random() < 0.25
+        replicas = math.ceil(planned.replicas * planned.share / share) + rng.randint(0, 1) if has_count else None
+        pins.append(Pin(member, frozenset(chosen), replicas, share, batch_size, on_vcpus))
+    return tuple(pins)
+
+
 def search(project: SmallProject, usd_per_hour: float) -> tuple[Fleet, Plan] | None:
     """Return a fleet within a budget, and a plan on it that the simulator accepts."""
     rng = random.Random(0)
@@ -100,7 +161,7 @@ def search(project: SmallProject, usd_per_hour: float) -> tuple[Fleet, Plan] | N
 
 def template_plan(project: SmallProject, cascade: Cascade) -> Plan:
     """Return a plan with a cascade's reach and routers, whose placements are to be replaced."""
-    request = replace(project.request.for_cascades(cascade).with_workload(latency_s=1e6), is_simulated=False)
+    request = replace(project.request.for_cascades(cascade).with_workload(latency_s=1e6), effort=Effort.BOUND)
     plan = build_plan(cheapest_fleet(request).best, request)
     return plan.model_copy(update={"workload": project.workload, "offers": project.prices.offers})
 

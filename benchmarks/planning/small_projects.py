@@ -11,7 +11,8 @@ import coe
 from coe.errors import Infeasible
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import SPLIT, PlanRequest, single_model_cascade
-from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Tier, Workload
+from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Scaling, Tier, Workload
+from coe.types.loads import LoadCurve
 from tests import factories
 
 CPU_TYPES = ("aws/c7i.large", "aws/c7i.xlarge", "aws/c7i.2xlarge")
@@ -33,12 +34,17 @@ class SmallProject:
     workload: Workload
     alternatives: tuple[Cascade, ...] = ()
     """Other cascades that may be chosen."""
+    load: LoadCurve | None = None
+    """The shape of a varying load. With one, the project autoscales."""
 
     @property
     def request(self) -> PlanRequest:
         """The request for the project's cheapest plan, without a baseline."""
         inputs = (factories.pool(), TABLE.split(SPLIT), self.profiles, self.prices, self.workload)
-        return PlanRequest(*inputs, cascades=(self.cascade, *self.alternatives)).for_price_only()
+        request = PlanRequest(*inputs, cascades=(self.cascade, *self.alternatives)).for_price_only()
+        if self.load is None:
+            return request
+        return replace(request, load=self.load.with_peak(self.workload.rate_per_s), scaling=Scaling())
 
     def rent_usd_per_hour(self) -> float:
         """Return the rent of the cheapest fleet that `coe` finds; infinite if it finds none."""

@@ -34,6 +34,7 @@ from coe.cost.machine_entries import (
     spot_remedy,
 )
 from coe.cost.machine_patterns import is_pattern, pattern_offers, with_selections
+from coe.cost.paid_capacity import named_by_market
 from coe.cost.price_list import OWN_PRICES, PRICE_LIST, bandwidth_gbit_per_s, laptop, name_of, newest_prices, price_list
 from coe.cost.router_types import ROUTER_VCPUS, add_router_types, with_cpu_nodes, with_reference_cpu
 from coe.errors import InvalidInput, Problem
@@ -127,7 +128,7 @@ def offers(
                 found += entry_offers(name, given, where, day, catalog)
         except InvalidInput as error:
             problems += error.problems
-    found = with_selections(found, selections)
+    found = with_selections(named_by_market(found), selections)
     problems += [
         Problem("machines", f"'{offer.node_type}' is listed twice", remedy="keep one of them")
         for number, offer in enumerate(found)

@@ -15,6 +15,7 @@ from coe.cost.fees import hosted_model_names
 from coe.cost.item_work import relative_work, with_work
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.cost.network import routers_for_bandwidth
+from coe.cost.paid_capacity import paid_usd_per_hour
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.planner.batch_sizes import with_shared_batch_sizes
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, least_latency_s, lower_bound_usd_per_hour
@@ -85,6 +86,12 @@ class Candidate:
     def mistakes_usd_per_hour(self) -> float:
         """The misclassification cost at the planned load; 0 if the workload has none."""
         return SECONDS_PER_HOUR * self.workload.rate_per_s * (self.stats.mistakes_usd or 0.0)
+
+    @property
+    def late_shares(self) -> list[float]:
+        """For each tier, the share of its queries that may miss the latency SLO."""
+        late_share = 1 - self.workload.latency_quantile
+        return [late_share / max(reach, 2 * late_share) for reach in self.stats.reach]
 
     def with_solution(self, solution: Solution) -> PlacedCandidate:
         """Return the candidate with a solution of `problem`."""
@@ -263,16 +270,26 @@ def _cluster_problems(
     """Yield the presolved problem of placing a cascade in one cluster, for each number of routers worth trying."""
     prices = inputs.prices.model_copy(update={"offers": offers})
     problem = build_problem(cascade, stats, inputs.profiles, prices, workload, hosted, inputs.pins)
+    problem = replace(
+        problem,
+        offers=_at_marginal_prices(problem.offers),
+        routers=tuple(sorted(_at_marginal_prices(problem.routers), key=lambda offer: not offer.paid)),
+        paid_usd_per_hour=paid_usd_per_hour(inputs.prices.offers),
+    )
 
     # The routers keep the workload's own target utilization.
     router_load = inputs.workload.model_copy(update={"router_replicas": workload.router_replicas})
     choices = router_choices(problem.routers, router_load, sum(problem.demand_per_s.values()))
     for choice in choices:
         restricted = replace(problem, routers=choice.offers, spare_routers=choice.spare)
-        yield without_dominated_offers(_with_routers(restricted, choice.replicas, inputs.workload))
+        yield without_dominated_offers(with_routers(restricted, choice.replicas, inputs.workload))
 
 
-def _with_routers(problem: PlacementProblem, routers: int, workload: Workload) -> PlacementProblem:
+def _at_marginal_prices(offers: Sequence[Offer]) -> tuple[Offer, ...]:
+    return tuple(offer.model_copy(update={"usd_per_hour": 0.0}) if offer.paid else offer for offer in offers)
+
+
+def with_routers(problem: PlacementProblem, routers: int, workload: Workload) -> PlacementProblem:
     """Return the problem with the workload divided among this number of routers."""
     cores = router_cores(workload.model_copy(update={"router_replicas": routers}), problem.demand_per_s.values())
     items_per_s = sum(problem.demand_per_s.values())
@@ -300,7 +317,7 @@ def infeasible_problem(candidate: Candidate) -> PlacementProblem:
     if routers <= candidate.problem.router_replicas:
         return candidate.problem
 
-    problem = _with_routers(candidate.problem, routers, candidate.workload)
+    problem = with_routers(candidate.problem, routers, candidate.workload)
     return infeasible_problem(replace(candidate, problem=problem))
 
 
@@ -405,7 +422,7 @@ def _place_with_more_routers(
     placed: PlacedCandidate, routers: int, remaining: RemainingTime | None
 ) -> PlacedCandidate | str:
     """Return the cheapest placement with this number of routers. If it costs more, `placed` gives its lower bound."""
-    problem = _with_routers(placed.problem, routers, placed.workload)
+    problem = with_routers(placed.problem, routers, placed.workload)
     result = place_candidate(replace(placed, problem=problem), math.inf, remaining)
     if isinstance(result, str) or result.usd_per_hour <= placed.usd_per_hour + USD_TOLERANCE:
         return result

@@ -28,9 +28,10 @@ def price(problem: PlacementProblem, solution: Solution) -> float:
 
 
 def rent_usd_per_hour(problem: PlacementProblem, solution: Solution) -> float:
-    """Return the rent of all nodes, including those of the routers."""
+    """Return the rent of all nodes, including those of the routers and all that are paid for anyway."""
     node_usd_per_hour = {offer.node_type: offer.usd_per_hour for offer in problem.offers}
-    return sum(node_usd_per_hour[node_type] * count for node_type, count in solution.nodes.items())
+    rented = sum(node_usd_per_hour[node_type] * count for node_type, count in solution.nodes.items())
+    return problem.paid_usd_per_hour + rented
 
 
 def fees_usd_per_hour(problem: PlacementProblem, solution: Solution) -> float:

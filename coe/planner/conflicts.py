@@ -199,7 +199,7 @@ def _propose_changes(problem: PlacementProblem, constraints: Sequence[str]) -> s
 
 
 def _describe_price(problem: PlacementProblem) -> str:
-    """Return a clause with the monthly cost of the cheapest solution; empty if none is found in time."""
+    """Return a clause with the monthly cost within the latency bound; empty if no solution is found in time."""
     try:
         solution = solve(problem)
     except Unavailable:
@@ -207,7 +207,7 @@ def _describe_price(problem: PlacementProblem) -> str:
 
     if solution is None:
         return ""
-    return f", at ${HOURS_PER_MONTH * price(problem, solution):,.0f} a month"
+    return f", for at most ${HOURS_PER_MONTH * price(problem, solution):,.0f} a month"
 
 
 # Each relaxation returns the smallest change to one constraint of `problem`, or None if no change helps. It tests
@@ -262,7 +262,7 @@ def _raise_quotas(problem: PlacementProblem, relaxed: PlacementProblem) -> _Chan
             raised[node_type] = nodes
 
     quotas = ", ".join(f"{nodes} {name} instead of {problem.quota[name]}" for name, nodes in raised.items())
-    return _Change(f"a quota of {quotas}", replace(problem, quota={**problem.quota, **raised}))
+    return _Change(f"a quota of {quotas}", problem.with_quotas(raised))
 
 
 def _lower_min_replicas(problem: PlacementProblem, relaxed: PlacementProblem) -> _Change | None:

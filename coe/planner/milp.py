@@ -27,9 +27,9 @@ Variables:
     z_tb    binary      tier t uses batch size b
     f_ck    continuous  the flow of class k to column c, in items/s
 
-Minimize the rent plus the fees for tokens and bytes:
+Minimize the rent plus the fees for tokens and bytes. Paid nodes are a constant, and have the price 0:
 
-    sum_o price_o n_o  +  3600 sum_ck fee_c f_ck
+    paid  +  sum_o price_o n_o  +  3600 sum_ck fee_c f_ck
 
 Subject to, for each tier t:
 
@@ -156,6 +156,11 @@ class Program:
             self._add_member_constraints(member)
         NodeConstraints(problem, self._model, self._x, self._n, self._r, self._f, self._by_node_type).add_all()
 
+        # The solver's objective has no constant term, so the paid nodes are a variable with a fixed value.
+        self._paid = self._model.add_variable(1) if problem.paid_usd_per_hour else None
+        if self._paid is not None:
+            self._model.add_constraint([(self._paid, 1.0)], lower=1)
+
     # --- Objectives and solving ---
 
     def cost_objective(self) -> np.ndarray:
@@ -166,6 +171,8 @@ class Program:
                 objective[self._n[offer.node_type]] = offer.usd_per_hour
         for (c, _), flow in self._f.items():
             objective[flow] = SECONDS_PER_HOUR * self._columns[c].fee_usd_per_item
+        if self._paid is not None:
+            objective[self._paid] = self._problem.paid_usd_per_hour
         return objective
 
     def usage_objective(self) -> np.ndarray:
@@ -173,6 +180,12 @@ class Program:
         objective = np.zeros(self._model.num_variables)
         for replicas in self._x.values():
             objective[replicas] = _IDLE_REPLICA_PENALTY_USD
+
+        # Paid nodes add nothing to the cost, but others can use those that stay free.
+        for node_type, (c, *_) in self._by_node_type.items():
+            if self._columns[c].offer.paid:
+                objective[self._n[node_type]] = self._columns[c].offer.usd_per_hour
+
         for (c, _), flow in self._f.items():
             column = self._columns[c]
             objective[flow] = SECONDS_PER_HOUR * (column.usd_per_item + column.fee_usd_per_item)

@@ -12,6 +12,7 @@ from coe.cost.gpu_memory import reservation
 from coe.cost.item_work import replica_work, with_work, work_by_length
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
 from coe.cost.network import bandwidth_bytes_per_s, router_traffic
+from coe.cost.paid_capacity import idle_lines
 from coe.cost.shared_replicas import shared_models
 from coe.planner.candidates import PlacedCandidate, PlanningInputs
 from coe.planner.check import (
@@ -54,6 +55,7 @@ def build_plan(best: PlacedCandidate, inputs: PlanningInputs, solver: SolverRepo
     hosted_models = sorted({placement.api for placement in placements if placement.api is not None})
     latencies_s = _tier_latencies_s(best)
     fee_lines = _fee_lines(best)
+    unused_lines = idle_lines(inputs.prices.offers, best.solution.nodes)
 
     return Plan(
         name="plan",
@@ -72,7 +74,7 @@ def build_plan(best: PlacedCandidate, inputs: PlanningInputs, solver: SolverRepo
         backlog_s=() if best.acceptance is None else best.acceptance.backlog_s,
         cost=best.cost,
         usage_lines=(*_usage_lines(best, placements), *fee_lines),
-        allocation_lines=(*node_lines(nodes, router, router_offer), *fee_lines),
+        allocation_lines=(*node_lines(nodes, router, router_offer), *unused_lines, *fee_lines),
         solver=solver or SolverReport(status="gap", usd_per_hour=best.usd_per_hour, bound_usd_per_hour=0, candidates=1),
         profile_origins=_profile_origins(best, placements),
         simulated=None if best.acceptance is None else best.acceptance.summary,

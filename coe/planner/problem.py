@@ -24,7 +24,7 @@ class PlacementProblem:
 
     Attributes:
         columns: All ways to run a member. A column's number is its position here.
-        offers: The instance types that can be rented.
+        offers: The instance types, at the price that one more node adds. Those of the columns have their full price.
         demand_per_s: The items per second that each member must serve.
         tier_of: The tier of each member.
         path: The latency path: the tiers whose latency bounds must sum to at most `latency_s`.
@@ -51,6 +51,7 @@ class PlacementProblem:
         routers_per_node: The most routers on one node, by node type. The default is one.
         spare_routers: The routers that may be lost with one node; 0 if that loss need not be survived.
         max_gpus: The most GPUs that replicas may use, for the node types that have such a limit.
+        paid_usd_per_hour: The price of all paid nodes, which every solution costs; see `coe.cost.paid_capacity`.
     """
 
     columns: tuple[Column, ...]
@@ -80,6 +81,7 @@ class PlacementProblem:
     routers_per_node: Mapping[str, int] = field(default_factory=dict)
     spare_routers: int = 0
     max_gpus: Mapping[str, int] = field(default_factory=dict)
+    paid_usd_per_hour: float = 0.0
 
     @property
     def tiers(self) -> int:
@@ -148,6 +150,12 @@ class PlacementProblem:
         factor = utilization / self.target_utilisation
         links = {site: factor * items_per_s for site, items_per_s in self.link_items_per_s.items()}
         return replace(self, target_utilisation=utilization, link_items_per_s=links)
+
+    def with_quotas(self, quotas: Mapping[str, int]) -> PlacementProblem:
+        """Return the problem with higher quotas. Further nodes of a paid type are paid for, too."""
+        paid = {column.offer.node_type: column.offer.usd_per_hour for column in self.columns if column.offer.paid}
+        added_usd = sum(paid.get(name, 0.0) * (count - (self.quota[name] or 0)) for name, count in quotas.items())
+        return replace(self, quota={**self.quota, **quotas}, paid_usd_per_hour=self.paid_usd_per_hour + added_usd)
 
     def members_of(self, tier: int) -> list[str]:
         """Return the members of a tier."""
@@ -425,7 +433,7 @@ def _all_columns(
 
 
 def _colocatable(offer: Offer, demand_per_s: Mapping[str, float], profiles: Profiles, workload: Workload) -> set[str]:
-    """Return the members whose load fits on a part of one GPU, if there are several and one has more memory than work."""
+    """Return the members whose load fits on one GPU, if there are several and one needs more memory than time."""
     members = set()
     is_memory_bound = False
     for member, rate_per_s in demand_per_s.items() if offer.accelerators_per_node else ():

@@ -35,11 +35,16 @@ def solve_widely(
 ) -> Solved | None:
     """Return the cheapest solution below a cost, or None if there is none.
 
-    At equal cost, timed batch sizes win over interpolated ones, and ordinary columns over fallbacks.
+    At equal cost, timed batch sizes win over interpolated ones, and ordinary columns over fallbacks. A problem that
+    allows an optimality gap keeps to the timed sizes.
 
     Raises:
         Unavailable: Time ran out before any solution was found.
     """
+    if problem.gap:
+        solution = solve(problem, below_usd_per_hour=below_usd_per_hour, remaining=remaining)
+        return None if solution is None else (problem, solution)
+
     numbers = [c for c, column in enumerate(problem.columns) if not column.is_fallback]
     ordinary = replace(problem, columns=tuple(problem.columns[c] for c in numbers))
     solution = solve(ordinary, below_usd_per_hour=below_usd_per_hour, remaining=remaining)

@@ -14,9 +14,10 @@ from typing import ClassVar, TypeVar
 
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.cost.node_room import model_vcpus
+from coe.cost.paid_capacity import IDLE_UNIT, idle_usd_per_hour
 from coe.errors import Command
 from coe.report.replay import replay_rent
-from coe.types import Baseline, FrozenModel, Plan, PlannedNodes
+from coe.types import Baseline, FrozenModel, Plan, PlannedNodes, PredictedCost
 from coe.types.base import ExtendedModel
 from coe.types.loads import LoadCurve, Month, MonthCost, RentSteps
 from coe.types.plan_parts import alone_in_words
@@ -170,6 +171,8 @@ def monthly(plan: Plan, usd_per_hour: float | None = None, rate_per_s: float | N
     >>> coe.monthly(coe.open(".").plan()).single
     'large'
     """
+    if usd_per_hour is not None:
+        plan = without_idle_nodes(plan)
     return monthly_against(plan, single_usd_per_hour_at(plan, rate_per_s), usd_per_hour, rate_per_s)
 
 
@@ -322,6 +325,41 @@ def side_by_side(plan: Plan, clusters: float) -> Plan:
     return plan.model_copy(update=scaled)
 
 
+def without_idle_nodes(plan: Plan) -> Plan:
+    """Subtract the paid nodes that a plan does not use from its cost and its baseline's, since no ledger has them."""
+    idle_usd = idle_usd_per_hour(plan)
+    if not idle_usd:
+        return plan
+
+    lines = tuple(line for line in plan.allocation_lines if line.unit != IDLE_UNIT)
+    return with_extra_rent(plan, -idle_usd).model_copy(update={"allocation_lines": lines})
+
+
+def with_extra_rent(plan: Plan, usd_per_hour: float) -> Plan:
+    """Add the same rent to the costs of a plan and of its baseline. The plan's nodes and cost lines are not updated."""
+
+    def add_to_cost(cost: PredictedCost, accuracy: float) -> PredictedCost:
+        allocation_usd_per_hour = max(0.0, cost.usd_per_hour_allocation + usd_per_hour)
+        return PredictedCost.of(cost.usd_per_hour_usage, allocation_usd_per_hour, plan.workload.rate_per_s, accuracy)
+
+    def add(value: N, *fields: str) -> N:
+        known = (name for name in fields if getattr(value, name) is not None)
+        return value.model_copy(update={name: getattr(value, name) + usd_per_hour for name in known})
+
+    baseline = plan.baseline
+    if baseline is not None:
+        baseline = baseline.model_copy(update={"cost": add_to_cost(baseline.cost, baseline.accuracy)})
+
+    changes = {
+        "cost": add_to_cost(plan.cost, plan.stats.accuracy),
+        "baseline": baseline,
+        "month": scale_month(plan.month, extra_usd_per_hour=usd_per_hour),
+        "saving_steps": tuple(add(step, "usd_per_hour") for step in plan.saving_steps),
+        "loads": tuple(add(point, "cascade_usd_per_hour", "single_usd_per_hour") for point in plan.loads),
+    }
+    return plan.model_copy(update=changes)
+
+
 def scale_month(month: Month | None, *, factor: float = 1.0, extra_usd_per_hour: float = 0.0) -> Month | None:
     """Return the monthly costs of several clusters, or of a cluster with one more node that always runs.
 
@@ -376,8 +414,11 @@ def usd_range(plan: Plan) -> tuple[float, float] | None:
     low = high = HOURS_PER_MONTH * (_mean_usd_per_hour(plan) + mistakes_usd_per_hour)
     for node in plan.nodes:
         ranges = [_node_count_range(plan, part, factors) for part in parts_of_machine(plan, node)]
-        low -= HOURS_PER_MONTH * node.usd_per_hour * (node.count - max(fewest for fewest, _ in ranges))
-        high += HOURS_PER_MONTH * node.usd_per_hour * (max(most for _, most in ranges) - node.count)
+        offer = plan.offer(node.node_type)
+        paid = (offer.quota or 0) if offer.paid else 0
+        fewest, most = (max(paid, *counts) for counts in zip(*ranges, strict=True))
+        low -= HOURS_PER_MONTH * node.usd_per_hour * (max(paid, node.count) - fewest)
+        high += HOURS_PER_MONTH * node.usd_per_hour * (most - max(paid, node.count))
     return low, high
 
 

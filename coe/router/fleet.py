@@ -1,6 +1,7 @@
 """Autoscaling decisions that involve several deployments: fallbacks and the cost ceiling.
 
-`ReplicaPolicy` sizes each deployment for its planned share of the calls. `FleetPolicy` then applies three rules:
+`ReplicaPolicy` sizes each deployment for its planned share of the calls, or for its part by `coe.router.overflow`.
+`FleetPolicy` then applies three rules:
 
 1. If a deployment cannot get its replicas, the model's other deployments grow instead. The standby comes last.
 2. Those extra replicas stay until the planned ones are ready.
@@ -19,6 +20,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from coe.router.overflow import DeploymentLoad, fill_in_order
 from coe.router.scaling import (
     USD_TOLERANCE,
     Bounds,
@@ -192,7 +194,7 @@ class _Tracker:
             self._wanted = self._wanted_policy.decide(now_s, self._wanted, work, self._bounds)
 
         self._alone = self._alone_policy.decide(now_s, self._alone, reading.whole_work, Bounds(0, MAX_COUNT))
-        alone = max(self._alone, self._wanted, placement.min_replicas)
+        alone = max(self._alone, self._wanted, placement.min_replicas, 1)
         if reading.whole_work is None:
             alone = max(alone, self.target)
 
@@ -235,6 +237,7 @@ class FleetPolicy:
 
     def decide(self, now_s: float, readings: Mapping[str, Reading]) -> Counts:
         """Return the number of replicas that each deployment should have."""
+        readings = self._with_overflow(readings)
         needs = [tracker.update(now_s, readings[name]) for name, tracker in self._trackers.items()]
 
         has_changed = needs != self._last_needs
@@ -247,6 +250,26 @@ class FleetPolicy:
             for name, target in self._allocate(now_s, needs).items():
                 self._trackers[name].target = target
         return {name: tracker.target for name, tracker in self._trackers.items()}
+
+    def _with_overflow(self, readings: Mapping[str, Reading]) -> dict[str, Reading]:
+        """Return the readings with the work divided in order, for each model that has an overflow deployment."""
+        planned = {name: d for name, d in self.fleet.deployments.items() if not d.placement.is_standby}
+        divided = dict(readings)
+
+        for member in {d.placement.member for d in planned.values() if d.placement.is_overflow}:
+            peers = {name: d for name, d in planned.items() if d.placement.member == member}
+            loads = [
+                DeploymentLoad(d.placement, whole_work, d.sizing.max_work(d.bounds.clamp(d.placement.replicas)))
+                for name, d in peers.items()
+                if (whole_work := readings[name].whole_work) is not None
+            ]
+            work = fill_in_order(loads) if len(loads) == len(peers) else {}
+
+            for name, deployment in peers.items():
+                # Without calls, the base keeps the token work that stops a model from going cold.
+                if deployment.placement.is_overflow or readings[name].whole_work:
+                    divided[name] = readings[name]._replace(work=float(work[name]) if work else None)
+        return divided
 
     def _allocate(self, now_s: float, needs: Sequence[_Need]) -> Counts:
         """Return the targets within the ceiling, and remember the nodes that they leave empty."""

@@ -31,6 +31,7 @@ from coe.cost.node_room import (
     replicas_lost_to_head,
     usable_gib,
 )
+from coe.router.overflow import DeploymentLoad, fill_in_order
 from coe.types import SURVIVING_UTILISATION, FloatArray, IntArray, Offer, Placement, Plan, RouterPlacement, Scaling
 from coe.types.hardware import ALWAYS_PAID
 
@@ -96,6 +97,8 @@ def _configured_bounds(plan: Plan, placement: Placement, scaling: Scaling) -> Bo
     minimum = 0 if placement.is_standby else configured_minimum(placement, scaling)
     maximum = max_replicas(placement, scaling)
 
+    if placement.is_overflow and scaling.policy == "reach":
+        return Bounds(min(placement.min_replicas, maximum), maximum)
     if minimum > 0:
         redundant = max(plan.workload.min_replicas, 1 + _replicas_lost_with_node(plan, placement))
         minimum = max(minimum, min(max(redundant, placement.min_replicas), placement.replicas, maximum))
@@ -311,6 +314,11 @@ def work_per_query_s(plan: Plan, placement: Placement) -> float:
     return calls_per_query(plan, placement.member) * placement.traffic * placement.full_s / placement.batch_size
 
 
+def whole_work_per_query_s(plan: Plan, placement: Placement) -> float:
+    """Return `work_per_query_s` if the placement took all calls to its model."""
+    return calls_per_query(plan, placement.member) * placement.full_s / placement.batch_size
+
+
 def calls_per_query(plan: Plan, member: str) -> float:
     """Return a model's planned share of the queries. As in the planner, it is at least half a row of the sample."""
     return max(plan.stats.calls[member], 1 / (2 * plan.stats.items))
@@ -341,6 +349,12 @@ class Sizing:
 
         survivors = _round_up(work / SURVIVING_UTILISATION)
         return np.maximum(replicas, np.where(survivors > 0, survivors + self.spare_replicas, 0))
+
+    def max_work(self, replicas: int) -> float:
+        """Return the most work for which this many replicas are enough."""
+        if not self.spare_replicas:
+            return replicas * self.utilization
+        return min(replicas * self.utilization, max(0, replicas - self.spare_replicas) * SURVIVING_UTILISATION)
 
     def exceeds(self, work: float, replicas: int) -> bool:
         """Return whether the work needs more than this many replicas, by more than the noise of a constant load."""
@@ -412,9 +426,26 @@ def replicas_for_work(plan: Plan, placement: Placement, work: FloatArray | float
     return Sizing.of(plan, placement, scaling).replicas(work)
 
 
+def work_for_load(plan: Plan, placement: Placement, rate_per_s: FloatArray | float, scaling: Scaling) -> FloatArray:
+    """Return a placement's work, in replica-seconds per second, for loads at the first tier."""
+    peers = [other for other in plan.placements if other.member == placement.member]
+    if placement.is_standby or not any(peer.is_overflow for peer in peers):
+        return np.asarray(rate_per_s * work_per_query_s(plan, placement))
+
+    loads = [
+        DeploymentLoad(
+            peer,
+            whole_work=rate_per_s * whole_work_per_query_s(plan, peer),
+            max_work=Sizing.of(plan, peer, scaling).max_work(min(peer.replicas, max_replicas(peer, scaling))),
+        )
+        for peer in peers
+    ]
+    return fill_in_order(loads)[placement.deployment]
+
+
 def replicas_for_load(plan: Plan, placement: Placement, rate_per_s: FloatArray | float, scaling: Scaling) -> IntArray:
     """Return a placement's replicas, within its bounds, for loads at the first tier and the planned throughput."""
-    work = rate_per_s * work_per_query_s(plan, placement)
+    work = work_for_load(plan, placement, rate_per_s, scaling)
     bounds = replica_bounds(plan, placement, scaling)
     return np.clip(replicas_for_work(plan, placement, work, scaling), bounds.minimum, bounds.maximum)
 

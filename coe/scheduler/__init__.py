@@ -3,6 +3,7 @@
 The entry point:
 
     request       `PlanRequest`: everything that a plan is made from
+    effort        the named efforts of a search, and the work budget for advice
     schedule      `schedule`: the steps from a request to a plan
     api           `coe.plan`, which validates its arguments and builds a request
 
@@ -15,10 +16,18 @@ The cheapest fleet, for a cascade and for a single model alike:
     tuning        their batch sizes
     acceptance    the simulations that every plan must pass
 
+The cheapest autoscaled month, likewise:
+
+    month_search      simulates layouts, from the cheapest upward
+    month_layouts     lists them by their estimated monthly cost
+    month_choices     the ways to run one model
+    headroom, floors  the target utilization for a trace, and the replicas that always run
+
 The other steps:
 
     baseline      the single model that a plan is compared with
-    month         the layout with the cheapest autoscaled month; `headroom` and `floors` choose its reserves
+    budget        the most accurate cascade that a budget pays for
+    month         the monthly costs of the plan and of its baseline
     monitoring    capacity for audits and shadow mode
     standbys      each model's fallback on another instance type
 
@@ -28,6 +37,7 @@ Explanations:
     sensitivity         what each constraint costs, and the cost at other loads
     saving_steps        the sources of the saving
     owned_fleet         the free GPUs and the highest load of servers that are paid for anyway
+    trade_offs          the rent and the accuracy of a few other cascades
     what_if, diff       changes to the inputs, and the differences between two plans
     plot_candidates     the cascades in a plan's plot of cost and accuracy
 

@@ -10,6 +10,7 @@ from coe.errors import InvalidInput, Problem
 from coe.planner.branch_and_bound import RemainingTime
 from coe.planner.candidates import dispatch_variants
 from coe.planner.pins import Pins
+from coe.scheduler.effort import Effort
 from coe.scheduler.request import SPLIT, PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.types import Cascade, Certificate, Plan, Pool, Prices, Profiles, Workload
@@ -99,7 +100,7 @@ def plan(
         cascades=tuple(candidates) if workload.budget is None else most_accurate_first(candidates, predictions),
         budget=workload.budget,
         baseline_profiles=baseline_profiles,
-        is_simulated=simulated,
+        effort=Effort.FULL if simulated else Effort.BOUND,
         has_reasons=reasons,
         fingerprints=inputs or {},
         python_path=python_path,

@@ -1,4 +1,4 @@
-"""The cheapest fleet for a constant load. Cascades, baselines and the loads of a month all get theirs here.
+"""The cheapest fleet for a constant load. Cascades and baselines both get theirs here.
 
 A *candidate* is one cascade in one cluster. Each has a lower bound on its cost, and is skipped if that exceeds the best
 placement so far. Two passes go over the candidates:
@@ -28,6 +28,7 @@ from coe.planner.problem import PlacementProblem
 from coe.planner.relaxation import without_queues
 from coe.planner.wider_search import interval_relaxation
 from coe.scheduler.acceptance import Judge
+from coe.scheduler.effort import Effort
 from coe.scheduler.fleet_search import FleetSearch, can_search_fleets
 from coe.scheduler.request import PlanRequest
 from coe.types import SolverReport
@@ -36,6 +37,8 @@ MIN_UTILIZATION = 0.1
 UTILIZATION_STEP = 0.85
 """The solver's placements are tried at target utilizations that fall by this factor."""
 
+_MAX_TYPES = 3
+"""The most instance types in a fleet beyond the latency bound."""
 _MAX_REJECTIONS = 12
 _CHEAPER_USD_PER_HOUR = 10 * USD_TOLERANCE
 _SIGNIFICANT_Z = 2.0
@@ -101,6 +104,9 @@ def cheapest_fleet(request: PlanRequest, *, frees_gpus: bool = False) -> FleetRe
         InvalidInput: The request lacks something that a cascade's problem needs.
         Unavailable: The request's time limit ran out before any placement was found.
     """
+    if request.effort.is_short:
+        request = replace(request, remaining=request.work.metered(request.remaining))
+
     search = _Search(request, list(_entries(request)), Judge(request))
     search.run()
     if frees_gpus:
@@ -120,11 +126,12 @@ def _entries(request: PlanRequest) -> Iterator[_Entry]:
     for cascade in request.cascades:
         candidate = build_candidate(cascade, request)
         precedence = (-_credited_accuracy(candidate, request), len(cascade.members))
-        if not request.prefers_accuracy:
-            precedence = (0.0, 0)
 
         # Shared replicas win at equal cost, because they leave more of the nodes free.
         problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
+        if request.effort.is_short:
+            problems = [replace(problem, gap=request.work.gap) for problem in problems]
+
         for problem in problems:
             in_cluster = replace(candidate, problem=problem, other_clusters=())
             yield _Entry(in_cluster, precedence, _lower_bound_usd_per_hour(problem, request))
@@ -175,7 +182,7 @@ def _has_more_load(problem: PlacementProblem, other: PlacementProblem) -> bool:
 
 
 def _searches_fleets(problem: PlacementProblem, request: PlanRequest) -> bool:
-    return request.is_simulated and not request.is_within_bound and can_search_fleets(problem)
+    return request.is_simulated and can_search_fleets(problem)
 
 
 # --- The search ---
@@ -325,8 +332,9 @@ class _Search:
         if solution is None:
             return
 
+        max_types = _MAX_TYPES if self._request.effort is Effort.FULL else 1
         search = FleetSearch(candidate, self._judge, min_usd_per_hour, budget_usd_per_hour)
-        placed = search.cheapest(replace(candidate, problem=relaxed).with_solution(solution), self._request.max_types)
+        placed = search.cheapest(replace(candidate, problem=relaxed).with_solution(solution), max_types)
         entry.searched_usd_per_hour = budget_usd_per_hour if placed is None else placed.usd_per_hour
         if placed is not None:
             self._record(entry, placed)

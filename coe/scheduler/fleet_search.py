@@ -99,9 +99,7 @@ class FleetSearch:
         assert region is not None
         self._budgets_s = region.max_latency_s
 
-        late_share = 1 - candidate.workload.latency_quantile
-        late_shares = [late_share / max(reach, 2 * late_share) for reach in candidate.stats.reach]
-        self._layouts = Layouts(self._problem, self._budgets_s, late_shares)
+        self._layouts = Layouts(self._problem, self._budgets_s, candidate.late_shares)
 
     def cheapest(self, relaxed: PlacedCandidate, max_types: int) -> PlacedCandidate | None:
         """Return the cheapest placement that the simulator accepts, or None if no fleet within the budget passes.
@@ -154,7 +152,7 @@ class FleetSearch:
         def passes(count: int) -> bool:
             completed = (*fleet, (machine, count))
             nodes = _nodes(completed)
-            is_too_cheap = _usd_per_hour(completed) + self._max_fees_usd_per_hour < self._min_usd_per_hour
+            is_too_cheap = self._usd_per_hour(completed) + self._max_fees_usd_per_hour < self._min_usd_per_hour
             if is_too_cheap or _supply_of(completed).min() < 1:
                 return False
             if not self._layouts.is_promising(nodes):
@@ -202,9 +200,12 @@ class FleetSearch:
         gain_s = _ESTIMATE_ERROR * max(0.0, *gains_s) + waited * self._problem.batch_wait_s
         return missed_s - gain_s > (1 + _NOISE) * self._problem.latency_s
 
+    def _usd_per_hour(self, fleet: _Fleet) -> float:
+        return self._problem.paid_usd_per_hour + sum(count * machine.usd_per_hour for machine, count in fleet)
+
     def _affordable(self, fleet: _Fleet, machine: _Machine) -> int:
         """Return the most machines of one type that a fleet can add."""
-        left_usd = self._max_usd_per_hour - _usd_per_hour(fleet)
+        left_usd = self._max_usd_per_hour - self._usd_per_hour(fleet)
         if left_usd >= machine.max_count * machine.usd_per_hour:
             return machine.max_count
         return int(left_usd / machine.usd_per_hour) if left_usd > 0 else 0
@@ -212,7 +213,7 @@ class FleetSearch:
     def _may_suffice(self, fleet: _Fleet, menu: Sequence[_Machine]) -> bool:
         """Return whether the budget allows one of each machine, and then has enough left for the throughput."""
         fleet = (*fleet, *((machine, 1) for machine in menu))
-        left_usd = self._max_usd_per_hour - _usd_per_hour(fleet)
+        left_usd = self._max_usd_per_hour - self._usd_per_hour(fleet)
         if left_usd < 0:
             return False
         if left_usd == math.inf or not all(machine.usd_per_hour for machine in menu):
@@ -293,10 +294,6 @@ def can_search_fleets(problem: PlacementProblem) -> bool:
 
 def _nodes(fleet: _Fleet) -> Nodes:
     return {node_type: count for machine, count in fleet for node_type in machine.node_types}
-
-
-def _usd_per_hour(fleet: _Fleet) -> float:
-    return sum(count * machine.usd_per_hour for machine, count in fleet)
 
 
 def _supply_of(fleet: _Fleet) -> FloatArray:

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import numpy as np
-
 from coe.router import scaling as policy
 from coe.scheduler.acceptance import Judge
-from coe.simulator.month import fleet_capacity_per_s, resize
+from coe.simulator.month import fleet_capacity_per_s, resize, running_replicas
 from coe.types import Plan, Scaling
 
 _LOAD_FRACTIONS = tuple(0.8**step for step in range(22))
@@ -22,7 +20,7 @@ def can_choose_floor(scaling: Scaling) -> bool:
 
 def with_floor_for_load(plan: Plan, rate_per_s: float, scaling: Scaling) -> Plan:
     """Return a plan that never has fewer replicas than the policy chooses for this load."""
-    return _with_floor(plan, _replicas_for_load(plan, rate_per_s, scaling)) if rate_per_s else plan
+    return _with_floor(plan, running_replicas(plan, rate_per_s, scaling)) if rate_per_s else plan
 
 
 def with_full_floor(plan: Plan) -> Plan:
@@ -30,34 +28,47 @@ def with_full_floor(plan: Plan) -> Plan:
     return _with_floor(plan, {placement.deployment: placement.replicas for placement in plan.placements})
 
 
-def with_simulated_floor(plan: Plan, scaling: Scaling, judge: Judge) -> Plan:
+def with_simulated_floor(plan: Plan, scaling: Scaling, judge: Judge, *, has_margin: bool = True) -> Plan:
     """Return a plan that shrinks only as far as its fleet still meets the SLO in a simulation.
 
-    A plan that the simulator sized has no latency bound to rely on, and fewer replicas queue more at equal utilization.
+    Fewer replicas queue more at equal utilization. `has_margin` allows for the error of estimated timings, which a plan
+    within the latency bound has already.
     """
-    peak_per_s = plan.workload.rate_per_s
-    slowdowns = judge.error_factors(plan)
     smallest = {placement.deployment: placement.replicas for placement in plan.placements}
-
-    for fraction in _LOAD_FRACTIONS:
-        replicas = _replicas_for_load(plan, fraction * peak_per_s, scaling)
-        if replicas == smallest:
-            continue
-
-        # The policy keeps these replicas up to this load.
-        capacity_per_s = float(fleet_capacity_per_s(plan, {name: np.array(count) for name, count in replicas.items()}))
-        rate_per_s = min(peak_per_s, policy.target_utilization(plan, scaling) * capacity_per_s)
-
-        workload = plan.workload.model_copy(update={"rate_per_s": rate_per_s})
-        fleet = resize(plan, replicas).model_copy(update={"workload": workload})
-        if judge.latency_s(fleet, slowdowns) > workload.latency_s:
+    for replicas in _smaller_fleets(plan, scaling):
+        if _latency_s(plan, replicas, scaling, judge, has_margin=has_margin) > plan.workload.latency_s:
             break
         smallest = replicas
     return _with_floor(plan, smallest)
 
 
-def _replicas_for_load(plan: Plan, rate_per_s: float, scaling: Scaling) -> dict[str, int]:
-    return {p.deployment: max(1, int(policy.replicas_for_load(plan, p, rate_per_s, scaling))) for p in plan.placements}
+def scaled_down_latency_s(plan: Plan, scaling: Scaling, judge: Judge, *, has_margin: bool) -> float:
+    """Return the latency of a smaller fleet that misses the SLO, or 0 if all that the policy may choose meet it."""
+    for replicas in reversed(_smaller_fleets(plan, scaling)):
+        latency_s = _latency_s(plan, replicas, scaling, judge, has_margin=has_margin)
+        if latency_s > plan.workload.latency_s:
+            return latency_s
+    return 0.0
+
+
+def _smaller_fleets(plan: Plan, scaling: Scaling) -> list[dict[str, int]]:
+    """Return the replicas at falling loads, without the planned ones and without repetitions."""
+    fleets = [{placement.deployment: placement.replicas for placement in plan.placements}]
+    for fraction in _LOAD_FRACTIONS:
+        replicas = running_replicas(plan, fraction * plan.workload.rate_per_s, scaling)
+        if replicas != fleets[-1]:
+            fleets.append(replicas)
+    return fleets[1:]
+
+
+def _latency_s(plan: Plan, replicas: Mapping[str, int], scaling: Scaling, judge: Judge, *, has_margin: bool) -> float:
+    """Simulate a fleet at the highest load for which the policy keeps it."""
+    capacity_per_s = float(fleet_capacity_per_s(plan, replicas))
+    rate_per_s = min(plan.workload.rate_per_s, policy.target_utilization(plan, scaling) * capacity_per_s)
+
+    workload = plan.workload.model_copy(update={"rate_per_s": rate_per_s})
+    fleet = resize(plan, replicas).model_copy(update={"workload": workload})
+    return judge.latency_s(fleet, judge.error_factors(plan) if has_margin else {})
 
 
 def _with_floor(plan: Plan, replicas: Mapping[str, int]) -> Plan:

@@ -18,12 +18,11 @@ from typing import NamedTuple
 import numpy as np
 
 from coe.report.money import SAME
-from coe.router import scaling as policy
 from coe.scheduler.floors import can_choose_floor, with_floor_for_load
 from coe.simulator import verify
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
-from coe.simulator.month import Replay, fleet_capacity_per_s, replay_load, resize, resize_for_peak
+from coe.simulator.month import Replay, fleet_capacity_per_s, replay_load, resize, resize_for_peak, running_replicas
 from coe.types import FloatArray, Plan, Profiles, Scaling
 from coe.types.loads import Headroom, LoadCurve
 from coe.types.tables import PredictionTable
@@ -232,13 +231,10 @@ def _fleets(plan: Plan, load: LoadCurve, scaling: Scaling) -> Iterator[tuple[flo
     sizes = 0
     previous_per_s = 0.0
     while True:
-        replicas = {
-            placement.deployment: np.maximum(1, policy.replicas_for_load(plan, placement, rate_per_s, scaling))
-            for placement in plan.placements
-        }
+        replicas = running_replicas(plan, rate_per_s, scaling)
         capacity_per_s = float(fleet_capacity_per_s(plan, replicas))
         if capacity_per_s > previous_per_s:
-            yield capacity_per_s, resize(plan, {name: int(count) for name, count in replicas.items()})
+            yield capacity_per_s, resize(plan, replicas)
             previous_per_s = capacity_per_s
             sizes += 1
 

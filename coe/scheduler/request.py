@@ -11,6 +11,7 @@ from coe.errors import InvalidInput
 from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime
 from coe.planner.candidates import PlanningInputs
 from coe.planner.pins import without_replica_counts
+from coe.scheduler.effort import Effort, WorkBudget
 from coe.types import Cascade, Profiles, Scaling, Tier
 from coe.types.loads import LoadCurve
 from coe.types.workloads import Budget
@@ -37,10 +38,8 @@ class PlanRequest(PlanningInputs):
         has_audits: Whether a cascade of one tier gets the reference model beside it, for audits.
         is_shadow: Whether the reference model answers every query, while the cascade is only compared with it.
         may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have no room for the routers.
-        is_simulated: Whether plans must meet the SLO in a simulation. If not, the analytic latency bound decides.
-        is_within_bound: Whether plans must also be within that bound, which holds for any number of replicas.
-        max_types: The most instance types in a fleet beyond that bound. Fewer make the search quicker.
-        prefers_accuracy: Whether the most accurate cascade wins at equal cost. If not, the lowest usage cost does.
+        effort: How thoroughly fleets are searched and tested.
+        work: The budget for advice, which all requests that derive from this one share.
         is_price_only: Whether the plan will not be served, and so needs no baseline, standbys or probability scales.
         has_reasons: Whether to add the sources of the saving, and the cost with looser constraints and at other loads.
         is_hypothetical: Whether the request differs from its project's settings. Such plans are not cached.
@@ -60,10 +59,8 @@ class PlanRequest(PlanningInputs):
     is_shadow: bool = False
     may_add_router_nodes: bool = False
 
-    is_simulated: bool = True
-    is_within_bound: bool = False
-    max_types: int = 3
-    prefers_accuracy: bool = True
+    effort: Effort = Effort.FULL
+    work: WorkBudget = field(default_factory=WorkBudget, compare=False)
     is_price_only: bool = False
     has_reasons: bool = True
     is_hypothetical: bool = False
@@ -73,6 +70,11 @@ class PlanRequest(PlanningInputs):
     python_path: str = ""
     progress: Callable[[int, int], None] | None = None
     remaining: RemainingTime | None = None
+
+    @property
+    def is_simulated(self) -> bool:
+        """Whether plans must meet the SLO in a simulation."""
+        return self.effort.is_simulated
 
     @property
     def max_router_nodes(self) -> float:

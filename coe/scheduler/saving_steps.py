@@ -85,10 +85,14 @@ def _simpler_changes(
 def _on_same_node_types(best: PlacedCandidate, single: PlacedCandidate, request: PlanRequest) -> PlacedCandidate:
     """Place the chosen cascade on a single model's instance types. Return `best` if it cannot run there.
 
-    Models that have no profile on these types, such as CPU-only models beside GPUs, may run anywhere.
+    Models that have no profile on these types, such as CPU-only models beside GPUs, may run anywhere. So may all
+    models if the user has written a placement, which must not get the credit for what the cascade saves without it.
     """
+    if request.pins:
+        return cheapest_fleet(replace(request.for_cascades(best.cascade), pins=(), remaining=None)).best or best
+
     node_types = _node_types(single)
-    if not request.pins and _node_types(best) <= node_types:
+    if _node_types(best) <= node_types:
         return best
 
     offers = [request.prices.offer(node_type) for node_type in node_types]

@@ -97,7 +97,7 @@ def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) 
 
     fields = {"rejected": fleet.rejected, **baselines.plan_fields(best, request)}
     if request.has_reasons:
-        fields["sensitivities"] = sensitivities(best, fleet.problem, request.remaining)
+        fields["sensitivities"] = sensitivities(best, fleet.problem, request)
     if request.has_reasons and baselines.baseline is not None:
         fields["saving_steps"] = saving_steps(best, baselines.baseline, request)
     return build_plan(best, request, solver).model_copy(update=fields)

@@ -8,12 +8,16 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
+from coe.cost.fees import hosted_model_names
 from coe.errors import CoeError, Unavailable
-from coe.planner.branch_and_bound import USD_TOLERANCE, RemainingTime, solve
+from coe.planner.branch_and_bound import USD_TOLERANCE, solve
 from coe.planner.candidates import PlacedCandidate
 from coe.planner.check import price
 from coe.planner.problem import PlacementProblem
+from coe.scheduler.acceptance import Judge
+from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.fleet_search import can_search_fleets
 from coe.scheduler.request import PlanRequest
 from coe.types import LoadPoint, Plan, Sensitivity
 
@@ -29,66 +33,90 @@ class _Relaxation(NamedTuple):
     problem: PlacementProblem
 
 
-def sensitivities(
-    best: PlacedCandidate, problem: PlacementProblem, remaining: RemainingTime | None = None
-) -> tuple[Sensitivity, ...]:
-    """Return the cost after loosening each binding constraint of a placement's problem, largest saving first."""
+def sensitivities(best: PlacedCandidate, problem: PlacementProblem, request: PlanRequest) -> tuple[Sensitivity, ...]:
+    """Return an upper bound on the cost after loosening each binding constraint of a problem, largest saving first."""
     binding = []
     for relaxation in _relaxations(best, problem):
-        usd_per_hour = _cheaper_usd_per_hour(relaxation.problem, best.usd_per_hour, remaining)
-        if usd_per_hour is not None and usd_per_hour < best.usd_per_hour - USD_TOLERANCE:
+        cheaper = None if request.work.is_spent else _cheaper_placement(best, relaxation.problem, request)
+        if cheaper is not None:
+            usd_per_hour = cheaper.usd_per_hour
             binding.append(
                 Sensitivity(promise=relaxation.constraint, change=relaxation.description, usd_per_hour=usd_per_hour)
             )
     return tuple(sorted(binding, key=lambda sensitivity: sensitivity.usd_per_hour))
 
 
-def cost_at_other_loads(plan: Plan, request: PlanRequest) -> tuple[LoadPoint, ...]:
-    """Return the cost of fixed fleets for a plan's cascade and for its baseline, at each of `LOAD_FACTORS`."""
-    cascade_costs = _costs_by_load(request.for_cascades(plan.cascade), plan.cost.usd_per_hour_allocation)
+def _cheaper_placement(
+    best: PlacedCandidate, problem: PlacementProblem, request: PlanRequest
+) -> PlacedCandidate | None:
+    """Return the solver's placement for a looser problem, if it is cheaper and passes the test of every plan."""
+    try:
+        solution = solve(
+            problem, below_usd_per_hour=best.usd_per_hour, remaining=request.work.metered(request.remaining)
+        )
+    except Unavailable:
+        return None
+    if solution is None or price(problem, solution) >= best.usd_per_hour - USD_TOLERANCE:
+        return None
 
-    single_costs: dict[float, float | None] = dict.fromkeys(cascade_costs)
+    load_factor = sum(problem.demand_per_s.values()) / sum(best.problem.demand_per_s.values())
+    looser = request.with_workload(latency_s=problem.latency_s, rate_per_s=load_factor * request.workload.rate_per_s)
+    placed = replace(best, problem=problem, workload=looser.workload).with_solution(solution)
+    return Judge(looser).accept(placed) if request.is_simulated and can_search_fleets(problem) else placed
+
+
+def cost_at_other_loads(plan: Plan, request: PlanRequest) -> tuple[LoadPoint, ...]:
+    """Return upper bounds on the cost of fixed fleets for a plan's cascade and its baseline, at `LOAD_FACTORS`.
+
+    Reports on a fixed fleet compare a lower load with the baseline at that load. A bound would overstate the saving, so
+    those costs get the plan's own effort.
+    """
+    cascade = request.for_cascades(plan.cascade)
+    planned_usd = plan.cost.usd_per_hour_allocation
+
+    single = None
+    single_planned_usd = 0.0
     if (baseline := plan.baseline) is not None:
         single = request.for_single_models(baseline.member)
         single = single.as_run_today() if baseline.engine else single
+        single_planned_usd = baseline.cost.usd_per_hour_allocation
 
-        is_same = single.cascades[0].tiers == plan.cascade.tiers and not baseline.engine and not request.pins
-        single_costs = cascade_costs if is_same else _costs_by_load(single, baseline.cost.usd_per_hour_allocation)
-
-    return tuple(
-        LoadPoint(rate_per_s=rate_per_s, cascade_usd_per_hour=usd, single_usd_per_hour=single_costs[rate_per_s])
-        for rate_per_s, usd in cascade_costs.items()
-        if rate_per_s in single_costs
-    )
-
-
-def _costs_by_load(request: PlanRequest, planned_usd_per_hour: float) -> dict[float, float | None]:
-    """Return the cost of a request's cascade by load. It is None without a placement, and missing if unknown."""
-    costs = {}
-    for factor in LOAD_FACTORS:
-        if request.remaining is not None and request.remaining() <= 0:
-            break
+    is_baseline = baseline is not None and plan.cascade.members == (baseline.member,) and not baseline.engine
+    points = []
+    for factor in sorted(LOAD_FACTORS, key=lambda factor: abs(math.log(factor))):
+        is_exact = factor == 1 or (factor < 1 and plan.month is None)
+        if (request.remaining is not None and request.remaining() <= 0) or (request.work.is_spent and not is_exact):
+            continue
 
         with suppress(CoeError):  # a higher load may be too much for the routers or the solver
-            usd_per_hour = planned_usd_per_hour if factor == 1 else _cost_at(request, factor, planned_usd_per_hour)
-            costs[factor * request.workload.rate_per_s] = usd_per_hour
-    return costs
+            single_usd = None if single is None else _cost_at(single, factor, single_planned_usd, is_exact=is_exact)
+            usd = single_usd if is_baseline and not request.pins else _cost_at(cascade, factor, planned_usd)
+            point = LoadPoint(
+                rate_per_s=factor * request.workload.rate_per_s,
+                cascade_usd_per_hour=usd,
+                single_usd_per_hour=single_usd,
+                is_single_exact=is_exact,
+            )
+            points.append(point)
+    return tuple(sorted(points, key=lambda point: point.rate_per_s))
 
 
-def _cost_at(request: PlanRequest, factor: float, planned_usd_per_hour: float) -> float | None:
-    """Return the cost at a multiple of the planned load, or None if there is no placement.
-
-    Simulating every load would take too long. The simulator is used only if the latency bound allows no placement.
-    """
+def _cost_at(
+    request: PlanRequest, factor: float, planned_usd_per_hour: float, *, is_exact: bool = False
+) -> float | None:
+    """Return the cost at a multiple of the planned load, or None if there is no placement."""
+    if factor == 1:
+        return planned_usd_per_hour
     request = request.at_load(factor * request.workload.rate_per_s)
 
     # Copies of the planned fleet carry any load, unless a quota prevents them.
     if all(offer.quota is None for offer in request.prices.offers):
         request = request.within_budget(math.ceil(factor) * planned_usd_per_hour)
 
-    placed = cheapest_fleet(replace(request, is_simulated=False)).best
-    if placed is None and request.is_simulated:
-        placed = cheapest_fleet(replace(request, max_types=1)).best
+    placements = (
+        cheapest_fleet(replace(request, effort=effort)).best for effort in _efforts(request, factor, is_exact)
+    )
+    placed = next(filter(None, placements), None)
 
     costs = [] if placed is None else [placed.usd_per_hour]
     if factor < 1:
@@ -96,15 +124,14 @@ def _cost_at(request: PlanRequest, factor: float, planned_usd_per_hour: float) -
     return min(costs, default=None)
 
 
-def _cheaper_usd_per_hour(
-    problem: PlacementProblem, below_usd_per_hour: float, remaining: RemainingTime | None
-) -> float | None:
-    """Return the cost of the cheapest solution below a limit, or None if there is none or time runs out."""
-    try:
-        solution = solve(problem, below_usd_per_hour=below_usd_per_hour, remaining=remaining)
-    except Unavailable:
-        return None
-    return None if solution is None else price(problem, solution)
+def _efforts(request: PlanRequest, factor: float, is_exact: bool) -> list[Effort]:
+    """Return the efforts to try in turn. Simulating hosted models or a far higher load would take too long."""
+    hosted = hosted_model_names(request.pool, request.prices)
+    if not request.is_simulated or not hosted.keys().isdisjoint(request.cascades[0].members):
+        return [Effort.BOUND]
+    if is_exact:
+        return [request.effort]
+    return [Effort.QUICK] if factor < LOAD_FACTORS[-1] else [Effort.ROUGH, Effort.QUICK]
 
 
 def _relaxations(best: PlacedCandidate, problem: PlacementProblem) -> Iterator[_Relaxation]:
@@ -146,8 +173,8 @@ def _quota_relaxations(best: PlacedCandidate, problem: PlacementProblem) -> Iter
 
         parts = next((parts for parts in problem.machines if node_type in parts), (node_type,))
         if node_type == parts[0]:
-            raised = {**problem.quota, **dict.fromkeys(parts, quota + 1)}
-            yield _Relaxation("quota", f"one more {' with '.join(parts)}", replace(problem, quota=raised))
+            raised = problem.with_quotas(dict.fromkeys(parts, quota + 1))
+            yield _Relaxation("quota", f"one more {' with '.join(parts)}", raised)
 
 
 def _round_to_one_digit(value: float) -> float:

@@ -151,7 +151,7 @@ class _Search:
         planned = (self._plan.offer(placement.node_type) for placement in self._placements)
         is_same_hardware = any(_hardware(other) == _hardware(offer) and other.market != "spot" for other in planned)
 
-        usd_per_hour = round(candidate.nodes * offer.usd_per_hour, 6)
+        usd_per_hour = round(candidate.nodes * offer.marginal_usd_per_hour, 6)
         return is_same_hardware, usd_per_hour, offer.usd_per_hour, abs(candidate.column.share - self._main.share)
 
     # --- Candidates ---
@@ -212,6 +212,7 @@ class _Search:
             "on_vcpus": column.on_vcpus,
             "traffic": 0.0,
             "is_standby": True,
+            "is_overflow": False,
             "expected_batch": batch,
             "expected_busy_s": service_s(column.profile, batch) / batch / column.share,
             "full_batch_s": service_s(column.profile, main.batch_size) / column.share,

@@ -16,6 +16,7 @@ from coe.cascade.evaluate import route
 from coe.errors import Infeasible, InvalidInput
 from coe.report.money import monthly
 from coe.report.views.trade_offs import TradeOff, TradeOffs
+from coe.scheduler.effort import Effort
 from coe.scheduler.request import PlanRequest, single_model_cascade
 from coe.scheduler.schedule import schedule
 from coe.types import Cascade, Front, FrontPoint, Plan
@@ -51,7 +52,7 @@ def trade_offs(plan: Plan, request: PlanRequest, front: Front, predictions: Pred
     if cost.single == front.reference and cost.single_usd is not None:
         rows.setdefault(reference.tiers, row(reference, cost.single_usd - (cost.single_mistakes_usd or 0.0)))
 
-    quick = replace(request, is_simulated=False)
+    quick = replace(request, effort=Effort.BOUND)
     for cascade in (reference, *(point.cascade for point in _other_points(front))):
         if cascade.tiers not in rows and (usd := monthly_rent_usd(cascade, quick)) is not None:
             rows[cascade.tiers] = row(cascade, usd)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, usd_per_busy_s
+from coe.cost.paid_capacity import idle_usd_per_hour
 from coe.cost.shared_replicas import placement_profile
 from coe.report.money import fees_usd_per_hour
 from coe.report.replay import SteppedLoad, recent_min
@@ -67,19 +68,19 @@ class Replay:
     @property
     def usd_per_hour(self) -> FloatArray:
         """The rent and the fees."""
-        return self._rent_usd_per_hour(self.billed) + self._fees_usd_per_hour
+        return self._rent_usd_per_hour(self.billed) + idle_usd_per_hour(self.plan) + self._fees_usd_per_hour
 
     def cost(self) -> MonthCost:
         """Return the cost of an average month of this load."""
         plan = self.plan
-        rent = self._rent_usd_per_hour(self.billed)
+        rent = self._rent_usd_per_hour(self.billed) + idle_usd_per_hour(plan)
         fees = self._fees_usd_per_hour
         excess_per_s = self.excess_per_s
 
         starting = {name: billed - self.running[name] for name, billed in self.billed.items()}
         empty = {name: np.maximum(0, running - self.needed[name]) for name, running in self.running.items()}
         bounds = policy.node_bounds(plan, self.scaling)
-        min_usd_per_hour = sum(
+        min_usd_per_hour = idle_usd_per_hour(plan) + sum(
             node.usd_per_hour * (node.count if node.market in ALWAYS_PAID else bounds[node.node_type].minimum)
             for node in plan.nodes
         )
@@ -199,7 +200,7 @@ def rent_steps(plan: Plan, scaling: Scaling) -> RentSteps:
     replicas = {p.deployment: policy.replicas_for_load(plan, p, rate_per_s, scaling) for p in _self_hosted(plan)}
     occupied = policy.nodes_for_replicas(plan, replicas)
 
-    usd_per_hour = np.zeros(len(rate_per_s))
+    usd_per_hour = np.full(len(rate_per_s), float(idle_usd_per_hour(plan)))
     for node in plan.nodes:
         minimum = node.count if node.market in ALWAYS_PAID else 0
         usd_per_hour += node.usd_per_hour * np.maximum(minimum, occupied[node.node_type])
@@ -208,29 +209,58 @@ def rent_steps(plan: Plan, scaling: Scaling) -> RentSteps:
     return tuple(zip(rate_per_s[ends_step].tolist(), usd_per_hour[ends_step].tolist(), strict=True))
 
 
-def fleet_capacity_per_s(plan: Plan, replicas: Mapping[str, IntArray]) -> FloatArray:
+def fleet_capacity_per_s(plan: Plan, replicas: Mapping[str, IntArray | int]) -> FloatArray:
     """Return the load that saturates the routers or the busiest deployment, for replica counts by deployment."""
     capacity_per_s = np.array(plan.router.capacity_per_s or math.inf)
     for placement in _self_hosted(plan):
-        if work_s := policy.work_per_query_s(plan, placement):
+        if peers := _filled_in_order(plan, placement):
+            together_per_s = sum(replicas[p.deployment] / policy.whole_work_per_query_s(plan, p) for p in peers)
+            capacity_per_s = np.minimum(capacity_per_s, together_per_s)
+        elif work_s := policy.work_per_query_s(plan, placement):
             capacity_per_s = np.minimum(capacity_per_s, replicas[placement.deployment] / work_s)
     return capacity_per_s
 
 
 def resize(plan: Plan, replicas: Mapping[str, int]) -> Plan:
-    """Return a plan with other replica counts, by deployment. Its nodes and costs are not updated."""
-    placements = tuple(
-        placement.model_copy(update={"replicas": max(1, replicas.get(placement.deployment, placement.replicas))})
-        for placement in plan.placements
-    )
-    return plan.model_copy(update={"placements": placements})
+    """Return a plan with other replica counts, by deployment, and without empty overflow deployments.
+
+    Its nodes and costs are not updated.
+    """
+    counts = {
+        p.deployment: max(int(not p.is_overflow), replicas.get(p.deployment, p.replicas)) for p in plan.placements
+    }
+
+    def throughput_per_s(placement: Placement) -> float:
+        return counts[placement.deployment] * placement.batch_size / placement.full_s
+
+    placements = []
+    for placement in plan.placements:
+        peers = _filled_in_order(plan, placement)
+        traffic = throughput_per_s(placement) / sum(map(throughput_per_s, peers)) if peers else placement.traffic
+        if count := counts[placement.deployment]:
+            placements.append(placement.model_copy(update={"replicas": count, "traffic": traffic}))
+    return plan.model_copy(update={"placements": tuple(placements)})
+
+
+def running_replicas(plan: Plan, rate_per_s: float, scaling: Scaling) -> dict[str, int]:
+    """Return the replicas that the policy keeps for a load, by deployment, with no model at zero."""
+    return {
+        p.deployment: max(int(not p.is_overflow), int(policy.replicas_for_load(plan, p, rate_per_s, scaling)))
+        for p in plan.placements
+    }
+
+
+def _filled_in_order(plan: Plan, placement: Placement) -> list[Placement]:
+    """Return all placements of a placement's model if one of them takes the overflow, and otherwise none."""
+    peers = [other for other in plan.placements if other.member == placement.member]
+    return peers if any(peer.is_overflow for peer in peers) else []
 
 
 def resize_for_peak(plan: Plan, scaling: Scaling) -> Plan:
     """Return a plan whose default ceiling is high enough for its load at the target utilization of `scaling`."""
     replicas = {}
     for placement in _self_hosted(plan):
-        work = plan.workload.rate_per_s * policy.work_per_query_s(plan, placement)
+        work = policy.work_for_load(plan, placement, plan.workload.rate_per_s, scaling)
         needed = int(policy.replicas_for_work(plan, placement, work, scaling))
         replicas[placement.deployment] = max(placement.replicas, needed)
     return resize(plan, replicas)

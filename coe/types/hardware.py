@@ -207,7 +207,7 @@ class Profiles(FrozenModel):
 class Offer(ExtendedModel):
     """One kind of node that can be rented or is owned, and its price. CPU-only nodes have no accelerators."""
 
-    added: ClassVar[tuple[str, ...]] = ("for_routers", "part_of", "is_priced_by_analogy", "network_gbit_per_s")
+    added: ClassVar[tuple[str, ...]] = ("for_routers", "part_of", "is_priced_by_analogy", "network_gbit_per_s", "paid")
     node_type: Name
     accelerator: Name
     """The name that profiles use: ``T4``, ``A100-80GB``; for a CPU-only node a name of its CPU, ``CPU-m6i``."""
@@ -227,6 +227,8 @@ class Offer(ExtendedModel):
     """The site of the workload (``edge``, ``cloud``) where the node is; empty for the one where queries arrive."""
     quota: Count | None = None
     """At most this many nodes; None where there is no limit."""
+    paid: bool | None = None
+    """Whether all nodes of the quota are on the invoice, used or not. `coe.cost.paid_capacity` has a project's default."""
     for_routers: bool = False
     """True: routers run there, and no models."""
     part_of: Name | None = None
@@ -243,6 +245,19 @@ class Offer(ExtendedModel):
     """Whether the price is that of a similar instance type. Read it through `has_estimated_price`."""
     source: str
     date: Day
+
+    @model_validator(mode="after")
+    def _paid_nodes_are_counted(self) -> Self:
+        if self.paid and self.quota is None:
+            raise ValueError("`paid: true` needs the number of nodes that you pay for; add it, as in `quota: 1`")
+        if self.paid and self.market not in ALWAYS_PAID:
+            raise ValueError(f"`paid: true` is for reserved or owned nodes, got {self.market}; add `market: reserved`")
+        return self
+
+    @property
+    def marginal_usd_per_hour(self) -> float:
+        """The amount that using one more node adds to the invoice."""
+        return 0.0 if self.paid else self.usd_per_hour
 
     @property
     def has_estimated_price(self) -> bool:

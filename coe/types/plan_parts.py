@@ -10,6 +10,7 @@ from typing import Annotated, ClassVar, Literal, Self
 from pydantic import Field
 
 from coe.types.base import (
+    Count,
     Day,
     ExtendedModel,
     Fraction,
@@ -48,6 +49,7 @@ class Placement(ExtendedModel):
         "memory_gib",
         "work_by_length",
         "memory_share",
+        "is_overflow",
     )
     member: Name
     node_type: Name
@@ -70,10 +72,12 @@ class Placement(ExtendedModel):
     utilisation: Fraction
     on_vcpus: bool = False
     """Whether the replicas run on the vCPUs of a GPU node, and not on its GPUs."""
-    min_replicas: PositiveCount = 1
+    min_replicas: Count = 1
     """The floor under autoscaling that the planner chose in order to meet the latency SLO."""
     is_standby: bool = False
     """Whether it runs only while planned replicas cannot. Its replica counts are then those for the model's whole load."""
+    is_overflow: bool = False
+    """Whether autoscaling gives it only the load that the planned replicas of the model's other placements leave."""
     shared: tuple[SharedModel, ...] = ()
     """All models of a shared replica. `member` is the first, their *lead*; the others have no placement of their own."""
     price_factor: NotNegative | None = None
@@ -320,15 +324,18 @@ class Sensitivity(FrozenModel):
     change: str
     """In words: ``10 ms more``, ``one more l4-node``."""
     usd_per_hour: NotNegative
-    """The cost of the cheapest plan of the same cascade after the change."""
+    """An upper bound on the cost of the same cascade after the change."""
 
 
-class LoadPoint(FrozenModel):
-    """The cheapest plans at another load: of the cascade, and of the baseline; None where there is none."""
+class LoadPoint(ExtendedModel):
+    """Upper bounds on the cost of the cascade and of the baseline at another load; None if no plan was found."""
 
+    added: ClassVar[tuple[str, ...]] = ("is_single_exact",)
     rate_per_s: Positive
     cascade_usd_per_hour: NotNegative | None = None
     single_usd_per_hour: NotNegative | None = None
+    is_single_exact: bool = False
+    """Whether the baseline's cost is that of its cheapest plan."""
 
 
 class Tried(ExtendedModel):

@@ -141,6 +141,7 @@ def _tier_lines(plan: Plan) -> list[str]:
             else f"     {p.replicas} x {p.deployment} on {p.share:g} {plan.device(p).accelerator} each, "
             + (f"with {p.memory_share:.0%} of its memory, " if p.memory_share else "")
             + f"batch size <= {p.batch_size} (expected {p.expected_batch:.1f}), utilization {p.utilisation:.0%}"
+            + (", for the overflow" if p.is_overflow else "")
             for p in plan.placements
             if p.member in tier.members
         ]
@@ -275,7 +276,7 @@ def _what_would_change_it(plan: Plan) -> list[str]:
     if plan.sensitivities:
         paid = plan.solver.usd_per_hour
         lines = [
-            f"  {s.change} would save ${paid - s.usd_per_hour:.3f}/h (binding constraint: {s.promise})"
+            f"  {s.change} would save at least ${paid - s.usd_per_hour:.3f}/h (binding constraint: {s.promise})"
             for s in plan.sensitivities
         ]
         sections.append("Savings from relaxing a constraint\n" + "\n".join(lines))
@@ -288,7 +289,7 @@ def _what_would_change_it(plan: Plan) -> list[str]:
         sections.append(
             "\n".join(
                 [
-                    f"At other loads{'' if plan.month is None else ', on fixed fleets'}",
+                    f"At other loads{'' if plan.month is None else ', on fixed fleets'} (at most; `--what-if load=…` plans one in full)",
                     head,
                     *rows,
                     f"  {break_even(plan)}",
@@ -346,7 +347,7 @@ def _why(plan: Plan) -> list[str]:
     lines = [f"{gap} among {solver.candidates} candidate {cascades}. {solver.message}".strip()]
     is_for_month = plan.month is not None and plan.month.is_autoscaled and plan.month.load_kind != "constant"
     if is_for_month:
-        lines = ["The lowest monthly cost among the placements that are cheapest at the peak, the mean and low loads."]
+        lines = ["The lowest monthly cost found among instance types, shares, batch sizes and floors."]
     if plan.cascade.compared is not None and plan.cascade.compared.passed_over is not None:
         lines.append(str(plan.cascade.compared.passed_over))
     if is_for_month:

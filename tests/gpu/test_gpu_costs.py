@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 import tempfile
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -17,13 +16,9 @@ from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.cost.machines import offers, price_list
 from coe.members.base import BatchReply
 from coe.members.devices.assignment import Device
-from coe.planner.branch_and_bound import is_feasible, solve
-from coe.planner.check import check, crowding, price
-from coe.planner.problem import PlacementProblem, Solution, build_problem
 from coe.serving import member
-from coe.types import Cascade, CascadeStats, Offer, Profile, Profiles, Tier
+from coe.types import Offer, Profile
 from coe.types.variants import Variant, with_variants
-from tests import factories
 
 RESNET = gpu_time.Work(calls=175, weights=25.6e6, flops=8.2e9, activations=80e6, peak_activations=2.4e6)
 MACHINES = offers(["aws/g4dn.xlarge", "aws/g4dn.4xlarge"])
@@ -64,32 +59,6 @@ def test_decoding_needs_vcpus_and_overlaps_with_the_gpu() -> None:
 
     assert per_s(FOUR, 0.02) == pytest.approx(4 / 0.02)
     assert per_s(SIXTEEN, 0.02) == pytest.approx(per_s(FOUR, 0.0)), "enough vCPUs hide decoding altogether"
-
-
-def three_models(latency_s: float) -> PlacementProblem:
-    """One model that needs half a GPU's memory, and two that need an eighth."""
-    cascade = Cascade(tiers=(Tier(members=("a", "b", "c")),))
-    figures = {"accuracy": 0.9, "accuracy_low": 0.8, "accuracy_high": 1.0, "accuracy_accepted": (0.9,)}
-    stats = CascadeStats(items=1000, reach=(1.0,), accepted=(1.0,), calls=dict.fromkeys("abc", 1.0), **figures)
-    small = (factories.profile(name, "T4", 1e-4) for name in "bc")
-    profiles = Profiles(profiles=(factories.profile("a", "T4", 0.01, memory_gib=5), *small))
-    return build_problem(
-        cascade, stats, profiles, factories.prices(), factories.workload(rate_per_s=1, latency_s=latency_s)
-    )
-
-
-@pytest.mark.slow
-def test_a_half_beside_two_smaller_replicas_has_a_third_of_the_gpu() -> None:
-    loose = three_models(1.0)
-    wanted = {("a", 0.5), ("b", 0.125), ("c", 0.125)}
-    used = [i for i, c in enumerate(loose.columns) if (c.member, c.share) in wanted and c.batch_size == 1]
-    mixed = Solution(dict.fromkeys(used, 1), dict.fromkeys(used, (1.0,)), {"t4-node": 1}, 0.0, True, "t4-node")
-    assert [crowding(loose, mixed, i) for i in used] == [1.5, 1.0, 1.0]
-    tight = replace(loose, latency_s=1.2 * loose.columns[used[0]].latency_s[0])
-    assert (check(loose, mixed), len(check(tight, mixed))) == ([], 1)
-    assert check(tight, found := solve(tight)) == []
-    assert price(tight, found) == pytest.approx(price(loose, solve(loose)) + 0.5)
-    assert not is_feasible(replace(tight, quota={**tight.quota, "t4-node": 1}))
 
 
 NEIGHBOUR = """

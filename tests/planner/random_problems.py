@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from coe.cost.capacity import replica_shares
 from coe.planner.problem import PlacementProblem, build_problem
 from coe.types import BatchTiming, Cascade, CascadeStats, Offer, Prices, Profile, Profiles, Tier
 from tests import factories
@@ -25,7 +26,20 @@ def random_problem(seed: int) -> PlacementProblem:
         min_replicas=int(rng.choice([1, 1, 2])),
     )
     problem = build_problem(cascade, stats, Profiles(profiles=profiles), Prices(offers=(*offers, router)), workload)
-    return replace(problem, columns=tuple(c for c in problem.columns if c.share >= 0.5))
+
+    # The further shares for colocation would be too many for brute force. `colocation_problem` has them.
+    columns = (c for c in problem.columns if c.share in replica_shares(c.profile, c.offer) and not c.needs_colocation)
+    return replace(problem, columns=tuple(c for c in columns if c.share >= 0.5))
+
+
+def colocation_problem(seed: int) -> PlacementProblem:
+    """Two members with every share of one GPU type, whose memory is scarce."""
+    rng = np.random.default_rng(30_000 + seed)
+    cascade, stats = random_cascade(rng, (1, 1))
+    offer = factories.offer(accelerator_memory_gib=float(rng.choice([6.6, 9.2])))
+    profiles = Profiles(profiles=tuple(random_profile(rng, member, offer) for member in cascade.members))
+    workload = factories.workload(rate_per_s=float(rng.uniform(5, 35)), latency_s=float(rng.uniform(0.2, 1.5)))
+    return build_problem(cascade, stats, profiles, Prices(offers=(offer,)), workload)
 
 
 def random_cascade(rng: np.random.Generator, tiers: tuple[int, ...]) -> tuple[Cascade, CascadeStats]:

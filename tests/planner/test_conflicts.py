@@ -95,7 +95,7 @@ def test_proposed_change_states_the_cost_of_the_resulting_plan() -> None:
         changed = apply_proposal(problem, change)
         plan = branch_and_bound.solve(changed)
         assert plan is not None
-        assert change.endswith(f", at ${HOURS_PER_MONTH * price(changed, plan):,.0f} a month")
+        assert change.endswith(f", for at most ${HOURS_PER_MONTH * price(changed, plan):,.0f} a month")
 
 
 def test_conflict_of_min_replicas_and_quota_names_both() -> None:
@@ -116,7 +116,7 @@ def test_conflict_of_redundancy_and_quota_proposes_dropping_the_redundancy():
 
     without_redundancy = make_problem(quotas, **workload)
     usd = HOURS_PER_MONTH * price(without_redundancy, branch_and_bound.solve(without_redundancy))
-    assert f"not having to survive the loss of a node, at ${usd:,.0f} a month" in error.nearest
+    assert f"not having to survive the loss of a node, for at most ${usd:,.0f} a month" in error.nearest
 
 
 def test_proposed_quota_includes_the_router_nodes() -> None:
@@ -126,7 +126,7 @@ def test_proposed_quota_includes_the_router_nodes() -> None:
     error = explain_infeasibility(problem)
     assert conflicting_constraints(error) == ["quota"]
     (change,) = error.nearest
-    assert re.search(r"a quota of \d+ cpu-node instead of 1, at \$", change)
+    assert re.search(r"a quota of \d+ cpu-node instead of 1, for at most \$", change)
     needed = int(change.split("a quota of ")[1].split()[0])
     assert not branch_and_bound.is_feasible(make_problem({**quotas, "cpu-node": needed - 1}, **workload))
     assert branch_and_bound.is_feasible(make_problem({**quotas, "cpu-node": needed}, **workload))

@@ -14,7 +14,7 @@ from coe.planner import branch_and_bound
 from coe.planner.check import check, price
 from coe.planner.dominance import without_dominated_offers
 from coe.planner.problem import PlacementProblem
-from tests.planner.random_problems import random_problem, with_markets_and_sites
+from tests.planner.random_problems import colocation_problem, random_problem, with_markets_and_sites
 
 PROBLEMS = 120
 
@@ -121,3 +121,15 @@ def test_one_share_per_node_type_matches_brute_force():
         solved += 1
 
     assert solved >= 10
+
+
+@pytest.mark.slow
+def test_solver_matches_brute_force_with_colocation():
+    cheaper = 0
+    for seed in range(20):
+        problem = colocation_problem(seed)
+        if compare(problem, seed) != "infeasible":
+            apart = replace(problem, columns=tuple(c for c in problem.columns if not c.needs_colocation))
+            cheaper += price(problem, branch_and_bound.solve(problem)) < price(apart, branch_and_bound.solve(apart))
+
+    assert cheaper >= 2

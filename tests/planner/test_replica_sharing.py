@@ -26,6 +26,7 @@ from coe.project.classifiers.serve.local_plan import on_this_machine
 from coe.project.entries import Places
 from coe.report.summarise import summarise
 from coe.router.scaling import replica_bounds
+from coe.scheduler.effort import Effort
 from coe.scheduler.month import with_month
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.standbys import with_standbys
@@ -151,7 +152,7 @@ def test_local_and_autoscaled_plans_keep_the_group():
     load = LoadCurve.daily(200, 400)
     inputs = (plan.pool, SAMPLE, PROFILES, PRICES, plan.workload)
     autoscaled = with_month(
-        plan, PlanRequest(*inputs, cascades=(CASCADE,), load=load, scaling=Scaling(), is_simulated=False)
+        plan, PlanRequest(*inputs, cascades=(CASCADE,), load=load, scaling=Scaling(), effort=Effort.BOUND)
     )
 
     assert labels(on_this_machine(plan)) == labels(autoscaled) == labels(plan)

@@ -121,7 +121,7 @@ def test_quota_too_small_for_the_routers_is_infeasible() -> None:
         make_plan(prices=few, rate_per_s=10_000.0)
     assert caught.value.conflict == (f"the quotas: cpu-node 2 ({needed.router.replicas} routers need a node each)",)
     (nearest,) = caught.value.nearest
-    more = int(re.match(r"a quota of (\d+) cpu-node instead of 2, at \$", nearest)[1])  # type: ignore[index]
+    more = int(re.match(r"a quota of (\d+) cpu-node instead of 2, for at most \$", nearest)[1])  # type: ignore[index]
     enough = Prices(offers=tuple(o.model_copy(update={"quota": more}) if o.quota else o for o in few.offers))
     assert make_plan(prices=enough, rate_per_s=10_000.0).cost == needed.cost
 

@@ -15,7 +15,8 @@ from coe.planner.problem import build_problem
 from coe.planner.routers import router_cores, router_vcpus
 from coe.router.scaling import node_bounds
 from coe.scheduler.diff import diff, reasons_to_redeploy
-from coe.scheduler.month import cheapest_plan
+from coe.scheduler.effort import Effort
+from coe.scheduler.month_search import cheapest_plan
 from coe.scheduler.schedule import peak_plan
 from coe.scheduler.what_if import apply_changes
 from coe.types import Prices, Scaling
@@ -157,7 +158,7 @@ def test_unlisted_type_is_rented_only_for_more_routers_than_there_are_nodes():
             make_profiles("CPU"),
             Prices(offers=(cpu(quota=1),)),
         )
-        return peak_plan(replace(request, is_simulated=False, may_add_router_nodes=True).with_workload(**workload))
+        return peak_plan(replace(request, effort=Effort.BOUND, may_add_router_nodes=True).with_workload(**workload))
 
     assert nodes(fallback(rate_per_s=50, router_s_per_query=0.02)) == {"cpu": 1, "c6a.large": 1}
     with pytest.raises(Infeasible):

@@ -21,7 +21,8 @@ PLANNED_USD, ALONE_USD = 4.68 * HOURS_PER_MONTH, 7.56 * HOURS_PER_MONTH
 def plan(*loads: tuple[float, float, float]) -> Plan:
     """The plan with the dollars an hour of the cascade and of one model at other loads."""
     points = (
-        LoadPoint(rate_per_s=rate, cascade_usd_per_hour=ours, single_usd_per_hour=alone) for rate, ours, alone in loads
+        LoadPoint(rate_per_s=rate, cascade_usd_per_hour=ours, single_usd_per_hour=alone, is_single_exact=True)
+        for rate, ours, alone in loads
     )
     return case.plan().model_copy(update={"loads": tuple(points)})
 
@@ -36,8 +37,12 @@ def said(of: Plan, rate_per_s: float) -> str:
     [
         ((), 1.0, f"${ALONE_USD - PLANNED_USD:,.0f} a month saved (38%): $3,416 instead of $5,519 for large alone."),
         ((), 0.0, "No traffic, but the nodes cost $3,416 a month."),
-        ((), 0.1, "$3,416 a month paid. The cost of a single model at this load is unknown."),
-        (((0.2, 1.0, 1.0),), 0.1, "Nothing saved at this load: $3,416 a month paid, and large alone would cost $730."),
+        ((), 0.1, "The service costs $3,416 a month. The cost of a single model at this load is unknown."),
+        (
+            ((0.2, 1.0, 1.0),),
+            0.1,
+            "Nothing saved at this load: the service costs $3,416 a month, and large alone would cost $730.",
+        ),
         (((0.1, 4.68, 4.68),), 0.1, "Nothing saved at this load: $3,416 a month either way."),
         (
             ((0.1, 4.0, 6.0),),
@@ -56,7 +61,7 @@ def test_savings_hold_for_the_load_that_comes(
 def test_below_it_stand_the_planned_load_and_a_cheaper_plan() -> None:
     at_the_planned_load, smaller = below_headline(plan((0.2, 1.0, 1.0)), monthly(plan()), 0.1)
     assert at_the_planned_load == "At the planned load: $2,102 a month saved (38%)."
-    assert smaller == "A plan for 0.2 queries/s would cost $730 (set `load` in coe.yaml)."
+    assert smaller == "A plan for 0.2 queries/s would cost at most $730 (set `load` in coe.yaml)."
     assert below_headline(plan(), monthly(plan()), 1.0) == ()
 
 

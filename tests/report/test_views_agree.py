@@ -77,7 +77,10 @@ def build_plan(name, is_autoscaled, has_extras):
         "workload": plan.workload.model_copy(update={"rate_per_s": PLANNED_PER_S}),
         "stats": plan.stats.model_copy(update={"mistakes_usd": 0.003 if has_extras else None}),
         "baseline": plan.baseline.model_copy(update=baseline),
-        "loads": tuple(LoadPoint(rate_per_s=rate, single_usd_per_hour=usd) for rate, usd in ((0.02, 2.0), (0.05, 6.0))),
+        "loads": tuple(
+            LoadPoint(rate_per_s=rate, single_usd_per_hour=usd, is_single_exact=True)
+            for rate, usd in ((0.02, 2.0), (0.05, 6.0))
+        ),
     }
     plan = plan.model_copy(update=changes)
     return autoscaled_plan(SINGLE_RENT, plan, 730 * fees_usd_per_hour) if is_autoscaled else plan

@@ -32,7 +32,7 @@ def test_sensitivity_matches_the_cost_of_the_relaxed_plan() -> None:
         replanned = make_plan(**{**TIGHT, "latency_s": TIGHT["latency_s"] + more})
         assert s.usd_per_hour == pytest.approx(replanned.cost.usd_per_hour_allocation, abs=1e-5)
         saved = plan.cost.usd_per_hour_allocation - replanned.cost.usd_per_hour_allocation
-        assert f"{s.change} would save ${saved:.3f}/h (binding constraint: latency)" in plan.explain()
+        assert f"{s.change} would save at least ${saved:.3f}/h (binding constraint: latency)" in plan.explain()
 
 
 @pytest.mark.slow

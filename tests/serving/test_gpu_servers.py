@@ -135,3 +135,30 @@ def test_second_project_runs_on_the_gpu_that_the_first_leaves(tmp_path):
 
         assert [cluster.settled(name)["status"] for name in ("first", "second")] == ["RUNNING"] * 2
         assert Counter(running_replicas(cluster).values()) == {"small@box": 2, "large@box": 2}
+
+
+def test_colocated_replicas_reserve_their_memory_on_one_gpu(tmp_path):
+    """The small model needs over half of the memory, and the large one over half of the time."""
+    port = free_port()
+    memory_gib = {"small": 7.5, "large": 3}
+    folder = write_gpu_project(
+        tmp_path / "shop",
+        machines=[server("box", "T4", 1)],
+        memory_gib=memory_gib,
+        placement={
+            "small": {"machine": "T4", "replicas": 1, "share": 0.125},
+            "large": {"machine": "T4", "replicas": 1, "share": 0.625},
+        },
+        service={"port": port},
+    )
+
+    with stock_cluster(head_options=node_options("box", "T4", 1)) as cluster:
+        cluster.output("serve", "run", "--non-blocking", "coe.serve:app", "project=.", cwd=folder)
+        (application,) = cluster.applications().values()
+
+        for model, gib in memory_gib.items():
+            options = application["deployments"][f"{model}@box"]["deployment_config"]["ray_actor_options"]
+            assert options["num_gpus"] >= (gib + 0.5) / 15
+
+        url = f"http://127.0.0.1:{port}/predict"
+        assert httpx.post(url, json={"items": [{"input": [0, 0, 0]}]}, **HTTP_OPTIONS).is_success

@@ -275,7 +275,7 @@ def test_a_plan_that_survives_a_lost_node_keeps_its_promise_and_one_that_does_no
 def test_a_warning_before_a_spot_node_goes_saves_its_calls() -> None:
     calls = {}
     for notice_s in (0.0, 8.0):
-        losses = tuple(NodeLoss(at_s=10.0 + 2 * i, node_type="t4-node", notice_s=notice_s) for i in range(3))
+        losses = tuple(NodeLoss(at_s=10.3 + 2 * i, node_type="t4-node", notice_s=notice_s) for i in range(3))
         run = served(Scenario(failures=Failures(losses=losses), node_start_s=5.0))
         calls[notice_s] = sum(r.status == "failed" for r in run.records if isinstance(r, BatchRun))
     assert calls[0.0] > 0

@@ -15,6 +15,7 @@ from coe.cascade.calibrate import certify_path
 from coe.cascade.evaluate import route
 from coe.errors import InvalidInput
 from coe.ledger import read_ledger
+from coe.planner.packing import pack_nodes
 from coe.report.summarise import summarise
 from coe.router.audits import AuditSampler, usd_per_audit
 from coe.router.queries import MemberReply, Overloaded
@@ -23,6 +24,7 @@ from coe.simulator.arrivals import poisson, stream
 from coe.simulator.auditing import SimulatedAudits
 from coe.simulator.members import replies_of
 from coe.simulator.router_run import RouterRun, run_routers
+from coe.simulator.shared_gpus import SharedGpu
 from coe.simulator.stations import SimulatedReplica, station_of
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.virtual_clock import run_virtually
@@ -46,7 +48,7 @@ def planned(cascade: Cascade, epsilon: float, **more: Any) -> Plan:
     return plan_case.planned(certified, table=TABLE, rate_per_s=RATE_PER_S, max_accuracy_loss=epsilon, **more)
 
 
-PLAN = planned(CASCADE, 0.2, router_s_per_query=0.0)
+PLAN = plan_case.at_fixed_shares(planned(CASCADE, 0.2, router_s_per_query=0.0))
 RICH = Audits(share=0.5, usd_per_hour=1000.0, alarm_above=0.3)
 LAST = PLAN.placements[-1].deployment
 ROUTING = route(PLAN.cascade, SAMPLE)
@@ -219,9 +221,11 @@ def in_service(
     async def work() -> None:
         loop = asyncio.get_running_loop()
         stations = {p.deployment: station_of(plan, p, profiles, np.random.default_rng(0)) for p in plan.placements}
-        for p in plan.placements:
-            station = stations[p.deployment]
-            station.replicas += [SimulatedReplica(station, 0, is_up=True) for _ in range(p.replicas)]
+        for node in pack_nodes(plan):
+            gpus = [SharedGpu() for _ in node.devices]
+            for p, device in node.replicas:
+                station = stations[p.deployment]
+                station.replicas.append(SimulatedReplica(station, device, is_up=True, gpu=gpus[device]))
 
         async def call(placement: Placement, batch: np.ndarray) -> MemberReply:
             station = stations[placement.deployment]

@@ -25,7 +25,7 @@ _IGNORED = {
 }
 """The keys that only explain how the plan was found."""
 _EXACT = {
-    *("cascade", "workload", "scales", "share", "traffic", "vcpus", "memory_gib", "target_utilization"),
+    *("cascade", "workload", "scales", "share", "memory_share", "traffic", "vcpus", "memory_gib", "target_utilization"),
     *("offer", "offers", "nodes", "apis", "allocation_lines", "usd_per_hour_allocation", "loads"),
 }
 """The keys of decisions, requirements and prices. Fractional numbers elsewhere are estimates."""

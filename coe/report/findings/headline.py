@@ -31,22 +31,22 @@ def headline(plan: Plan, month: Monthly, rate_per_s: float, *, has_failures: boo
     if month.is_single or (rate_per_s and not is_underused(plan, rate_per_s)):
         return _in_two_parts(month)
 
-    paid = f"{dollars(month.usd)} a month"
+    cost = f"{dollars(month.usd)} a month"
     if not rate_per_s:
-        return Headline("No answers" if has_failures else "No traffic", f", but the nodes cost {paid}.")
+        return Headline("No answers" if has_failures else "No traffic", f", but the nodes cost {cost}.")
 
     month = downsized_month(plan, month, rate_per_s)
     if month.is_shadow or month.is_for_accuracy:
         return _in_two_parts(month)
     if month.single_usd is None:
-        return Headline(f"{paid} paid", ". The cost of a single model at this load is unknown.")
+        return Headline(f"The service costs {cost}", ". The cost of a single model at this load is unknown.")
     if month.is_same:
-        return Headline("Nothing saved at this load", f": {paid} either way.")
+        return Headline("Nothing saved at this load", f": {cost} either way.")
 
     name = month.single_in_words
     alone = dollars(month.single_usd)
     if month.saved is None or month.saved < 0:
-        return Headline("Nothing saved at this load", f": {paid} paid, and {name} would cost {alone}.")
+        return Headline("Nothing saved at this load", f": the service costs {cost}, and {name} would cost {alone}.")
 
     about = "About " if month.basis else ""
     rest = f" at this load: {dollars(month.usd)} instead of {alone} for {name} ({month.saved:.0%})."
@@ -97,7 +97,7 @@ def _cheaper_plan(plan: Plan, month: Monthly, rate_per_s: float) -> str:
         usd = HOURS_PER_MONTH * point.cascade_usd_per_hour + (month.mistakes_usd or 0.0)
         if usd < (1 - SAME) * month.usd:
             load = significant(point.rate_per_s, 4)
-            return f"A plan for {load} queries/s would cost {dollars(usd)} (set `load` in coe.yaml)."
+            return f"A plan for {load} queries/s would cost at most {dollars(usd)} (set `load` in coe.yaml)."
     return ""
 
 

@@ -29,6 +29,7 @@ from coe.report.money import (
     single_usd_per_hour_at,
     steady_usd_per_hour,
     usd_per_hour_at,
+    without_idle_nodes,
 )
 from coe.report.pricing.bill import Bill, per_1k
 from coe.report.pricing.timeline import is_autoscaled
@@ -113,7 +114,7 @@ def as_served(plan: Plan, usage: Usage) -> Plan:
     """Return the plan of all clusters together. If one machine stands in for its nodes, neither side autoscales."""
     if plan.month is not None and plan.month.is_autoscaled and not is_autoscaled(plan):
         plan = plan.model_copy(update={"month": None})
-    return side_by_side(plan, usage.window.clusters)
+    return side_by_side(without_idle_nodes(plan), usage.window.clusters)
 
 
 def planned_usd_per_hour(plan: Plan, usage: Usage) -> float:
@@ -162,18 +163,26 @@ def _rent_range(plan: Plan, rate_per_s: float) -> tuple[float, float] | None:
     costs[planned_per_s] = plan.baseline.cost.usd_per_hour_allocation
     rents = {load: max(0.0, usd - _single_fees_at(plan, load)) for load, usd in costs.items() if usd is not None}
 
-    higher_per_s = min(load for load in rents if load >= rate_per_s)
-    highest = rents[higher_per_s]
-    if higher_per_s == rate_per_s:
-        return highest, highest
+    highest = rents[min(load for load in rents if load >= rate_per_s)]
+
+    # Plans up to release 0.7.0 have only upper bounds at other loads, from which no lower bound follows.
+    exact_loads = rents.keys() & {planned_per_s, *(point.rate_per_s for point in plan.loads if point.is_single_exact)}
+    higher_per_s = min(load for load in exact_loads if load >= rate_per_s)
 
     # The fleet for a lower load is needed at least, and one node at any load.
     node_usd_per_hour = rents[planned_per_s] / plan.baseline.nodes
-    lower_loads = [load for load in rents if load < rate_per_s]
-    at_lower_load = rents[max(lower_loads)] if lower_loads else node_usd_per_hour
+    lower_loads = [load for load in exact_loads if load <= rate_per_s]
+    if lower_loads:
+        at_lower_load = rents[max(lower_loads)]
+    elif any(load <= rate_per_s for load in rents):
+        # A smaller instance type may do, so the one node costs no more than the cascade's smallest fleet.
+        cascade_costs = filter(None, (point.cascade_usd_per_hour for point in plan.loads))
+        at_lower_load = min(node_usd_per_hour, *rents.values(), *cascade_costs)
+    else:
+        at_lower_load = node_usd_per_hour
 
     # Of the fleet for the higher load, all nodes but the last are full.
-    in_proportion = (highest - node_usd_per_hour) * rate_per_s / higher_per_s
+    in_proportion = (rents[higher_per_s] - node_usd_per_hour) * rate_per_s / higher_per_s
     return min(highest, max(at_lower_load, in_proportion)), highest
 
 

@@ -66,7 +66,7 @@ class TradeOffs:
         cells = [(dollars(row.usd), f"{row.accuracy:.1%}", row.name, row.role) for row in self.rows]
         lines = [self.title, *align_columns([("a month", self.measure, "cascade", ""), *cells], "rrll")]
         if not all(row.role for row in self.rows):
-            lines.append("  The other cascades are not certified, and their fleets are not simulated.")
+            lines.append("  The other cascades are not certified, and their rents are estimates without a simulation.")
         return lines
 
 

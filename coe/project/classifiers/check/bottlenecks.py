@@ -15,6 +15,7 @@ from coe.cost.network import BYTES_PER_GBIT, router_traffic
 from coe.errors import CoeError
 from coe.project.classifiers.notes import Note, Remark
 from coe.project.classifiers.stages.payloads import SMALL_BYTES
+from coe.scheduler.effort import Effort
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import peak_plan
 from coe.types import Plan, Profile
@@ -50,7 +51,7 @@ def bottleneck_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
 
 def _share_warnings(plan: Plan, payload: Payload, request: PlanRequest) -> Iterator[str]:
     def usd_per_hour(changed: PlanRequest) -> float:
-        unsimulated = replace(changed.for_cascades(plan.cascade).for_price_only(), is_simulated=False)
+        unsimulated = replace(changed.for_cascades(plan.cascade).for_price_only(), effort=Effort.BOUND)
         return peak_plan(unsimulated).cost.usd_per_hour_allocation
 
     full_usd = usd_per_hour(request)

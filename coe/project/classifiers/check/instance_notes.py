@@ -9,6 +9,7 @@ from coe.cost import machines
 from coe.cost.catalog import Catalog
 from coe.cost.estimate import VNNI_SPEEDUP
 from coe.cost.instance_types import full_type, has_vnni
+from coe.cost.paid_capacity import with_paid_defaults
 from coe.errors import CoeError, Command
 from coe.planner.branch_and_bound import solve_root
 from coe.planner.candidates import build_candidate
@@ -19,6 +20,7 @@ from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.pricing import Hardware
 from coe.project.offers import allows_spot, catalog_of, is_cluster
 from coe.report.money import dollars, monthly
+from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
@@ -115,7 +117,7 @@ class _TypeSearch:
 
         # A plan beyond the latency bound may have rivals that only a simulation accepts.
         if self.plan.backlog_s:
-            best = cheapest_fleet(replace(request, max_types=1)).best
+            best = cheapest_fleet(replace(request, effort=Effort.QUICK)).best
             nodes = {} if best is None else best.solution.nodes
         else:
             nodes = _promising_nodes(request)
@@ -135,7 +137,7 @@ class _TypeSearch:
         profiles = Profiles(profiles=tuple(by_device.values()))
 
         pins = parse_placement(self.plans.project.file.placement, prices, profiles, "placement")
-        return replace(self.request, prices=prices, profiles=profiles, pins=pins)
+        return replace(self.request, prices=with_paid_defaults(prices), profiles=profiles, pins=pins)
 
 
 def _promising_nodes(request: PlanRequest) -> Mapping[str, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from coe.project.folder import ProjectFolder
+from coe.report.money import dollars, monthly
 from coe.scheduler.owned_fleet import FleetUse, OwnedFleet, assess_fleet, owned_offers
 from coe.scheduler.request import PlanRequest
 from coe.storage import files
@@ -27,6 +28,22 @@ def find_owned_fleet(project: ProjectFolder, plan: Plan, request: PlanRequest) -
         read=lambda path: OwnedFleet.model_validate_json(files.read_text(path)),
         write=lambda path, result: files.write_text(path, result.model_dump_json()),
     )
+
+
+def headline(fleet: OwnedFleet | None, plan: Plan) -> str:
+    """Return the first sentence of `coe check`. At an equal invoice, an owner's saving is the GPUs that are freed."""
+    cost = monthly(plan)
+    is_equal = cost.is_same and cost.single == plan.workload.reference and not (cost.is_single or cost.is_shadow)
+    if fleet is None or not fleet.saves_gpus or fleet.reference.free_gpus is None or not is_equal or cost.unserved:
+        return cost.sentence
+
+    total = sum(fleet.gpus.values())
+    used, used_alone = (total - sum((use.free_gpus or {}).values()) for use in (fleet.plan, fleet.reference))
+    freed = used_alone - used
+    return (
+        f"{freed} GPU{'s' if freed > 1 else ''} freed: {cost.what} takes {used} instead of {used_alone} for "
+        f"{cost.single_in_words}, at the same {dollars(cost.usd)} a month. {cost.mistakes}"
+    ).rstrip()
 
 
 def owned_fleet_lines(fleet: OwnedFleet | None, plan: Plan) -> list[str]:

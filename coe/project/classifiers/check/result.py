@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 
+from coe.cost.paid_capacity import idle_nodes
 from coe.data.dataset import DataSummary
 from coe.data.labels import in_yaml
 from coe.errors import Command
@@ -18,7 +19,8 @@ from coe.planner.cpu_time import CpuTime
 from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyway_advice
 from coe.project.classifiers.check.instance_notes import CheaperTypes
 from coe.project.classifiers.check.notebook_view import check_html
-from coe.project.classifiers.check.owned_gpus import owned_fleet_lines
+from coe.project.classifiers.check.owned_gpus import headline, owned_fleet_lines
+from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
 from coe.project.classifiers.check.simpler_option import SimplerOption
@@ -176,6 +178,7 @@ class Check:
             "reach": list(plan.stats.reach),
             "tiers": [list(tier.members) for tier in plan.cascade.tiers],
             "machines": {node.node_type: node.count for node in plan.nodes},
+            "idle_paid_nodes": idle_nodes(plan),
             "owned_fleet": None if self.owned_fleet is None else self.owned_fleet.model_dump(mode="json"),
             "cheaper_types": None if self.cheaper_types is None else self.cheaper_types.model_dump(mode="json"),
             "basis": cost.basis,
@@ -261,9 +264,10 @@ class Check:
     def _headline(self) -> list[str]:
         """Return the saving, with the recall that it costs."""
         return [
-            monthly(self.plan).sentence,
+            headline(self.owned_fleet, self.plan),
             recall_warning(self.plan.workload, self.recall_losses),
             self.placement(),
+            paid_capacity_line(self.plan),
             *owned_fleet_lines(self.owned_fleet, self.plan),
         ]
 

@@ -62,7 +62,7 @@ def ceiling_notes(plan: Plan, scaling: Scaling | None) -> Iterator[str]:
 def cold_start_notes(plan: Plan, scaling: Scaling, profiles: Profiles, *, has_audits: bool) -> Iterator[str]:
     """Yield the cold start time of each model that may scale to zero, and what happens in the meantime."""
     allowed = deployments_allowed_at_zero(plan, scaling)
-    placements = [placement for placement in plan.placements if placement.deployment in allowed]
+    placements = [p for p in plan.placements if p.deployment in allowed and not p.is_overflow]
     for placement in placements:
         yield f"Cold start of {placement.label} from zero replicas: {_cold_start(plan, placement, scaling, profiles)}."
 

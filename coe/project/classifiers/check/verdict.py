@@ -21,6 +21,7 @@ from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.check.owned_gpus import find_owned_fleet
+from coe.project.classifiers.check.paid_notes import paid_key_notes
 from coe.project.classifiers.check.recall_text import plan_recall_losses
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
 from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
@@ -134,6 +135,7 @@ def _notes(
 
     planned_offers = [plan.offer(node.node_type) for node in plan.nodes]
     yield from offer_warnings(file, stages.plans.prices.offers, planned_offers)
+    yield from paid_key_notes(plan, request.prices.offers)
 
     if file.is_label_free and file.trains_students and not file.cascade:
         yield from _more_rows_note(stages, plan)

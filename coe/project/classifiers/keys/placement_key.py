@@ -21,6 +21,7 @@ from coe.cost.capacity import SHARES
 from coe.cost.fees import HOSTED
 from coe.cost.gpu_memory import min_reservation
 from coe.cost.node_room import fits_as_written, replicas_in, usable_gib, vcpu_room
+from coe.cost.paid_capacity import RESERVED_SUFFIX
 from coe.errors import Command, InvalidInput, Problem, gathered
 from coe.planner.columns import fits_only_colocated, writable_shares
 from coe.planner.pins import Pin, Pins
@@ -156,6 +157,10 @@ def _selected_offers(place: Place, prices: Prices, location: str) -> list[Offer]
 def _offers_named(name: str, offers: Sequence[Offer], location: str) -> list[Offer]:
     """Return the offers that match a GPU type, an instance type or `CPU`. An exact GPU type takes precedence."""
     matches = [offer for offer in offers if _has_name(offer, name)]
+
+    # A reservation that is listed beside its on-demand type has a name of its own.
+    reservation = (name.rpartition("/")[2] + RESERVED_SUFFIX).lower()
+    matches = [offer for offer in matches if offer.node_type.lower() != reservation] or matches
     if not matches and name.upper() == CPU:
         return list(offers)
     if not matches:

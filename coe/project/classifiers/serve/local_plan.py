@@ -137,7 +137,8 @@ def _merged(placements: Sequence[Placement], node_type: str) -> list[Placement]:
     for parts in by_member.values():
         totals = {"replicas": sum(p.replicas for p in parts), "traffic": min(1.0, sum(p.traffic for p in parts))}
         largest = max(parts, key=lambda p: p.share)
-        merged.append(largest.model_copy(update={"node_type": node_type, "price_factor": None, **totals}))
+        moved = {"node_type": node_type, "price_factor": None, "is_overflow": False}
+        merged.append(largest.model_copy(update={**moved, **totals}))
     return merged
 
 

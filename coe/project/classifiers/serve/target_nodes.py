@@ -18,9 +18,9 @@ from coe.project.classifiers.serve.local_plan import one_node_of
 from coe.project.classifiers.serve.this_machine import plan_for_running_nodes
 from coe.project.folder import Notify
 from coe.project.offers import named_offers
-from coe.report.money import scale_month
+from coe.report.money import with_extra_rent
 from coe.serving.occupancy import connected_nodes, match_connected
-from coe.types import Offer, Plan, PredictedCost
+from coe.types import Offer, Plan
 
 if TYPE_CHECKING:
     from coe.project.classifiers.project import ClassifierProject
@@ -118,29 +118,14 @@ def with_router_on(plan: Plan, head: Offer) -> Plan:
     nodes = (one_node_of(head), *plan.nodes)
     fees = [line for line in plan.allocation_lines if line.unit != "node-h"]
 
-    def with_head(cost: PredictedCost, accuracy: float) -> PredictedCost:
-        allocation_usd_per_hour = cost.usd_per_hour_allocation + head.usd_per_hour
-        return PredictedCost.of(cost.usd_per_hour_usage, allocation_usd_per_hour, plan.workload.rate_per_s, accuracy)
-
-    baseline = plan.baseline
-    if baseline is not None:
-        baseline = baseline.model_copy(update={"cost": with_head(baseline.cost, baseline.accuracy)})
-
     changes = {
         "router": router,
         "nodes": nodes,
         "offers": (head, *(offer for offer in plan.offers if offer.node_type != head.node_type)),
         "allocation_lines": (*node_lines(nodes, router, head), *fees),
-        "cost": with_head(plan.cost, plan.stats.accuracy),
-        "baseline": baseline,
-        "month": scale_month(plan.month, extra_usd_per_hour=head.usd_per_hour),
-        "saving_steps": tuple(
-            step.model_copy(update={"usd_per_hour": step.usd_per_hour + head.usd_per_hour})
-            for step in plan.saving_steps
-        ),
         "loads": (),  # computed without the head
     }
-    return plan.model_copy(update=changes)
+    return with_extra_rent(plan, head.usd_per_hour).model_copy(update=changes)
 
 
 def replanning_advice(matching: Matching) -> str:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coe.cascade.accuracy_bounds import most_accurate_first
+from coe.cost.paid_capacity import with_paid_defaults
 from coe.data.column_examples import with_public_examples
 from coe.errors import Command, Infeasible
 from coe.project.cache import digest, file_digest
@@ -25,6 +26,7 @@ from coe.project.offers import is_cluster
 from coe.project.quantities import in_numbers
 from coe.report.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.scheduler.api import validate_certificates, validate_members
+from coe.scheduler.effort import ADVICE_PROGRAMS, Effort, WorkBudget
 from coe.scheduler.floors import can_choose_floor
 from coe.scheduler.month import has_nodes_to_release, with_daily_cycle
 from coe.scheduler.plot_candidates import candidates_to_plot
@@ -101,7 +103,7 @@ class Plans:
             self._published_pool(),
             table.split(SPLIT),
             self.timings.profiles(),
-            prices,
+            with_paid_defaults(prices),
             workload,
             pins,
             cascades=tuple(cascades) if workload.budget is None else most_accurate_first(cascades, table),
@@ -113,6 +115,7 @@ class Plans:
             is_shadow=project.file.monitoring == "shadow",
             may_add_router_nodes=not is_cluster(project.file),  # a running cluster has only the nodes that it has
             is_hypothetical=load is not None or bool(what_if),
+            work=WorkBudget(ADVICE_PROGRAMS),
             name=project.name,
             progress=lambda done, total: project.progress("optimizing the placement", done, total),
         )
@@ -251,7 +254,7 @@ class Plans:
         if not request.pins:
             return []
 
-        unsimulated = replace(request.for_price_only(), is_simulated=False, budget=None)
+        unsimulated = replace(request.for_price_only(), effort=Effort.BOUND, budget=None)
         relaxed = unsimulated.with_workload(latency_s=_UNLIMITED_LATENCY_S, target_utilisation=PINNED_UTILIZATIONS[-1])
         without_load = relaxed.with_workload(rate_per_s=_NEGLIGIBLE_LOAD_PER_S)
         for attempt, qualifier in ((relaxed, ""), (without_load, "at least ")):
