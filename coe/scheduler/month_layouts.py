@@ -41,6 +41,9 @@ _FRONT_POINTS = 6
 _REPLICA_PENALTY = 3e-4
 _DEVICE_PENALTY = 1e-3
 """Fractions of a device's price that break ties, in favor of fewer processes and then of fewer devices."""
+_CALL_PENALTY = 0.1
+_ROUTER_PENALTY = 3.0
+"""The factors by which they grow for small batches, and for each further router that those need."""
 _ROUNDING = 1e-9
 
 # The rows of a node type's usage, in nodes. The last counts what needs a node or a GPU to itself.
@@ -400,6 +403,7 @@ class _ChoiceTable(NamedTuple):
             capacity = model.candidate.problem.capacity_per_s(column) / model.peak_per_s
             device_usd = max(column.offer.usd_per_hour, 1e-3) / column.devices_per_node
             penalty = device_usd * (_REPLICA_PENALTY + _DEVICE_PENALTY * column.share)
+            penalty *= 1 + _CALL_PENALTY / column.batch_size + _ROUTER_PENALTY * model.extra_routers(column.batch_size)
             slot = 1 / max(1, column.replicas_per_node)
             return capacity, column.share / column.devices_per_node, slot, column.is_spot, penalty
 

@@ -22,7 +22,7 @@ from coe.planner.check import latency_faults
 from coe.planner.plan_builder import build_plan
 from coe.planner.problem import can_run
 from coe.report.money import SAME
-from coe.router.scaling import node_bounds, replica_bounds
+from coe.router.scaling import node_bounds, paid_nodes, replica_bounds
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import UTILIZATION_STEP, cheapest_fleet
@@ -189,8 +189,10 @@ class MonthSearch:
         max_latency_s: dict[Hashable, float] = {}
 
         for layout in list_layouts(candidate, self._levels, self.scaling, _limit_usd_per_hour(best), by_bound=by_bound):
-            if not trials_left or layout.usd_per_hour > _limit_usd_per_hour(best):
+            if not trials_left:
                 break
+            if layout.usd_per_hour > _limit_usd_per_hour(best):
+                continue
             if layout.latency_s >= max_latency_s.get(layout.hardware, math.inf) or (placed := layout.place()) is None:
                 continue
 
@@ -199,7 +201,7 @@ class MonthSearch:
             if best is not None and not option.beats(best):
                 continue
 
-            miss = 0.0 if by_bound else self._screen(option.plan, placed) / placed.problem.latency_s
+            miss = self._screen(option.plan, placed, by_bound=by_bound) / placed.problem.latency_s
             if miss <= 1 and (accepted := self._accepted(layout, placed)) is not None:
                 best = accepted
                 self.priced.append(accepted)
@@ -208,8 +210,13 @@ class MonthSearch:
                 max_latency_s[layout.hardware] = layout.latency_s / math.sqrt(min(max(1.0, miss), _MAX_MISS))
         return best, bool(max_latency_s)
 
-    def _screen(self, plan: Plan, placed: PlacedCandidate) -> float:
-        """Return the latency of a smaller fleet that misses the SLO, or else that at the peak."""
+    def _screen(self, plan: Plan, placed: PlacedCandidate, *, by_bound: bool) -> float:
+        """Return the latency of a smaller fleet that misses the SLO, or else that of a short run at the peak."""
+        if not self.request.is_simulated or not can_search_fleets(placed.problem):
+            return 0.0
+        if by_bound:
+            return self._judge.screen(placed)
+
         has_margin = bool(latency_faults(placed.problem, placed.solution))
         return scaled_down_latency_s(plan, self.scaling, self._judge, has_margin=has_margin) or self._judge.screen(
             placed
@@ -233,14 +240,19 @@ class MonthSearch:
 
     def _best_for_trace(self, candidates: list[Candidate], peak: Option) -> Option:
         """Tune the best layout within the latency bound, whose slack may allow a high target, and the best of all."""
-        finalists = [self._cheapest(candidates, None, by_bound=by_bound) for by_bound in (True, False)]
+        bounded = self._cheapest(candidates, None, by_bound=True)
+        cheapest = self._cheapest(candidates, bounded, by_bound=False)
+        finalists = [bounded] if cheapest is bounded else [bounded, cheapest]
+
         options = [tuned for finalist in filter(None, finalists) for tuned in self._tuned(finalist)]
         best = min(options, key=lambda option: (option.shortage, option.misses_trace, option.usd), default=None)
         if best is not None and not can_choose_floor(self.scaling):
             return best
 
+        # On nodes that are never released, the peak plan wins ties, because it takes the fewest GPUs.
+        margin_usd = _CENT if len(paid_nodes(peak.plan)) == len(peak.plan.nodes) else -_CENT
         for option in (peak, self._option(with_full_floor(peak.plan))):
-            if best is not None and (option.shortage, option.usd) > (best.shortage, best.usd + _CENT):
+            if best is not None and (option.shortage, option.usd) > (best.shortage, best.usd + margin_usd):
                 return best
             if not (evaluated := self._evaluated(option)).misses_trace:
                 break

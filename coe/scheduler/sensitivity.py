@@ -23,6 +23,7 @@ from coe.types import LoadPoint, Plan, Sensitivity
 
 LOAD_FACTORS = (1 / 100, 1 / 32, 1 / 10, 1 / 3.2, 1.0, 3.2, 10.0)
 """The multiples of the planned load at which the cascade is compared with the baseline."""
+_MAX_SIMULATED_PER_S = 8000
 
 
 class _Relaxation(NamedTuple):
@@ -131,7 +132,9 @@ def _efforts(request: PlanRequest, factor: float, is_exact: bool) -> list[Effort
         return [Effort.BOUND]
     if is_exact:
         return [request.effort]
-    return [Effort.QUICK] if factor < LOAD_FACTORS[-1] else [Effort.ROUGH, Effort.QUICK]
+
+    is_near = factor < 1 or (factor < LOAD_FACTORS[-1] and request.workload.rate_per_s <= _MAX_SIMULATED_PER_S)
+    return [Effort.QUICK] if is_near else [Effort.ROUGH, Effort.QUICK]
 
 
 def _relaxations(best: PlacedCandidate, problem: PlacementProblem) -> Iterator[_Relaxation]:

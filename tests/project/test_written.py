@@ -153,7 +153,7 @@ def test_a_missed_recall_guarantee_is_named(folder: Path) -> None:
         ({"cascade": ["a", "lagre"]}, "did you mean 'large'"),
         ({"placement": {"lagre": "T4"}}, "did you mean 'large'"),
         ({"placement": {"a": "A10G"}}, "add an instance type to `machines`, such as aws/g5.xlarge"),
-        ({"placement": {"a": {"share": 0.3}}}, "must be one of 1, 0.5, 0.25, 0.125"),
+        ({"placement": {"a": {"share": 0.3}}}, "must be one of 1, 0.875, 0.75, 0.625, 0.5, 0.25, 0.125"),
         ({"placement": {"a": {"nodes": 2}}}, "needs one instance type"),
         ({"placement": {"a": {"batch_size": 1000}}}, "must be at most"),
         ({"placement": {"a": [{"machine": "T4"}, {"machine": "aws/g4dn.xlarge"}]}}, "names g4dn.xlarge twice"),
