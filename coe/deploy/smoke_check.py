@@ -86,9 +86,10 @@ def _model_handles(application: str, plan: Plan) -> Iterator[list[tuple[Placemen
 
     A handle reports autoscaling metrics from a background thread, which would connect to Ray again after this process
     has disconnected. The handles of `serve.get_deployment_handle` cannot be shut down, because Ray Serve shares them.
+    Overflow deployments are left out, because a call would rent a node for them.
     """
     handles: list[tuple[Placement, DeploymentHandle]] = [
-        (p, DeploymentHandle(p.deployment, application)) for p in plan.placements if p.api is None
+        (p, DeploymentHandle(p.deployment, application)) for p in plan.placements if p.api is None and not p.is_overflow
     ]
     with quiet(), ExitStack() as stack:
         for _, handle in handles:

@@ -279,7 +279,7 @@ def _affordable_replicas(plan: Plan, placement: Placement, scaling: Scaling) -> 
     """Return a placement's most replicas within the ceiling, with all others at their minimum."""
     offer = plan.offer(placement.node_type)
     configured = max_replicas(placement, scaling)
-    if offer.market not in ("on_demand", "spot") and not placement.is_standby:
+    if offer.market not in ("on_demand", "spot") and not placement.is_standby and not offer.paid:
         return configured  # Money buys no more of these nodes.
 
     counts = range(1, _MAX_REPLICAS + 1)

@@ -239,6 +239,11 @@ class ActivePlan:
         if self._tasks:
             return
 
+        # A call to an empty overflow deployment would wait for a node, so it gets none until its replicas are known.
+        for placement in self.plan.placements:
+            if placement.is_overflow and placement.deployment in self._autoscaled:
+                self._core.resize(placement.deployment, 0)
+
         loops = [self._core.run(), self._flush_periodically()]
         if self._autoscaled:
             loops.append(follow(self._autoscaled, self._core.resize, running=self._list_replicas))

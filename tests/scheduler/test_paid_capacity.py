@@ -9,7 +9,7 @@ from coe.errors import InvalidInput
 from coe.project.classifiers.keys.placement_key import plan_as_yaml
 from coe.report.money import monthly
 from coe.router.fleet import Fleet, FleetPolicy, Reading
-from coe.router.scaling import whole_work_per_query_s, work_per_query_s
+from coe.router.scaling import replica_bounds, whole_work_per_query_s, work_per_query_s
 from coe.simulator.month import running_replicas
 from coe.types import Scaling
 
@@ -42,6 +42,10 @@ def test_a_reservation_that_carries_the_load_rents_nothing(tmp_path):
     assert sum(line.usd for line in check.plan.allocation_lines) == pytest.approx(6)
     assert str(check).startswith("2 GPUs freed: the cascade takes 1 instead of 3 for large alone")
     assert "Idle: 1 x g5.12xlarge ($2,190)" in str(check)
+
+    # With a cost ceiling, a model may grow onto all eight paid GPUs, and no further.
+    large = check.plan.placements[-1]
+    assert large.share * replica_bounds(check.plan, large, Scaling(max_cost="9x")).maximum == 8
 
     # A ledger has only the node that runs. The idle one must not look like a saving.
     assert monthly(check.plan, usd_per_hour=3.0).saved_usd == pytest.approx(0)
