@@ -35,7 +35,7 @@ def rare_names(sample: PredictionTable) -> list[str]:
     """Return the classes or labels that have rows, and are rare in production."""
     if label_sets(sample.classes) is None:
         shares = np.bincount(sample.labels, sample.weights) / len(sample)
-        balanced_share = 1 / np.count_nonzero(shares)
+        balanced_share = 1 / int(np.count_nonzero(shares))
     else:
         shares = label_indicators(sample, sample.labels).mean(axis=0)
         balanced_share = 0.5

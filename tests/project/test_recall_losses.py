@@ -196,3 +196,11 @@ def test_prevalence_weights_the_disagreement(tmp_path, more):
     )
     assert 0 < check.as_dict()["differs"] == pytest.approx(expected, rel=0.01)
     assert expected < 0.03
+
+
+def test_a_gain_that_misses_the_rare_class_is_not_advertised(tmp_path):
+    opened = project(tmp_path, f"accuracy: within 1% of large, {LIMIT}", rows=payments(shift=1.5))
+    front = opened.front()
+
+    assert front.singles[0].stats.accuracy > front.alone.stats.accuracy + 0.05
+    assert "more accurate than large" not in str(opened.check())

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from coe.cascade.evaluate import route
+from coe.cascade.rare_classes import recall_losses
 from coe.project.classifiers.notes import Opportunity
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.report.money import dollars, monthly
@@ -35,6 +37,10 @@ def gain_notes(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Opp
     gain, row_deviation = gain_on(leader.cascade, sample, workload.reference)
     plan_gain, _ = gain_on(plan.cascade.unmonitored, sample, workload.reference)
     if gain < max(0.0, plan_gain) + MIN_GAIN:
+        return
+
+    # Accuracy is easy to gain by missing a rare class.
+    if recall_losses(route(leader.cascade, sample).answer, sample, workload.reference):
         return
 
     usd = monthly_rent_usd(leader.cascade, request)
