@@ -32,14 +32,15 @@ FACTORS = {
     "format": ("csv", "tsv_parts", "parquet", "jsonl", "xlsx", "npz", "folders"),
     "students": ("no_students", "students_alone", "students_beside"),
     "cascade": ("searched", "disagreement", "learned", "written", "outlined"),
-    "guarantee": ("accuracy", "recall", "mistakes", "differs", "differs_recall"),
+    "guarantee": ("accuracy", "recall", "mistakes", "differs", "differs_recall", "gain", "budget", "differs_budget"),
     "group": ("rows", "groups"),
-    "classes": ("names", "binary"),
+    "classes": ("names", "binary", "multi_label"),
     "placement": ("planned", "placed"),
     "machines": ("cloud", "cloud_gpu", "here", "servers"),
     "load": ("constant", "peak", "trace"),
     "scaling": ("fixed", "autoscaled"),
     "monitoring": ("default_monitoring", "audits", "tighten", "shadow"),
+    "texts": ("no_windows", "windows"),
 }
 
 
@@ -51,8 +52,14 @@ IMPOSSIBLE: tuple[Condition, ...] = (
     *({"model": {model}, "inputs": _other_than("inputs", *inputs)} for model, inputs in INPUTS_BY_MODEL.items()),
     {"format": {"npz"}, "inputs": {"records", "text"}},
     {"format": {"folders"}, "inputs": _other_than("inputs", "images")},
+    {"classes": {"multi_label"}, "model": _other_than("model", "sklearn", "function", "torch", "transformers")},
+    {"classes": {"multi_label"}, "format": {"folders"}},
+    {"classes": {"multi_label"}, "inputs": {"records", "images"}, "students": _other_than("students", "no_students")},
+    {"texts": {"windows"}, "model": _other_than("model", "transformers")},
+    {"texts": {"windows"}, "classes": {"names"}},
+    {"guarantee": {"gain"}, "students": {"students_alone"}},
 )
-"""Combinations for which no project can be written."""
+"""Combinations for which the generator cannot write a project."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +72,12 @@ class Refusal:
 
 _NAMES_A_STUDENT = {"students": {"students_alone"}, "cascade": {"written", "outlined"}}
 REFUSALS = (
-    Refusal({"cascade": {"learned"}, "guarantee": {"accuracy", "recall", "mistakes"}}, "learned.*differs"),
+    Refusal(
+        {"cascade": {"learned"}, "guarantee": {"accuracy", "recall", "mistakes", "gain", "budget"}}, "learned.*differs"
+    ),
+    Refusal({"classes": {"multi_label"}, "guarantee": {"mistakes"}}, "does not apply to `multi_label`"),
+    Refusal({"classes": {"multi_label"}, "cascade": {"learned"}}, "cannot be `learned`"),
+    Refusal({"monitoring": {"tighten"}, "guarantee": {"gain", "budget"}}, "tighten: cannot be combined"),
     Refusal({"format": {"folders"}, "group": {"groups"}}, "group"),
     Refusal({"model": {"function"}, "inputs": {"images"}, **_NAMES_A_STUDENT}, "student-int8"),
 )
@@ -89,6 +101,7 @@ class Journey:
     load: str
     scaling: str
     monitoring: str = "default_monitoring"
+    texts: str = "no_windows"
 
     def __str__(self) -> str:
         return "-".join(astuple(self))
@@ -103,7 +116,9 @@ class Journey:
 
     @property
     def long_texts(self) -> str:
-        """The value of that key. Only one kind of model has it, so it follows another factor."""
+        """The value of that key. Only one kind of model has it, so `reject` follows another factor."""
+        if self.texts == "windows":
+            return "windows"
         return "reject" if self.model == "transformers" and self.scaling == "autoscaled" else "truncate"
 
 

@@ -6,7 +6,7 @@ Libraries are imported where they are needed, since the served journeys also run
 from __future__ import annotations
 
 import pickle
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,13 +16,14 @@ import skops.io
 from sklearn.compose import make_column_transformer
 from sklearn.feature_extraction.text import TfidfVectorizer
 from sklearn.impute import SimpleImputer
+from sklearn.multiclass import OneVsRestClassifier
 from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import OneHotEncoder, StandardScaler
 
 import coe
 from coe.storage.files import write_predictions
 from coe.students.logistic import logistic_regression
-from tests.journeys.rows import CITIES, NUMBERS, TRAINING, WORDS, Rows
+from tests.journeys.rows import CITIES, LABELS, NUMBERS, TRAINING, WORDS, Rows
 
 TRAINING_ROWS = {"small": slice(0, 45), "other": slice(45, 90), "large": TRAINING}
 FUNCTION = """\
@@ -54,13 +55,25 @@ class SavedModel:
     answers: np.ndarray
 
 
-def save_models(kind: str, rows: Rows, folder: Path) -> dict[str, SavedModel]:
-    """Train two cheap models and the reference model `large`, and save them in a folder."""
+def save_models(kind: str, rows: Rows, folder: Path, *, can_gain: bool = False) -> dict[str, SavedModel]:
+    """Train two cheap models and the reference model `large`, and save them in a folder.
+
+    With `can_gain`, half of one class is mislabeled for `large`, so that a cascade can be more accurate.
+    """
+    training = {name: rows[part] for name, part in TRAINING_ROWS.items()}
+    if can_gain:
+        y = training["large"].y
+        is_mislabeled = (y == y.max()) & (np.arange(len(y)) % 2 == 0)
+        training["large"] = replace(training["large"], y=y - is_mislabeled)
+
     cheap_kind = "sklearn" if kind in ("hosted", "transformers") else kind
     return {
-        name: SAVERS[kind if name == "large" else cheap_kind](rows[part], rows, folder / name)
-        for name, part in TRAINING_ROWS.items()
+        name: SAVERS[kind if name == "large" else cheap_kind](training[name], rows, folder / name) for name in training
     }
+
+
+def _is_mislabeled(training: Rows, rows: Rows) -> bool:
+    return bool((training.y != rows.y[training.positions]).any())
 
 
 def _pipeline_inputs(rows: Rows) -> Any:
@@ -76,12 +89,13 @@ def _fit_pipeline(training: Rows) -> Pipeline:
         "text": [TfidfVectorizer()],
         "images": [],
     }
-    pipeline = make_pipeline(*steps[training.inputs], logistic_regression(3, max_iter=1000))
-    return pipeline.fit(_pipeline_inputs(training), training.labels)
+    head = logistic_regression(3, max_iter=1000)
+    pipeline = make_pipeline(*steps[training.inputs], OneVsRestClassifier(head) if training.is_multi_label else head)
+    return pipeline.fit(_pipeline_inputs(training), training.targets)
 
 
 def _pipeline_answers(pipeline: Pipeline, rows: Rows) -> np.ndarray:
-    return pipeline.predict_proba(_pipeline_inputs(rows)).argmax(axis=1)
+    return rows.answers_of(pipeline.predict_proba(_pipeline_inputs(rows)))
 
 
 def _with_named_gaps(rows: Rows) -> Rows:
@@ -137,8 +151,9 @@ def _save_catboost(training: Rows, rows: Rows, stem: Path) -> SavedModel:
 
 def _linear_layer(pipeline: Pipeline) -> tuple[np.ndarray, np.ndarray]:
     """Return the weights and biases of a layer from inputs to logits. Two classes have a single logit."""
-    weights = pipeline[-1].coef_
-    biases = pipeline[-1].intercept_
+    heads = getattr(pipeline[-1], "estimators_", [pipeline[-1]])
+    weights = np.vstack([head.coef_ for head in heads])
+    biases = np.hstack([head.intercept_ for head in heads])
     if len(pipeline) > 1:
         weights = weights / pipeline[0].scale_
         biases = biases - weights @ pipeline[0].mean_
@@ -153,6 +168,8 @@ def _save_onnx(training: Rows, rows: Rows, stem: Path) -> SavedModel:
     entry = {"onnx": f"{stem.name}.onnx"}
     if rows.inputs == "images":
         graph = _image_graph(*_linear_layer(pipeline), rows.x.shape[1:])
+        if _is_mislabeled(training, rows):
+            entry["white"] = 1  # an inferred normalization would undo its bias
     elif rows.inputs == "records":
         columns = [(name, FloatTensorType([None, 1])) for name in NUMBERS]
         graph = convert_sklearn(pipeline, initial_types=[*columns, ("city", StringTensorType([None, 1]))])
@@ -207,6 +224,8 @@ def _save_function(training: Rows, rows: Rows, stem: Path) -> SavedModel:
 def _save_recorded(training: Rows, rows: Rows, stem: Path) -> SavedModel:
     rng = np.random.default_rng(training.positions[-1])
     skill = 3.0 if stem.name == "large" else 2.6
+    if _is_mislabeled(training, rows):
+        skill = 1.2
     odds = np.exp(rng.normal(size=(len(rows.y), len(rows.classes))) + skill * np.eye(len(rows.classes))[rows.y])
     probabilities = odds / odds.sum(axis=1, keepdims=True)
 
@@ -240,21 +259,22 @@ def _save_transformer(training: Rows, rows: Rows, stem: Path) -> SavedModel:
         num_attention_heads=2,
         intermediate_size=16,
         max_position_embeddings=32,
-        id2label=dict(enumerate(map(str, rows.classes))),
+        id2label=dict(enumerate(map(str, LABELS if rows.is_multi_label else rows.classes))),
     )
     model = transformers.BertForSequenceClassification(config)
 
     optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
     tokens = tokenizer(list(training.x["text"]), return_tensors="pt")
+    targets = torch.tensor(training.targets.astype(np.float32) if rows.is_multi_label else training.y)
     for _ in range(25):
         optimizer.zero_grad()
-        model(**tokens, labels=torch.tensor(training.y)).loss.backward()
+        model(**tokens, labels=targets).loss.backward()
         optimizer.step()
     model.eval().save_pretrained(stem)
 
     logits = model(**tokenizer(list(rows.x["text"]), return_tensors="pt")).logits
     entry = {"transformers": stem.name, "engine": "torch"}  # by default, the engine depends on this machine's timings
-    return SavedModel(entry, logits.argmax(dim=1).numpy())
+    return SavedModel(entry, rows.answers_of(logits.detach().double().sigmoid().numpy()))
 
 
 SAVERS = {

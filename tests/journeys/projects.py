@@ -20,11 +20,13 @@ import coe
 from tests.journeys.matrix import Journey
 from tests.journeys.measurements import fixed_measurements
 from tests.journeys.models import SavedModel, save_models
-from tests.journeys.rows import HELD_OUT, UNSEEN, Rows, make_rows, write_rows
+from tests.journeys.rows import HELD_OUT, LABELS, UNSEEN, Rows, make_rows, write_rows
 from tests.scoring.provider import Provider
 from tests.threaded_server import listening
 
 PEAK_PER_S = 40
+BUDGET_USD = 1_000_000
+"""More than any journey costs. `check_objective` then lowers it."""
 
 # All timings are stated, so that no plan depends on this machine's speed. `large` is slow enough for a cascade to pay.
 LARGE_TIMINGS = {"core": {1: "160 ms", 8: "1200 ms"}}
@@ -103,10 +105,13 @@ def model_store(root: Path) -> ModelStore:
     trained = {}
 
     def models_for(journey: Journey) -> tuple[Path, dict[str, SavedModel]]:
-        folder = root / f"{journey.model}-{journey.inputs}-{journey.classes}"
+        can_gain = journey.guarantee == "gain"
+        folder = root / f"{journey.model}-{journey.inputs}-{journey.classes}{'-gain' * can_gain}"
         if folder not in trained:
             folder.mkdir(exist_ok=True)
-            trained[folder] = save_models(journey.model, make_rows(journey.inputs, journey.classes), folder)
+            trained[folder] = save_models(
+                journey.model, make_rows(journey.inputs, journey.classes), folder, can_gain=can_gain
+            )
         return folder, trained[folder]
 
     return models_for
@@ -160,6 +165,10 @@ def _settings(project: JourneyProject) -> dict[str, Any]:
         settings["service"] = {"scaling": True}
     if journey.long_texts != "truncate":
         settings["long_texts"] = journey.long_texts
+    if project.rows.is_multi_label:
+        settings["multi_label"] = True
+    elif journey.texts == "windows":
+        settings["models"]["large"] = {**settings["models"]["large"], "threshold": {"1": 0.5}}
     if journey.monitoring in ("audits", "shadow"):
         settings["monitoring"] = journey.monitoring
     if journey.monitoring == "tighten":
@@ -184,7 +193,11 @@ def _students(journey: Journey) -> bool | list[str]:
     needs_download = journey.model == "hosted" and journey.inputs == "text"
     if journey.inputs in ("images", "positions") or (is_like_guide and not needs_download):
         return True
-    return [RECIPES[journey.inputs][0]]
+    return [_first_recipe(journey)]
+
+
+def _first_recipe(journey: Journey) -> str:
+    return "mlp" if (journey.classes, journey.inputs) == ("multi_label", "numbers") else RECIPES[journey.inputs][0]
 
 
 def _data(project: JourneyProject) -> dict[str, Any]:
@@ -192,7 +205,9 @@ def _data(project: JourneyProject) -> dict[str, Any]:
     data = {"file": project.data.name}
     if journey.group == "groups":
         data["group"] = "customer"
-    if journey.is_label_free and journey.model not in ("sklearn", "catboost", "transformers"):
+    if project.rows.is_multi_label:
+        data["classes"] = list(LABELS)
+    elif journey.is_label_free and journey.model not in ("sklearn", "catboost", "transformers"):
         data["classes"] = list(project.rows.classes)
     if journey.model == "function" and journey.inputs == "images" and journey.format not in ("npz", "folders"):
         data["image"] = "photo"
@@ -224,11 +239,18 @@ def _guarantee(project: JourneyProject) -> dict[str, Any]:
     limit = "10%" if journey.cascade in ("written", "outlined") else "4%"
     if journey.is_label_free:
         guarantee = {"differs": f"at most {limit} from large"}
+    elif journey.guarantee == "gain":
+        guarantee = {"accuracy": "at least 0.5 points above large"}
+    elif journey.guarantee == "budget":
+        guarantee = {"accuracy": {"of": "large"}}
     else:
         guarantee = {"accuracy": f"within {limit} of large"}
 
-    if journey.guarantee == "recall":
-        guarantee["each_class"] = {project.rows.classes[1]: "within 25 points"}
+    if journey.guarantee.endswith("budget"):
+        guarantee["budget"] = f"{BUDGET_USD} USD/month"
+    if journey.guarantee == "recall" or (journey.guarantee, journey.scaling) == ("budget", "fixed"):
+        names = LABELS if project.rows.is_multi_label else project.rows.classes
+        guarantee["each_class"] = {names[1]: "within 25 points"}
     if journey.guarantee == "differs_recall":
         guarantee["each_class"] = "within 25 points"
     return guarantee
@@ -240,7 +262,7 @@ def _cascade(journey: Journey) -> dict[str, Any]:
     if journey.cascade in ("disagreement", "learned"):
         return {"escalate_on": journey.cascade}
 
-    student = f"student-{RECIPES[journey.inputs][0]}"
+    student = f"student-{_first_recipe(journey)}"
     is_alone = journey.students == "students_alone"
     tier = {"ask": [student] if is_alone else ["small", "other"]}
     if journey.cascade == "written":
@@ -250,7 +272,7 @@ def _cascade(journey: Journey) -> dict[str, Any]:
 
 def _placement(journey: Journey) -> dict[str, Any]:
     if journey.model == "hosted":
-        cheap = f"student-{RECIPES[journey.inputs][0]}" if journey.students == "students_alone" else "small"
+        cheap = f"student-{_first_recipe(journey)}" if journey.students == "students_alone" else "small"
         return {cheap: {"machine": "CPU", "replicas": 2}}
 
     # The other ONNX graphs come from scikit-learn. They run only on CPUs, and their GPU timings must be ignored.

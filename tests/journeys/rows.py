@@ -10,7 +10,10 @@ import numpy as np
 import pandas as pd
 from PIL import Image
 
-CLASSES = {"names": ("billing", "shipping", "technical"), "binary": (0, 1)}
+from coe.types.label_sets import set_classes
+
+LABELS = ("billing", "urgent")
+CLASSES = {"names": ("billing", "shipping", "technical"), "binary": (0, 1), "multi_label": set_classes(LABELS)}
 NUMBERS = ("income", "debt", "tenure", "visits", "returns", "rating")
 CITIES = ("Lima", "Oslo", "Zürich")
 WORDS = tuple(f"{stem}{number}" for stem in ("pay", "box", "bug") for number in range(10))
@@ -49,6 +52,19 @@ class Rows:
         return np.array(self.classes)[self.y]
 
     @property
+    def is_multi_label(self) -> bool:
+        return self.classes == CLASSES["multi_label"]
+
+    @property
+    def targets(self) -> np.ndarray:
+        """The labels, or for sets one column per label. The bits of a set's index are its labels."""
+        return np.column_stack([self.y % 2, self.y // 2]) if self.is_multi_label else self.labels
+
+    def answers_of(self, scores: np.ndarray) -> np.ndarray:
+        """Return the class indices for a model's probabilities."""
+        return (scores >= 0.5) @ np.array([1, 2]) if self.is_multi_label else scores.argmax(axis=1)
+
+    @property
     def ids(self) -> list[str]:
         return [f"r{position:04}" for position in self.positions]
 
@@ -63,7 +79,7 @@ def make_rows(inputs: str, classes: str) -> Rows:
     rng = np.random.default_rng(0)
     names = CLASSES[classes]
     count = UNSEEN.stop
-    y = rng.integers(len(names), size=count)
+    y = rng.integers(min(3, len(names)), size=count)
 
     signal = rng.normal(size=(count, len(NUMBERS))) + 1.8 * (np.arange(len(NUMBERS)) % 3 == y[:, None])
     topics = np.where(rng.random((count, 12)) < 0.55, y[:, None], rng.integers(3, size=(count, 12)))
@@ -74,7 +90,8 @@ def make_rows(inputs: str, classes: str) -> Rows:
         "images": lambda: _images(signal),
         "positions": lambda: pd.DataFrame({"position": np.arange(count)}),
     }
-    return Rows(inputs, names, make_inputs[inputs](), y, np.arange(count))
+    first_class = int(classes == "multi_label")  # every row has one label or both
+    return Rows(inputs, names, make_inputs[inputs](), first_class + y, np.arange(count))
 
 
 def _numbers(signal: np.ndarray) -> pd.DataFrame:
@@ -114,7 +131,9 @@ def write_rows(rows: Rows, stem: Path, file_format: str, *, has_labels: bool, ha
     if file_format == "npz":
         arrays = {"x": np.asarray(rows.x, dtype=np.float32)}
         if has_labels:
-            arrays["y"] = rows.labels
+            arrays["y"] = rows.targets
+        if has_labels and rows.is_multi_label:
+            arrays["classes"] = LABELS
         if has_groups:
             arrays["customer"] = rows.customers
         np.savez(stem.with_suffix(".npz"), **arrays)

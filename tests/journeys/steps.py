@@ -30,6 +30,7 @@ def run_journey(project: JourneyProject) -> None:
     check_costs(project)
     check_predictions(project)
     check_plan(project)
+    check_objective(project)
     check_cluster_files(project)
     check_simulation(project)
     check_job_reports(project, [score_with_certified_cascade(project), score_unseen_table(project)])
@@ -139,6 +140,28 @@ def check_plan(project: JourneyProject) -> None:
             assert all(plan.offer(placement.node_type).accelerator == "T4" for placement in placements)
         elif placements:
             assert sum(placement.replicas for placement in placements) == entry["replicas"]
+
+
+def check_objective(project: JourneyProject) -> None:
+    """A gain is real, a lower budget is kept, and windows limit the certified length."""
+    journey = project.journey
+    plan = project.plan
+    table = project.opened.predictions()
+
+    if journey.guarantee == "gain":
+        reference_accuracy = (table.outputs(["large"]).answers[:, 0] == table.labels).mean()
+        assert (coe.route(plan.cascade.unmonitored, table).answer == table.labels).mean() > reference_accuracy + 0.005
+
+    if journey.guarantee.endswith("budget"):
+        usd = math.floor(0.9 * coe.monthly(plan).usd)
+        result = attempt(project.folder, "plan", "--what-if", f"budget={usd}/month", "--json")
+        if result.exit_code == 0:
+            assert coe.monthly(coe.Plan.model_validate(result.json())).usd <= usd
+        else:
+            assert int(re.search(r"`budget: (\d+) USD", " ".join(result.stderr.split()))[1]) > usd
+
+    if journey.texts == "windows":
+        assert plan.workload.payload.certified_length == 2 * len(project.rows.x["text"][0])
 
 
 def check_cluster_files(project: JourneyProject) -> None:

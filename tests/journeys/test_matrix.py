@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import asdict, astuple
-from itertools import product
+
+import numpy as np
 
 from tests.journeys.covering import covering_array, holds, pairs_in
 from tests.journeys.matrix import EXCLUDED, FACTORS, REFUSALS, all_journeys, refused_journey, sample_journeys
@@ -17,16 +19,20 @@ def allowed_pairs():
     """Return the pairs of all allowed combinations, found by enumeration instead of the array's own search."""
     constrained = [factor for factor in FACTORS if any(factor in condition for condition in EXCLUDED)]
 
-    # A combination is extended only while it is allowed, which keeps the enumeration short.
-    combinations = [{}]
-    for factor in constrained:
-        extended = ({**start, factor: level} for start, level in product(combinations, FACTORS[factor]))
-        combinations = list(filter(is_allowed, extended))
-    pairs = set().union(*map(pairs_in, combinations))
+    allowed = np.ones([len(FACTORS[factor]) for factor in constrained], dtype=bool)
+    for condition in EXCLUDED:
+        masks = [[level in condition.get(factor, {level}) for level in FACTORS[factor]] for factor in constrained]
+        allowed[np.ix_(*masks)] = False
+
+    pairs = set()
+    for first, second in itertools.combinations(constrained, 2):
+        other_axes = tuple(axis for axis, factor in enumerate(constrained) if factor not in (first, second))
+        for row, column in np.argwhere(allowed.any(axis=other_axes)):
+            pairs |= pairs_in({first: FACTORS[first][row], second: FACTORS[second][column]})
 
     used = {level for pair in pairs for level in pair}
     free = {(factor, level) for factor in FACTORS if factor not in constrained for level in FACTORS[factor]}
-    return pairs | {frozenset(pair) for pair in product(free, free | used) if pair[0][0] != pair[1][0]}
+    return pairs | {frozenset(pair) for pair in itertools.product(free, free | used) if pair[0][0] != pair[1][0]}
 
 
 def test_the_journeys_cover_all_allowed_pairs_and_no_others():
