@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import threading
 from enum import Enum, auto
 
 from coe.planner.branch_and_bound import RemainingTime
@@ -45,13 +44,14 @@ class WorkBudget:
     """
 
     def __init__(self, programs: float = math.inf) -> None:
-        self._programs_left = programs
-        self._lock = threading.Lock()
+        self._max_programs = programs
+        self._solved: list[None] = []
+        """One entry for each program. The solver's threads can append to a list without a lock."""
 
     @property
     def is_spent(self) -> bool:
         """Whether no work is left."""
-        return self._programs_left <= 0
+        return len(self._solved) >= self._max_programs
 
     @property
     def gap(self) -> float:
@@ -62,8 +62,7 @@ class WorkBudget:
         """Return a time limit that also counts the programs, since the solver reads it once for each."""
 
         def count_program() -> float:
-            with self._lock:
-                self._programs_left -= 1
+            self._solved.append(None)
             return math.inf if remaining is None else remaining()
 
         return count_program

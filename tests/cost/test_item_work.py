@@ -151,10 +151,11 @@ def test_the_three_engines_agree_on_every_query_and_with_the_plan(plan):
     arrival_s = poisson(stream(0, "arrivals"), plan.workload.rate_per_s, 5.0)
 
     compiled = run_compiled(plan, PROFILES, SAMPLE, arrival_s)
-    readable = Engine(compiled.network, compiled.load, compiled.jitter).run()
+    unsliced = replace(compiled, network=compiled.network.at_fixed_shares())
+    readable = Engine(unsliced.network, compiled.load, compiled.jitter).run()
     routed = run_routers(plan, PROFILES, SAMPLE, arrival_s)
 
-    np.testing.assert_allclose(compiled.outcome.done_s, readable.done_s, rtol=1e-9)
+    np.testing.assert_allclose(unsliced.outcome.done_s, readable.done_s, rtol=1e-9)
     np.testing.assert_allclose(compiled.outcome.done_s - arrival_s, routed.latency_s, rtol=1e-6)
 
     long_run = run_compiled(plan, PROFILES, SAMPLE, poisson(stream(1, "arrivals"), plan.workload.rate_per_s, 500.0))
