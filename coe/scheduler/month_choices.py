@@ -26,7 +26,8 @@ _BATCH_SIZES = frozenset({1, 2, 3, 4, 5, 6, 8, 10, 12, 16, 20, 24, 32, 48, 64})
 """The batch sizes to try besides the timed ones."""
 _FLOORS = (1, 2, 3, 4, 5, 6, 8, 11, 16, 23, 32, 45, 64)
 _MIN_GAIN = 0.01
-"""A higher floor must lower the latency by this fraction of the SLO."""
+_FLOORS_WITHOUT_GAIN = 2
+"""The estimate ignores rare waits. So this many floors are credited with `_MIN_GAIN` although it shows less."""
 _OVERFLOW_POOLS = 3
 """Only this many pools, with the lowest cost per query, are tried for a model's overflow."""
 _MAX_SMALL_REPLICAS = 32
@@ -139,11 +140,15 @@ class ModelChoices:
 
         for last in (*paid, *rented[:_OVERFLOW_POOLS]):
             others = [pool for pool in pools if pool.node_type != last.node_type]
+            on_demand = [pool for pool in others if not self.columns[pool][0].is_spot]
+
+            # A base on spot nodes would leave nothing on demand at a low load.
             if self.scaling.policy == "reach":
-                for base in self._bases(others, last, is_heaviest=is_heaviest):
+                for base in self._bases(
+                    on_demand if problem.on_demand_floor else others, last, is_heaviest=is_heaviest
+                ):
                     yield Site((*base, last), tuple(base.values()))
             if self.columns[last][0].is_spot and problem.on_demand_floor:
-                on_demand = (pool for pool in others if not self.columns[pool][0].is_spot)
                 yield from (Site((pool, last), split=problem.on_demand_floor) for pool in on_demand)
 
     def choices(self, site: Site) -> list[Choice]:
@@ -234,15 +239,18 @@ class ModelChoices:
         late_share = self.candidate.late_shares[self.tier]
 
         previous_s = math.inf
+        without_gain = 0
         for floor in _FLOORS if can_choose_floor(self.scaling) else (1,):
             replicas = max(floor, self.min_replicas)
             rate_per_s = min(self.peak_per_s, replicas * capacity_per_s)
             latency_s = estimate_latency(((replica_type, replicas),), rate_per_s, late_share).latency_s
-            if floor > max(1, self.min_replicas) and latency_s > previous_s - _MIN_GAIN * problem.latency_s:
+            credited_s = min(latency_s, (1 - _MIN_GAIN) * previous_s)
+            without_gain += floor > self.min_replicas and credited_s < latency_s
+            if without_gain > _FLOORS_WITHOUT_GAIN:
                 return
 
-            yield floor, latency_s
-            previous_s = latency_s
+            yield floor, credited_s
+            previous_s = credited_s
 
 
 def _nearest_share(columns: Sequence[Column], share: float) -> Column:

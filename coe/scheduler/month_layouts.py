@@ -14,6 +14,7 @@ import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -35,7 +36,7 @@ from coe.types.loads import LoadCurve
 _LEVELS = 48
 _MAX_ESTIMATE = 1.6
 """A layout is dropped if its estimated latency exceeds the SLO by this factor. The estimate adds up worst cases."""
-_HARDWARE_CHOICES = 8
+_HARDWARE_CHOICES = 12
 _FRONT_POINTS = 6
 """The beam keeps this many choices of hardware, and this many points of each Pareto front."""
 _REPLICA_PENALTY = 3e-4
@@ -85,7 +86,7 @@ class MonthLayout:
     usd_per_hour: float
     latency_s: float
 
-    @property
+    @cached_property
     def hardware(self) -> Hashable:
         """The devices of the models."""
         return tuple((d.column.member, d.column.offer.node_type, d.column.on_vcpus) for d in self.deployments)
@@ -451,6 +452,7 @@ def _deployments(site: Site, choice: Choice, replicas: FloatArray, capacity: Flo
 
 
 def _narrowed(ranked: Sequence[_Partial]) -> list[_Partial]:
-    """Return the partial layouts on the most promising hardware."""
+    """Return the partial layouts on the most promising hardware, and on the best with each type for the routers."""
     best = set(list(dict.fromkeys(partial.hardware for partial in ranked))[:_HARDWARE_CHOICES])
+    best |= set({partial.router.node_type: partial.hardware for partial in reversed(ranked)}.values())
     return [partial for partial in ranked if partial.hardware in best]

@@ -188,7 +188,10 @@ class MonthSearch:
         trials_left = _MAX_TRIALS if can_search_fleets(candidate.problem) else _MAX_SLOW_TRIALS
         max_latency_s: dict[Hashable, float] = {}
 
-        for layout in list_layouts(candidate, self._levels, self.scaling, _limit_usd_per_hour(best), by_bound=by_bound):
+        layouts = list(
+            list_layouts(candidate, self._levels, self.scaling, _limit_usd_per_hour(best), by_bound=by_bound)
+        )
+        for layout in layouts:
             if not trials_left:
                 break
             if layout.usd_per_hour > _limit_usd_per_hour(best):
@@ -206,21 +209,20 @@ class MonthSearch:
                 best = accepted
                 self.priced.append(accepted)
             else:
-                # The next layout on this hardware must promise to close half of the gap.
-                max_latency_s[layout.hardware] = layout.latency_s / math.sqrt(min(max(1.0, miss), _MAX_MISS))
+                max_latency_s[layout.hardware] = _next_latency_s(layout, miss, layouts)
         return best, bool(max_latency_s)
 
     def _screen(self, plan: Plan, placed: PlacedCandidate, *, by_bound: bool) -> float:
-        """Return the latency of a smaller fleet that misses the SLO, or else that of a short run at the peak."""
+        """Return the latency of a short run at the peak, unless that meets the SLO and a smaller fleet does not."""
         if not self.request.is_simulated or not can_search_fleets(placed.problem):
             return 0.0
-        if by_bound:
-            return self._judge.screen(placed)
+
+        peak_s = self._judge.screen(placed)
+        if by_bound or peak_s > placed.problem.latency_s:
+            return peak_s
 
         has_margin = bool(latency_faults(placed.problem, placed.solution))
-        return scaled_down_latency_s(plan, self.scaling, self._judge, has_margin=has_margin) or self._judge.screen(
-            placed
-        )
+        return scaled_down_latency_s(plan, self.scaling, self._judge, has_margin=has_margin) or peak_s
 
     def _accepted(self, layout: MonthLayout, placed: PlacedCandidate | None) -> Option | None:
         """Return a layout's option if it passes the test of every plan at the peak."""
@@ -281,6 +283,15 @@ class MonthSearch:
         request = self.request
         headroom = evaluate_headroom(option.plan, self.load, self.scaling, request.profiles, request.sample, choice)
         return replace(option, headroom=headroom)
+
+
+def _next_latency_s(missed: MonthLayout, miss: float, layouts: list[MonthLayout]) -> float:
+    """Return the estimate that the next layout on the same hardware must beat, after a miss by this factor.
+
+    It must promise to close half of the gap, or be halfway to the fastest one.
+    """
+    fastest_s = min(layout.latency_s for layout in layouts if layout.hardware == missed.hardware)
+    return max(missed.latency_s / math.sqrt(min(max(1.0, miss), _MAX_MISS)), (missed.latency_s + fastest_s) / 2)
 
 
 def _limit_usd_per_hour(best: Option | None) -> float:

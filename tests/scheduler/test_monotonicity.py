@@ -5,8 +5,10 @@ import math
 import pytest
 
 from benchmarks.planning.monotonicity import MONTH_TOLERANCE, RELAXATIONS, months_usd, rents_usd_per_hour
-from benchmarks.planning.month_projects import month_project
+from benchmarks.planning.month_projects import month_plan, month_project
 from benchmarks.planning.small_projects import contested_project
+from coe.simulator.month import running_replicas
+from coe.types import Scaling
 
 QUICK = [(0, "more types"), (2, "lower load"), (5, "looser SLO"), (13, "faster timings")]
 SLOW = [pytest.param(seed, name, marks=pytest.mark.slow) for seed, name in ((1, "machines: aws"), (3, "more types"))]
@@ -29,3 +31,14 @@ def test_an_easier_month_costs_no_more(seed, relaxation):
     before, after = months_usd(month_project(seed), seed, relaxation)
 
     assert after <= (1 + MONTH_TOLERANCE) * before < math.inf
+
+
+@pytest.mark.slow
+def test_the_on_demand_floor_holds_below_the_peak():
+    project = month_project(7058)
+    plan = month_plan(project)
+    assert project.workload.on_demand_floor == 0.5
+
+    replicas = running_replicas(plan, 0.1 * plan.workload.rate_per_s, Scaling())
+    on_demand = {p.member for p in plan.placements if replicas[p.deployment] and not p.node_type.endswith("spot")}
+    assert on_demand == set(plan.cascade.members)
