@@ -53,7 +53,7 @@ def project(folder, promise, more="", rows=None):
         'models: {small: "fraud_models:small", large: "fraud_models:large"}\n'
         "timings: {small: {core: {1: 1 ms}}, large: {core: {1: 100 ms}}}\n"
         f"data: {{file: rows.csv{classes}}}\nmachines: [aws/c7i.large]\n"
-        f"promise: {{{promise}, p99: 5 s, load: 60/s}}\n{more}"
+        f"promise: {{{promise}, p99: 5 s, load: 200/s}}\n{more}"
     )
     return coe.open(folder)
 
