@@ -59,6 +59,7 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "llm_placement": ("pulp",),
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),
+    "rare_classes": ("transformers",),
     "several_labels": ("sentence_transformers",),
     "students": ("lightgbm",),
     "text_costs": ("sentence_transformers",),
