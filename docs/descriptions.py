@@ -60,6 +60,7 @@ MODEL_KEYS = {
     "key": "The environment variable that holds the API key or bearer token.",
     "timeout_s": "The time limit for a request, in seconds; 60 by default. For an LLM, it includes retries.",
     "at": "The base URL of an OpenAI-compatible API.",
+    "chat": "For a language model: whether to apply its chat template. The default is to apply one that exists.",
     "system": "The system prompt.",
     "max_tokens": "The maximum number of tokens in a reply.",
     "temperature": "0 by default; `null` omits the field.",

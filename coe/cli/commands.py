@@ -33,12 +33,17 @@ def init(
         bool,
         typer.Option("--llm", help="Create an LLM gateway project with mock models; no API key is needed."),
     ] = False,
+    model: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="A Hugging Face Hub model, for the texts or images in the folder."),
+    ] = None,
 ) -> None:
     """Create a coe.yaml for the models and data in a folder, or a starter project.
 
     \b
     Example:
       coe init try-it && cd try-it && coe check
+      coe init --model unitary/toxic-bert
       coe init --llm try-it && cd try-it && coe gateway
     """
     from coe.data.image_folders import count_images
@@ -47,7 +52,11 @@ def init(
     from coe.project.starter import write_proposal, write_starter
 
     there = "" if folder == HERE else f"cd {shlex.quote(str(folder))} && "
-    if not llm and (text := write_proposal(folder)) is not None:  # the files may be somebody else's: nothing is agreed
+    if llm and model:
+        raise InvalidInput(Problem("--model", "does not apply to an LLM gateway", remedy="remove --llm"))
+
+    # The files may be somebody else's, so nothing is agreed.
+    if not llm and (text := write_proposal(folder, model)) is not None:
         print(text)
         say(f"wrote coe.yaml without loading any model. Review it, then run: {there}coe check")
         return

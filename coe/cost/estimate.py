@@ -118,6 +118,8 @@ class CoreTimes(ExtendedModel):
     """By batch size, the passes of a batch on a GPU, each in items' worth of `work`. None for one pass without padding."""
     by_size: WorkBySize | None = None
     """How the times depend on an item's size; None if all rows have about the same size, or if it was not examined."""
+    is_counted_only: bool = False
+    """Whether the model never ran. `seconds` is then a rough guess, and only GPUs get a profile."""
 
     added: ClassVar[tuple[str, ...]] = (
         *("host_share", "network_share", "wait_s", "slowest"),
@@ -126,6 +128,7 @@ class CoreTimes(ExtendedModel):
         "step_shares",
         "gpu_passes",
         "by_size",
+        "is_counted_only",
     )
 
     @property

@@ -175,6 +175,7 @@ class DataSet:
         columns: The columns of the table records in `x`. Empty for other inputs.
         groups: The group of each item, such as a patient id, of shape (n,). None if the items are independent.
         blocks: The block in time of each certification item and -1 for the others, of shape (n,). None without times.
+        logged: The cells of the reference model's logged outputs, of shape (n, columns), or None.
 
     Examples:
         >>> data = coe.read_data("points.csv")
@@ -193,6 +194,7 @@ class DataSet:
     columns: tuple[Column, ...] = ()
     groups: NDArray[np.str_] | None = None
     blocks: IntArray | None = None
+    logged: NDArray[Any] | None = None
 
     def __len__(self) -> int:
         return len(self.items)
@@ -225,6 +227,7 @@ class DataSet:
             splits=self.splits[which],
             groups=groups,
             blocks=None if self.blocks is None else self.blocks[which],
+            logged=None if self.logged is None else self.logged[which],
         )
 
     def split(self, name: str) -> DataSet:
@@ -359,6 +362,7 @@ def read_data(
         features=rows.features,
         columns=rows.columns,
         groups=rows.groups,
+        logged=rows.logged,
     )
     training = [read_rows(Path(other), label, like=rows, group=group, inputs=inputs) for other in trained_on]
     is_labelled = rows.y != UNLABELLED

@@ -87,6 +87,9 @@ def read_rows(
     if time is not None and path.exists() and not is_table(path):
         remedy = "use a table, such as a CSV file, or remove `time`"
         raise InvalidInput(Problem(str(path), f"is not a table, so it has no time column '{time}'", remedy=remedy))
+    if inputs.logged and like is None and path.exists() and not is_table(path):
+        remedy = "use a table, such as a CSV file, or remove `answers`"
+        raise InvalidInput(Problem(str(path), "is not a table, so it has no column of answers", remedy=remedy))
 
     if is_table(path):
         table = read_table(path)
@@ -96,6 +99,7 @@ def read_rows(
             label = None if label is None else spelled(label)
             times = _times(path, table, time)
             readable = table if read_by or inputs.may_read_time else _without_dates(table, time)
+            readable, logged = _split_off_log(path, readable, inputs.logged)
             rows = rows_from_columns(
                 path, readable, label, read_by, group, inputs, as_files=as_files, needs_labels=needs_labels
             )
@@ -109,6 +113,7 @@ def read_rows(
                 notes=tuple(notes),
                 other_columns=tuple(name for name in table.columns if name not in rows.features),
                 times=times,
+                logged=logged,
                 sorted_by="" if time else sorted_time_column(table.columns),
             )
         else:
@@ -154,6 +159,21 @@ def _without_dates(table: Table, column: str | None) -> Table:
     if column is None or not holds_dates(table.columns[column]):
         return table
     return replace(table, columns={name: cells for name, cells in table.columns.items() if name != column})
+
+
+def _split_off_log(path: Path, table: Table, names: Sequence[str]) -> tuple[Table, NDArray[Any] | None]:
+    """Return a table without the columns of logged outputs, and their cells."""
+    if not names:
+        return table, None
+    for name in names:
+        if name not in table.columns:
+            raise InvalidInput(no_such_column(path, table.columns, name, "logged answers"))
+    if table.columns.keys() <= set(names):
+        raise InvalidInput(Problem(str(path), "needs the inputs beside the logged answers", few(table.columns)))
+    table.check_columns(names)
+
+    cells = np.stack([np.fromiter(table.columns[name], dtype=object) for name in names], axis=1)
+    return replace(table, columns={name: own for name, own in table.columns.items() if name not in names}), cells
 
 
 def proposed_label(path: Path) -> str:

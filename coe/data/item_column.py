@@ -44,6 +44,8 @@ class ModelInputs:
     """If rows have any number of labels, those that the project names; None if each row has one."""
     may_read_time: bool = False
     """Whether a model may read the time column without naming it, as a function can."""
+    logged: tuple[str, ...] = ()
+    """The columns of a model's logged outputs, which are neither labels nor features."""
     keeps_integers: bool = False
     """Whether data that has only integers is read as integers instead of float32."""
 

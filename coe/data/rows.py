@@ -35,6 +35,7 @@ class Rows:
     notes: warnings about files that were left out, and about features that are suddenly empty.
     image_paths: the image files that a table names.    labels: all labels, if the classes are sets of them.
     times: (n,) the times in a named column, or None.    sorted_by: otherwise, a column of dates that is in order.
+    logged: (n, columns) the cells of a model's logged outputs, or None.
     """
 
     x: NDArray[Any]
@@ -57,6 +58,7 @@ class Rows:
     labels: tuple[str, ...] = ()
     times: FloatArray | None = None
     sorted_by: str = ""
+    logged: NDArray[Any] | None = None
 
 
 def groups_of(

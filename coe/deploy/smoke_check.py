@@ -6,10 +6,12 @@ Unlike the sample of `coe.members.checks.self_check`, this row is written to no 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from typing import Any
 
+import numpy as np
 import ray
 from numpy.typing import NDArray
 from ray.serve.handle import DeploymentHandle
@@ -21,6 +23,8 @@ from coe.types import Placement, Plan
 from coe.types.tables import PredictionTable
 from coe.utils.event_loop import outside_event_loop
 from coe.utils.private_api import route_in_separate_loop
+
+Predict = Callable[[NDArray[Any]], NDArray[Any]]
 
 ANSWER_S = 60.0
 """Seconds in which a model has to answer one row; a slower one is known by its late answers."""
@@ -48,7 +52,8 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
                 found |= dict.fromkeys(members, exception_in(f"{type(error).__name__}: {error}"))
             else:
                 for member, probs in zip(members, reply.probs, strict=True):
-                    if certified is not None and plan.pool.member(member).runner == "transformers":
+                    entry = plan.pool.member(member)
+                    if certified is not None and entry.runner == "transformers" and not entry.logged:
                         found |= _difference(member, probs, certified, len(plan.pool.labels))
                 found |= reply.model_errors or {}
     return found
@@ -64,6 +69,23 @@ def self_check_alerts(application: str, plan: Plan) -> list[str]:
             with suppress(Exception):  # a deployment may have no replica yet
                 alerts += reply.result(timeout_s=ALERT_S).values()
     return alerts
+
+
+@outside_event_loop
+def with_served_model(application: str, plan: Plan, member: str, use: Callable[[Predict], None]) -> None:
+    """Call `use` with a function that returns a deployed model's probabilities, if the plan has that model."""
+    with _model_handles(application, plan) as handles:
+        served = next(((placement, handle) for placement, handle in handles if member in placement.members), None)
+        if served is not None:
+            use(partial(_served_probabilities, *served, member))
+
+
+def _served_probabilities(
+    placement: Placement, handle: DeploymentHandle, member: str, row: NDArray[Any]
+) -> NDArray[Any]:
+    """Return the probabilities for a batch of one row. A shared replica replies with a row for each of its models."""
+    reply = handle.predict.remote(row).result(timeout_s=ANSWER_S)
+    return np.asarray(reply.probs)[[placement.members.index(member)]]
 
 
 def _difference(member: str, probs: NDArray[Any], certified: PredictionTable, n_labels: int = 0) -> dict[str, str]:

@@ -86,4 +86,5 @@ def make_runner(member: Member, pool: Pool, base_dir: Path, *, requests: int | N
     if member.label_outputs is not None:
         own_pool = pool.model_copy(update={"classes": member.label_outputs.names})
         return Checked(factory(member, own_pool, base_dir), member.name, own_pool, None, own, SetCodec(member, pool))
-    return Checked(factory(member, pool, base_dir), member.name, pool, threshold_of(member, pool), own)
+    runner = factory(member, pool, base_dir)
+    return Checked(runner, member.name, pool, threshold_of(member, pool), own, is_one_hot=member.logged == "answers")

@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.images import BadPicture, is_intact
+from coe.data.labels import certain
 from coe.data.records import only_columns, texts_of
 from coe.errors import InvalidInput, Problem, model_location
 from coe.members.inputs import as_inputs
@@ -60,7 +61,10 @@ class Checked:
         threshold: Threshold | None = None,
         columns: tuple[str, ...] = (),
         sets: SetCodec | None = None,
+        *,
+        is_one_hot: bool = False,
     ) -> None:
+        self._is_one_hot = is_one_hot
         self.columns = columns
         """The columns of records that the runner gets; empty for all."""
         self._takes_one_text = pool.is_text and len(columns) == 1
@@ -146,6 +150,9 @@ class Checked:
         answers = reply.answers if self._threshold is None else self._threshold.answers(probs)
         if answers is not None:
             answers = self._own_answers(np.asarray(answers), probs)
+        if self._is_one_hot:  # the certificate saw no probabilities, so no tier may depend on them
+            one_hot = certain(probs.argmax(axis=1) if answers is None else answers, probs.shape[1])
+            probs = np.where(probs.sum(axis=1, keepdims=True) > 0, one_hot, probs)
         return BatchReply(probs, reply.tokens, reply.unpriced, answers, reply.truncated)
 
     def _own_answers(self, answers: NDArray[Any], probs: Probabilities) -> IntArray | None:

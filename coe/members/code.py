@@ -138,7 +138,7 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     """
     make_importable(base_dir)
     threshold = [] if member.threshold is None else [member.threshold]
-    keys = ("precision", "engine", "score", "image", "preprocess")
+    keys = ("precision", "engine", "score", "image", "preprocess", "logged")
     variant = [{key: value} for key in keys if (value := getattr(member, key))]
     if member.preprocessing != "standard":
         variant.append({"preprocessing": member.preprocessing})

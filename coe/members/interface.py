@@ -150,6 +150,14 @@ class Runner(ABC):
         del member, base_dir
         return ()
 
+    def is_too_large(self) -> bool:
+        """Return whether the model is too large to try on a laptop. This must work before `load`."""
+        return False
+
+    def load_without_weights(self) -> None:
+        """Prepare a model that `is_too_large` for `work` and `memory_gib`. Its outputs are then meaningless."""
+        raise NotImplementedError
+
     def further_classes(self) -> tuple[str, ...]:
         """Return the model's classes that are not in the pool, if they are known before `load`."""
         return ()

@@ -32,7 +32,7 @@ def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tup
         if source.options.head:
             head = Member(name=member.name, runner="sklearn", weights=source.options.head)
             return own_classes(head, pool, base_dir, items)
-        if source.options.hypothesis:  # Its labels, such as entailment, are not topics.
+        if source.options.hypothesis or member.is_prompted:  # Its labels, such as entailment, are not topics.
             return ()
         source.check_pinned()
         source.check_task()

@@ -37,6 +37,21 @@ REQUESTS = 512
 """Items per batch of members behind an endpoint, and the most for others: the last requests of a batch leave others waiting."""
 
 
+class OutputStore:
+    """A place for one model's outputs, from which a later run can resume. This base class stores nothing."""
+
+    def load(self, data: DataSet) -> PredictionTable | None:
+        """Return the valid outputs for some of these rows."""
+        del data
+        return None
+
+    def add(self, x: NDArray[Any], answers: IntArray, probs: Probabilities) -> None:
+        """Receive the outputs for some rows."""
+
+    def finish(self) -> None:
+        """Store what is left, at the end of a run or after an error."""
+
+
 def predict(
     pool: Pool,
     folder: str | Path,
@@ -45,6 +60,7 @@ def predict(
     keep: Callable[[PredictionTable], None] | None = None,
     *,
     known: PredictionTable | None = None,
+    store_for: Callable[[Member], OutputStore] | None = None,
 ) -> PredictionTable:
     """Run every model of a pool on every item of a data set.
 
@@ -57,6 +73,7 @@ def predict(
         progress: A callback that receives the number of answers so far and their total.
         keep: A callback that receives each model's predictions as soon as they are complete.
         known: Existing probabilities of some models for some items. These are reused instead of computed again.
+        store_for: Returns the store that receives a model's outputs batch by batch, and supplies earlier ones.
 
     Returns:
         A `PredictionTable`. It has probabilities if any model returns them, and token counts if any model reports them.
@@ -105,15 +122,26 @@ def predict(
         with blaming_cells(data, member.name):
             runner = make_runner(member, pool, folder)
         has_probs[column] = not runner.inner.only_answers
+        store = OutputStore() if store_for is None else store_for(member)
         left = _fill_in(probs[:, column], answers[:, column], member.name, data, known)
-        for part, reply in _outputs(member, runner, data if len(left) == n else data.rows(left)):
-            rows = left[part]
-            probs[rows, column], answers[rows, column] = reply.probs, answered(reply.probs, reply.answers)
-            if reply.tokens is not None:
-                _check_counted(member, reply)
-                tokens[rows, column], has_tokens[column] = reply.tokens[:, :2], True
-            if progress is not None:
-                progress((column + 1) * n - len(left) + part.stop, n * m)
+        if len(reused := np.delete(np.arange(n), left)):
+            store.add(data.x[reused], answers[reused, column], probs[reused, column])
+        left = np.intersect1d(left, _fill_in(probs[:, column], answers[:, column], member.name, data, store.load(data)))
+
+        try:
+            for part, reply in _outputs(member, runner, data if len(left) == n else data.rows(left)):
+                rows = left[part]
+                probs[rows, column], answers[rows, column] = reply.probs, answered(reply.probs, reply.answers)
+                if reply.tokens is None:
+                    store.add(data.x[rows], answers[rows, column], probs[rows, column])
+                else:
+                    _check_counted(member, reply)
+                    tokens[rows, column], has_tokens[column] = reply.tokens[:, :2], True
+                if progress is not None:
+                    progress((column + 1) * n - len(left) + part.stop, n * m)
+        finally:
+            store.finish()
+
         own = answers[:, column]
         if (labelled := data.y >= 0).any():
             order, is_by_name = runner.inner.in_order, runner.inner.is_by_name
@@ -302,10 +330,10 @@ def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[s
     """The `replies` of a member, which is loaded, checked against the columns, and closed."""
     with blaming_cells(data, member.name):
         runner.load()
-    if data.columns and runner.takes_numbers:
+    if len(data) and data.columns and runner.takes_numbers:
         cells = as_frame(data.x, [c for c in data.columns if c.name in runner.columns] or data.columns)
         refuse_joined(model_location(member.name), {name: cells[name].to_numpy(np.float64) for name in cells})
-    elif runner.takes_numbers and data.x.dtype.kind in "iu":
+    elif len(data) and runner.takes_numbers and data.x.dtype.kind in "iu":
         refuse_joined(model_location(member.name), {"x": data.x})
     is_ordered = (
         len(runner.inner.features) == len(data.features) and not data.columns

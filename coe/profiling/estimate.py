@@ -40,6 +40,7 @@ from coe.members.base import Batch, Checked, as_inputs, make_runner
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import CPU, placed_on
 from coe.members.devices.local_hardware import cpu_name
+from coe.members.preprocessing import apply_steps
 from coe.members.remote import resolved
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
@@ -61,6 +62,9 @@ TRIFLE = 0.1
 """The share of a batch's time below which waiting is ignored."""
 COPY_BYTES_PER_S = 4e9
 """The rate at which a vCPU makes a tensor of a batch and copies it to a GPU (assumed)."""
+CORE_FLOPS_PER_S = 5e10
+LOAD_GIB_PER_S = 0.25
+"""The assumed speed of a core, and of loading weights, for a model that was never run."""
 ON_GPU = ("torch", "onnx", "transformers")
 """Runners that use a GPU where there is one."""
 CPU_ONLY = ("sklearn", "lightgbm", "xgboost", "catboost", "endpoint", "openai")
@@ -146,13 +150,16 @@ def profiles_on(times: Sequence[CoreTimes], prices: Prices, today: str | None = 
                 profiles.setdefault(offer.accelerator, _on_cpu(one, offer, today))
             elif speed is not None and (one.uses_gpu or not offer.accelerators_per_node):
                 profiles.setdefault(offer.accelerator, estimated(one, offer, speed, today))
-        for cpus in _cpu_sides(prices) if one.precision == "float32" else ():
+        for cpus in _cpu_sides(prices) if one.precision == "float32" and not one.is_counted_only else ():
             profiles.setdefault(cpus.accelerator, _on_cpu(one, cpus, today))
         if not profiles:
             rule = "runs on CPUs only, but no CPU-only instance type is listed"
             if len(able) < len(prices.offers) and one.uses_gpu:
                 rule = f"runs in {one.variant}, which no listed GPU supports, and no CPU-only instance type is listed"
-            problems.append(Problem(f"model '{one.member}'", rule, remedy="add one, for example aws/c7i.xlarge"))
+            example = "aws/c7i.xlarge"
+            if one.is_counted_only:
+                rule, example = f"needs a GPU that supports {one.variant}", "aws/g6e.xlarge"
+            problems.append(Problem(f"model '{one.member}'", rule, remedy=f"add one, for example {example}"))
         found += (with_size_curves(profile, one) for profile in profiles.values())
     if not times:
         problems.append(Problem("pool", "has no model that runs on a node: all are hosted models"))
@@ -188,7 +195,7 @@ def _speed(offer: Offer) -> Speed | None:
 def runs_on(times: CoreTimes, offer: Offer) -> bool:
     """False where the offer's GPU lacks the member's precision or engine."""
     gpu = accelerators.find(offer.accelerator) if offer.accelerators_per_node else None
-    return gpu is None or gpu_time.supports(gpu, times.variant)
+    return not times.is_counted_only if gpu is None else gpu_time.supports(gpu, times.variant)
 
 
 def core_times(
@@ -201,6 +208,8 @@ def core_times(
     started, uses_gpu = time.perf_counter(), member.runner in ON_GPU and not is_cpu_only(member, folder)
     with placed_on(CPU):
         runner = make_runner(member, pool, folder)
+        if for_gpus and member.logged and runner.inner.is_too_large():
+            return _counted_times(member, runner, pool, folder, as_inputs(sample, pool))
         runner.load()
     load_s = time.perf_counter() - started
     rows = as_inputs(sample, pool)
@@ -249,6 +258,42 @@ def core_times(
         by_size=by_size,
         **on_gpus,
     )
+
+
+def _counted_times(member: Member, runner: Checked, pool: Pool, folder: Path, rows: Batch) -> CoreTimes:
+    """Return what GPU estimates need, from a model's configuration. Only its preprocessing is timed."""
+    with contextlib.closing(runner), one_thread():
+        runner.inner.load_without_weights()
+        work, by_size = profile_sizes(runner, rows, pool, is_counted=True, is_timed=False)
+        if work is None:
+            rule = "has operations that cannot be counted without its weights"
+            raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy="remove `data.answers`"))
+
+        host_s = _time_preprocessing_s(runner, rows)
+        return CoreTimes(
+            member=member.name,
+            seconds={1: host_s + work.flops / CORE_FLOPS_PER_S},
+            memory_gib=runner.memory_gib(),
+            load_s=runner.memory_gib() / LOAD_GIB_PER_S,
+            uses_gpu=True,
+            machine=cpu_name(),
+            code=fingerprint(member, folder),
+            precision=runner.inner.variant.precision,
+            engine=runner.inner.variant.engine,
+            work=work,
+            by_size=by_size,
+            is_counted_only=True,
+            **_for_gpus(runner, rows, host_s),
+        )
+
+
+def _time_preprocessing_s(runner: Checked, rows: Batch) -> float:
+    """Return the CPU time per item of tokenizing texts or decoding images."""
+    if (on_host := time_host(runner, rows)) is not None:
+        return on_host[0]
+
+    steps = runner.preprocessing()
+    return fmean(time_call(partial(apply_steps, steps, row)).cpu_s for row in representative(rows, COUNTED_ROWS))
 
 
 def _for_gpus(runner: Checked, sample: Batch, host_s: float) -> dict[str, Any]:

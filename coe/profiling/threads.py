@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from pathlib import Path
 from typing import Any, Literal
@@ -12,7 +11,7 @@ from numpy.typing import NDArray
 from coe.cost.capacity import MAX_MODEL_THREADS, WIDE_SHARES
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.members.base import as_inputs, make_runner
-from coe.members.devices.assignment import Device, placed_on
+from coe.members.devices.assignment import Device, placed_on, usable_cores
 from coe.profiling.timing_sample import representative
 from coe.types import FrozenModel, Member, Pool
 from coe.types.base import Positive, PositiveCount
@@ -36,13 +35,12 @@ class ThreadSpeedups(FrozenModel):
 def may_gain_from_threads(times: CoreTimes) -> bool:
     """Return whether a model is a slow network that was timed on this machine."""
     is_timed_network = times.uses_gpu and times.precision == "float32" and times.machine != GIVEN_MACHINE
-    return is_timed_network and min(times.seconds.values()) >= MIN_QUERY_S
+    return is_timed_network and not times.is_counted_only and min(times.seconds.values()) >= MIN_QUERY_S
 
 
 def thread_counts() -> list[int]:
     """Return the numbers of threads above one that this process has the CPUs to measure."""
-    cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return [int(share) for share in WIDE_SHARES if share <= min(cpus, MAX_MODEL_THREADS)]
+    return [int(share) for share in WIDE_SHARES if share <= min(usable_cores(), MAX_MODEL_THREADS)]
 
 
 def measure_thread_speedups(member: Member, pool: Pool, folder: Path, rows: NDArray[Any]) -> ThreadSpeedups:

@@ -86,7 +86,7 @@ def _students(value: object) -> bool | tuple[str, ...]:
 class Data(ExtendedModel):
     """Held-out data, labeled unless `promise.differs` is set. Short form: the file name."""
 
-    added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image", "dtype", "time")
+    added: ClassVar[tuple[str, ...]] = ("group", "classes", "text", "image", "dtype", "answers", "time")
     file: str
     """A CSV, Parquet, JSON, Excel or NPZ file, a folder of table parts, or a folder with one image folder per class."""
     label: str | None = None
@@ -95,6 +95,10 @@ class Data(ExtendedModel):
     """Text column, if ambiguous, or two columns for text pairs."""
     image: str | None = None
     """Column of image paths; required if only functions read the images."""
+    answers: str | Annotated[dict[str | int, str], Field(min_length=1)] | None = None
+    """Column of the reference model's logged answers, or its probability columns by class, such as `{spam: score}`. The
+    log replaces running the model on these rows.
+    """
     dtype: ArrayDtype | None = None
     """The type in which torch modules, ONNX graphs and functions receive numbers. The default is `float32`, or `int64`
     if the data has only integers and float32 would make a torch module fail or change its outputs.
@@ -111,6 +115,11 @@ class Data(ExtendedModel):
     """Column of each row's date or time. The latest rows then certify, in consecutive blocks."""
     classes: Annotated[tuple[str, ...], BeforeValidator(_classes)] = ()
     """Class names in the order of the models' outputs, if their files have none. The default is the sorted labels."""
+
+    @property
+    def logged_columns(self) -> tuple[str, ...]:
+        """The columns that `answers` names."""
+        return (self.answers,) if isinstance(self.answers, str) else tuple((self.answers or {}).values())
 
 
 def _code(place: str) -> str:

@@ -18,6 +18,7 @@ from coe.data.table_formats import FORMATS, ending_of
 from coe.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
 from coe.errors import CoeError
 from coe.members.discovery import entries, models_in
+from coe.project.hub_proposal import propose_hub_model
 from coe.project.text_proposal import TextTable, is_multi_label_head, text_table
 from coe.types.pool import STUDENTS
 
@@ -106,6 +107,32 @@ def proposal(folder: Path) -> str | None:
     return "\n".join([*lines, *_deployment_lines(guarantee, latency)]) + "\n"
 
 
+def hub_proposal(folder: Path, name: str) -> str:
+    """Return a project for a model on the Hub, with the folder's texts or images if it has any."""
+    tables = _ranked(folder, list(_tables(folder, {}))) if folder.is_dir() else []
+    texts: TextTable | None = next(filter(None, map(text_table, tables[:MAX_INSPECTED_TABLES])), None)
+    model = propose_hub_model(name, () if texts is None else sorted(texts.label_names))
+
+    lines = [_HEADER, "models:", *(f"  # {comment}" for comment in model.comments), f"  large: {_yaml(model.entry)}"]
+    if model.reads_images:
+        images = _image_folders(folder) if folder.is_dir() else []
+        lines += _image_data_lines(folder, images, tables) if images else ["data: photos  # add your images to it"]
+        lines.append(_FAST_LINE)
+    else:
+        lines.append(
+            "data: texts.csv  # add it: a column with your texts" if texts is None else _text_data_line(folder, texts)
+        )
+        lines.append(_PIPELINED_LINE)
+    if model.is_multi_label:
+        lines.append(_MULTI_LABEL_LINE)
+    return "\n".join([*lines, *_deployment_lines("differs: at most 5% from large", "1 s")]) + "\n"
+
+
+def _text_data_line(folder: Path, texts: TextTable) -> str:
+    data = {"file": texts.path.relative_to(folder).as_posix(), "text": texts.text} | _time_key(texts.path)
+    return f"data: {_yaml(data if texts.label is None else data | {'label': texts.label})}"
+
+
 def _text_proposal(folder: Path) -> str | None:
     """Return a project with an example model from the Hub for a table of texts, or None if there is no such table."""
     tables = _ranked(folder, list(_tables(folder, {})))
@@ -116,8 +143,7 @@ def _text_proposal(folder: Path) -> str | None:
     comments, entry = texts.example_model()
     lines = [_HEADER, "models:", *(f"  # {comment}" for comment in comments), f"  large: {_yaml(entry)}"]
 
-    data = {"file": texts.path.relative_to(folder).as_posix(), "text": texts.text} | _time_key(texts.path)
-    lines.append(f"data: {_yaml(data if texts.label is None else data | {'label': texts.label})}")
+    lines.append(_text_data_line(folder, texts))
     if texts.is_multi_label and texts.label_names:
         labels = _yaml(list(texts.zero_shot_labels))
         lines.append(f"multi_label: {labels}  # the most frequent labels; name those that matter")

@@ -53,7 +53,7 @@ class Int8Images(Recipe):
 
     def applies(self, reference: Member, pool: Pool) -> bool:
         if reference.runner == "transformers":
-            return pool.is_picture
+            return pool.is_picture and not reference.logged
         if reference.preprocess is not None or pool.is_integer:  # the graph would lack these steps
             return False
         return reference.runner in ("torch", "onnx") and (pool.is_picture or len(pool.input_shape) > 1)

@@ -27,7 +27,7 @@ class Int8Pairs(Recipe):
 
     def applies(self, reference: Member, pool: Pool) -> bool:
         """Whether the reference is a transformer that scores pairs of texts."""
-        return is_cross_encoder(reference, pool)
+        return is_cross_encoder(reference, pool) and not reference.logged
 
     def train(self, data: TrainingSet, folder: Path) -> None:
         """Write the quantized graph, with the reference's config and tokenizer."""

@@ -24,7 +24,8 @@ class _TransformerRecipe(EncoderRecipe):
     packages: tuple[str, ...] = ("tokenizers",)
 
     def applies(self, reference: Member, pool: Pool) -> bool:
-        return pool.is_text and reference.runner == "transformers" and "hypothesis" not in reference.options
+        has_head = "hypothesis" not in reference.options and not reference.is_prompted
+        return pool.is_text and reference.runner == "transformers" and has_head and not reference.logged
 
     def _load_network(self, data: TrainingSet, folder: Path) -> tuple[Any, Any]:
         """The reference's network and tokenizer. The tokenizer is also written into the folder."""

@@ -23,6 +23,9 @@ FROM_LABELS = "-labels"
 STUDENTS = "coe-students"
 """The folder of these models in a project."""
 
+ITEM_PLACEHOLDER = "{item}"
+"""The place of the text in a language model's prompt."""
+
 IntegerDtype = Literal["int64", "int32", "int16", "int8", "uint8"]
 ArrayDtype = Literal["float32", IntegerDtype]
 Preprocessing = Literal["standard", "fast"]
@@ -120,6 +123,8 @@ class Member(ExtendedModel):
         tokenization: `pipelined` lets a transformer's texts be tokenized while its GPU runs the previous batch, and once
             for the models of a tier that have equal tokenizers. It changes no answer.
         label_outputs: The labels and thresholds of a multi-label model. A project derives them from `multi_label`.
+        logged: What a log holds of the model's outputs, if it replaces running the model for the certificate. With
+            `answers`, the served model gives no probabilities either. A project derives it from `data.answers`.
 
     >>> coe.Member(name="trees", runner="onnx", weights="trees.onnx").weights
     'trees.onnx'
@@ -142,6 +147,7 @@ class Member(ExtendedModel):
     preprocessing: Preprocessing = "standard"
     tokenization: Tokenization = "inline"
     label_outputs: LabelOutputs | None = None
+    logged: Literal["answers", "scores"] | None = None
 
     added: ClassVar[tuple[str, ...]] = (
         "threshold",
@@ -154,7 +160,14 @@ class Member(ExtendedModel):
         "preprocessing",
         "tokenization",
         "label_outputs",
+        "logged",
     )
+
+    @property
+    def is_prompted(self) -> bool:
+        """Whether it is a language model that the runner `transformers` prompts for a class."""
+        has_placeholder = ITEM_PLACEHOLDER in str(self.options.get("prompt"))
+        return self.runner == "transformers" and has_placeholder and not self.options.get("head")
 
     @property
     def file_references(self) -> dict[str, Any]:

@@ -27,8 +27,7 @@ from coe.cli.console import quiet_solver
 from coe.data.dataset import DataSet
 from coe.errors import CoeError, Unavailable
 from coe.members.base import make_runner
-from coe.members.devices.assignment import CPU, placed_on, using_threads
-from coe.profiling.threads import thread_counts
+from coe.members.devices.assignment import CPU, placed_on, using_all_cores
 from coe.profiling.timing_sample import representative
 from coe.project.classifiers.keys.cascade_key import cascade_entries
 from coe.project.classifiers.serve.load_test import drive
@@ -125,7 +124,7 @@ def serve(queries: DataSet) -> tuple[IntArray, float]:
 def run_large_alone(project: coe.Project, queries: DataSet) -> tuple[IntArray, float]:
     """Return the large model's answers, and its CPU time for one query in the engine that serves it."""
     large = project.pool.member("large")
-    with using_threads(max(thread_counts(), default=1)), closing(make_runner(large, project.pool, HERE)) as runner:
+    with using_all_cores(), closing(make_runner(large, project.pool, HERE)) as runner:
         runner.load()
         answers = runner.predict(queries.x).argmax(axis=1)
 

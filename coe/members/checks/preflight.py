@@ -46,7 +46,9 @@ class FirstLook:
         )
 
 
-def compared(pool: Pool, folder: Path, data: DataSet, progress: Callable[[int, int], None]) -> dict[str, str]:
+def compared(
+    pool: Pool, folder: Path, data: DataSet, progress: Callable[[int, int], None], max_rows: int = COMPARED_ROWS
+) -> dict[str, str]:
     """Member -> the result of its comparison with its own pipeline, in words; empty for one that has none, and is only tried.
 
     Raises `InvalidInput` with the mistakes of all members.
@@ -59,7 +61,7 @@ def compared(pool: Pool, folder: Path, data: DataSet, progress: Callable[[int, i
         if data.x.dtype.kind in "OU"
         else np.arange(len(data))
     )
-    rows = data.rows(by_length[np.linspace(0, len(data) - 1, min(COMPARED_ROWS, len(data))).astype(np.int64)])
+    rows = data.rows(by_length[np.linspace(0, len(data) - 1, min(max_rows, len(data))).astype(np.int64)])
 
     def compare(number: int, member: Member, runner: Checked) -> tuple[str, str]:
         with closing(runner):

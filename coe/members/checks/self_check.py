@@ -18,6 +18,7 @@ import numpy as np
 
 from coe.errors import InvalidInput, check_version
 from coe.members.base import Batch, BatchReply
+from coe.members.checks.logged_answers import compare_with_log
 from coe.members.checks.output_changes import count_labels, output_changes
 from coe.members.predict import answered
 from coe.types import IntArray, Member, Probabilities
@@ -179,6 +180,9 @@ def run_self_check(member: Member, predict: Predict, folder: Path, *, on_gpu: bo
         return ""
 
     try:
+        if member.logged:
+            comparison = compare_with_log(lambda rows: predict(rows).probs, sample.rows, sample.probs, batch_rows=1)
+            return f"it {comparison}, so the certificate does not hold" if comparison.is_refuted else ""
         return _compare(sample, predict, tolerance(member, on_gpu=on_gpu) + sample.batch_noise, count_labels(member))
     except Exception as error:  # its message may quote a row, which must not reach the dashboard
         return f"running the sample rows raised {type(error).__name__}"

@@ -5,6 +5,7 @@ Runners ask `placed()` when they are made. Where nothing is placed, as when rows
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -49,8 +50,6 @@ class Device:
 CPU = Device()
 _placed: ContextVar[Device | None] = ContextVar("placed", default=None)
 _spare_threads: ContextVar[int] = ContextVar("spare_threads", default=1)
-MIN_THREADED_BYTES = 2**27
-"""The size from which a network takes spare threads. A smaller one gains little from them."""
 
 
 def placed() -> Device | None:
@@ -58,18 +57,25 @@ def placed() -> Device | None:
     return _placed.get()
 
 
-def compute_threads(size_bytes: int = 0) -> int:
-    """Return the threads of a network that is loaded now: those of its vCPUs, or the spare ones if it is large."""
-    vcpus = int((placed() or CPU).share)
-    if placed() is None and size_bytes >= MIN_THREADED_BYTES:
-        vcpus = _spare_threads.get()
-    return max(1, min(vcpus, MAX_MODEL_THREADS))
+def compute_threads() -> int:
+    """Return the threads of a network that is loaded now, which are those of its vCPUs."""
+    return max(1, min(int((placed() or CPU).share), MAX_MODEL_THREADS))
+
+
+def spare_threads() -> int:
+    """Return the threads among which a model that is loaded now may divide a batch; see `using_all_cores`."""
+    return _spare_threads.get() if placed() is None else 1
+
+
+def usable_cores() -> int:
+    """Return the number of CPUs on which this process may run."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 @contextmanager
-def using_threads(count: int) -> Iterator[None]:
-    """Return a context in which a large network may use several threads, because it is neither served nor timed."""
-    token = _spare_threads.set(count)
+def using_all_cores() -> Iterator[None]:
+    """Return a context in which networks may use every core, because they are neither served nor timed."""
+    token = _spare_threads.set(usable_cores())
     try:
         yield
     finally:

@@ -27,8 +27,8 @@ LIVE_OPERATIONS = 1.5
 """Live activations as a multiple of those of the largest operation: residual connections keep some more."""
 
 
-def session_of(graph: Path, member: str = "", *, tensorrt: bool = False) -> Any:
-    """A session on the GPU of the placement, or on its vCPUs.
+def session_of(graph: Path, member: str = "", *, tensorrt: bool = False, threads: int = 1) -> Any:
+    """A session on the GPU of the placement, or on its vCPUs and at least `threads` threads.
 
     Raises `Unavailable` where that GPU cannot be used. By itself ONNX Runtime would fall back to the CPU, also in a later run.
     """
@@ -38,7 +38,7 @@ def session_of(graph: Path, member: str = "", *, tensorrt: bool = False) -> Any:
         remedy = f"pip uninstall onnxruntime, and install only onnxruntime-gpu[cuda,cudnn]; or, {SIMULATE}"
         raise unusable(member, device, f"onnxruntime {ort.__version__} has no {wanted[0]}; {remedy}")
     if not is_required and (device is not None or CUDA not in there):
-        return ort.InferenceSession(str(graph), session_options(), providers=[CPU])
+        return ort.InferenceSession(str(graph), session_options(threads), providers=[CPU])
     if hasattr(ort, "preload_dlls"):  # finds CUDA and cuDNN among Python's packages, from release 1.21 on
         ort.preload_dlls()
     cache = _engine_cache(graph, device, _preload_tensorrt()) if tensorrt else None
@@ -63,10 +63,10 @@ def session_of(graph: Path, member: str = "", *, tensorrt: bool = False) -> Any:
     return session if cache is None else CachedSession(session, cache)
 
 
-def session_options() -> Any:
-    """Return the options of every session: one thread, and the same int8 results on every CPU."""
+def session_options(min_threads: int = 1) -> Any:
+    """Return the options of every session: its threads, and the same int8 results on every CPU."""
     options = ort.SessionOptions()
-    options.intra_op_num_threads = compute_threads()
+    options.intra_op_num_threads = max(min_threads, compute_threads())
     options.inter_op_num_threads = 1
     options.log_severity_level = 3  # errors, which become exceptions; warnings are about graph optimisation
 

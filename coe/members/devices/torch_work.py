@@ -85,7 +85,7 @@ class _Counter(TorchDispatchMode):  # type: ignore[misc]
         for tensor in (*read, *written):
             size = min(tensor.numel(), tensor.untyped_storage().nbytes() // tensor.element_size())  # if broadcast
             if tensor.untyped_storage().data_ptr() in self._own:
-                self.weights += size
+                self.weights += size if any(tensor.stride()) else tensor.numel()  # a placeholder stores one value
             else:
                 self.activations += size
         if name in _PRODUCTS:

@@ -82,7 +82,7 @@ def check_classifier(source: Source, config: Any, kind: str) -> None:
         raise source.invalid(f"{source.name} classifies audio, which is not supported", remedy=FOR_AUDIO)
     if config.architectures and not any(f"For{kind}" in name for name in config.architectures):
         rule = f"{source.name} must be a For{kind} model, fine-tuned with a classification head"
-        remedy = ""
+        remedy = f"fine-tune it with AutoModelFor{kind}, or call it from a function"
         if source.settings("modules.json"):
             remedy = f"a sentence encoder needs a head: {{embeddings: {source.name}, head: head.skops}}"
         raise source.invalid(rule, ", ".join(config.architectures), remedy)

@@ -82,6 +82,18 @@ class ClassMap:
         return probs
 
 
+def class_words(given: object, classes: Sequence[str]) -> list[str] | None:
+    """Return the words for each class from the option `classes`, or None if it names other classes or repeats words."""
+    if isinstance(given, list | tuple):
+        given = {name: name for name in given}
+    if not isinstance(given := given or {}, dict):
+        return None
+
+    by_class = {spelled(name): str(text) for name, text in given.items()}
+    words = [by_class.get(name, name) for name in classes]
+    return words if by_class.keys() <= set(classes) and len(set(words)) == len(words) else None
+
+
 def _as_in(classes: Sequence[str], names: list[str]) -> list[str]:
     """The names as the data spell them: in another case, with underscores, or without ImageNet's synonyms behind a comma."""
 

@@ -29,6 +29,7 @@ class Embeddings(Texts):
     """An encoder with the pooling, further layers, prompt and limit of tokens that its folder names, and the head behind it."""
 
     reference = "SentenceTransformer.encode with its head"
+    is_built_from_config = False
 
     def _inspect(self) -> None:
         source = self.source

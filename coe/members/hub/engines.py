@@ -11,6 +11,7 @@ import json
 import logging
 import shutil
 import sys
+import threading
 import time
 import warnings
 from collections.abc import Callable, Mapping, Sequence
@@ -26,7 +27,7 @@ import torch
 from numpy.typing import NDArray
 
 from coe.errors import CoeError, Unavailable
-from coe.members.devices.assignment import compute_threads
+from coe.members.devices.assignment import compute_threads, spare_threads
 from coe.members.devices.float16_on_cpu import evaluation_mode
 from coe.members.devices.local_hardware import cpu_name
 from coe.members.hub.source import in_a_line
@@ -140,13 +141,22 @@ def in_openvino(graph: Path) -> Engine:
     import openvino
 
     settings = {
-        "INFERENCE_NUM_THREADS": compute_threads(),
+        "INFERENCE_NUM_THREADS": max(compute_threads(), spare_threads()),
+        "NUM_STREAMS": spare_threads(),  # each has one thread, and runs one call at a time
         "INFERENCE_PRECISION_HINT": "f32",
         "ENABLE_CPU_PINNING": False,
     }
     model = openvino.Core().compile_model(graph, "CPU", settings)
     names = {name for one in model.inputs for name in one.names}
-    return Engine("openvino", lambda inputs: np.asarray(model({name: inputs[name] for name in names & set(inputs)})[0]))
+    per_thread = threading.local()
+
+    def run(inputs: Inputs) -> NDArray[np.float32]:
+        if not hasattr(per_thread, "request"):
+            per_thread.request = model.create_infer_request()
+        fed = {name: inputs[name] for name in names & set(inputs)}
+        return np.asarray(per_thread.request.infer(fed, share_inputs=True)[0])
+
+    return Engine("openvino", run)
 
 
 OF_GRAPHS = ("onnxruntime", "openvino", "tensorrt")

@@ -38,6 +38,17 @@ _UNSUPPORTED_TASKS = {
     "ForCTC|Speech.*(Seq2Seq|Generation)|WhisperForConditionalGeneration": "speech recognition",
 }
 """The tasks without one answer per input, by a pattern for their architectures."""
+_LANGUAGE_MODELS = re.compile("ForCausalLM|LMHeadModel|ForConditionalGeneration")
+_IMAGE_TEXT_MODELS = re.compile(r"\w*(CLIP|Siglip2?|Align)Model")
+_ZERO_SHOT_IMAGES = """write "zero_shot:classify" as its entry, and save this as zero_shot.py:
+  from transformers import pipeline
+  CLASSES = ["cat", "dog"]  # yours, also in `data.classes`
+  model = pipeline("zero-shot-image-classification", {name!r})
+  def classify(images):
+      if not isinstance(images, list):  # images of one size arrive as an array
+          from PIL.Image import fromarray
+          images = [fromarray((255 * x).round().astype("uint8").transpose(1, 2, 0)) for x in images]
+      return [scores[0]["label"] for scores in model(images, candidate_labels=CLASSES)]"""
 
 
 class HubOptions(FrozenModel):
@@ -48,7 +59,7 @@ class HubOptions(FrozenModel):
     revision: str = ""
     """The hub's commit, without which the model could change under its certificate."""
     classes: Any = None
-    """The data's names for the model's outputs, in its order. Zero-shot: class -> the words for it."""
+    """The data's names for the model's outputs, in its order. Zero-shot and language models: each class's words."""
     white: Literal[1, 255] | None = None
     """The value of a white pixel, where pictures are arrays."""
     max_length: PositiveCount | None = None
@@ -68,7 +79,11 @@ class HubOptions(FrozenModel):
     head: str = ""
     """Embeddings: the .skops file of the classifier that reads them."""
     prompt: str | None = None
-    """Embeddings: the text before every item."""
+    """Language models: the prompt, with ``{item}`` for the text. Embeddings: the text before every item."""
+    system: str | None = None
+    """Language models: the system message."""
+    chat: bool | None = None
+    """Language models: whether to apply the chat template. By default it is applied if there is one."""
     normalize: bool = False
     """Embeddings: True where the head was trained with ``normalize_embeddings=True``."""
     student_head: bool = False
@@ -163,10 +178,24 @@ class Source:
     @property
     def has_one_output(self) -> bool:
         """Whether the model returns a single score, as rerankers and regression models do."""
-        if self.options.head or self.options.hypothesis:
+        if self.options.head or self.options.hypothesis or self.member.is_prompted:
             return False
         config = self.settings(CONFIG)
         return bool(config.get("num_labels", len(config.get("id2label") or ())) == 1)
+
+    @property
+    def is_language_model(self) -> bool:
+        """Whether the model generates text from text."""
+        if self.base is not None:
+            return self.settings(ADAPTER_CONFIG).get("task_type") in ("CAUSAL_LM", "SEQ_2_SEQ_LM")
+
+        architectures = ", ".join(self.settings(CONFIG).get("architectures") or ())
+        is_unsupported = any(re.search(pattern, architectures) for pattern in _UNSUPPORTED_TASKS)
+        return bool(_LANGUAGE_MODELS.search(architectures)) and not is_unsupported
+
+    def latest_commit(self) -> str:
+        """Ask the Hub for the model's current commit."""
+        return self._ask_hub()[0]
 
     def check_task(self) -> None:
         """Raise `InvalidInput` for a model whose output is not one answer per input."""
@@ -175,6 +204,14 @@ class Source:
             if re.search(pattern, architectures):
                 rule = f"{self.name} is a model for {task}, which is not supported"
                 raise self.invalid(rule, architectures, "use a model that classifies whole inputs")
+
+        if self.base is None and self.is_language_model:
+            rule = f"{self.name} is a language model, so it needs a prompt with {{item}}, and a word for each class"
+            keys = ModelKeys(prompt="Is this spam? {item}", classes={"spam": "Yes", "ham": "No"})
+            raise self.invalid(rule, architectures, Remedy("add yours to its entry, as in ", keys))
+        if _IMAGE_TEXT_MODELS.fullmatch(architectures):
+            rule = f"{self.name} classifies images zero-shot, which needs a function"
+            raise self.invalid(rule, architectures, _ZERO_SHOT_IMAGES.format(name=self.name))
 
     def missing_threshold(self) -> InvalidInput:
         """Return the error for a model with one output whose entry does not say how that gives a class."""

@@ -34,6 +34,7 @@ class StudentEncoder(Texts):
     """A folder with an encoder, its tokenizer and a student's head."""
 
     reference = "its unbatched encoder in float32"
+    is_built_from_config = False
 
     def _inspect(self) -> None:
         self._head = Head(self.source.folder, self.source.member, self.pool)

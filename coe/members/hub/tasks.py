@@ -7,7 +7,9 @@ import io
 import itertools
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -22,11 +24,13 @@ from coe.data import images
 from coe.data.labels import softmax
 from coe.members.code import fingerprint
 from coe.members.devices import torch_work
+from coe.members.devices.assignment import spare_threads
 from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
 from coe.members.hub.source import Source
+from coe.members.hub.weightless import SkippingProducts, build_without_weights
 from coe.members.images.steps import ImagePipeline
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
@@ -34,6 +38,7 @@ from coe.members.scores import score_cut
 from coe.members.threshold import threshold_of, with_own_sigmoid
 from coe.types import BoolArray, Pool, Probabilities
 
+WEIGHTLESS = "without weights"
 MAX_PICTURES = {"cpu": 1, "cuda": 64}
 """Pictures of one call; a CPU gains little by more."""
 
@@ -47,6 +52,8 @@ class Task(ABC):
     classes: ClassMap
     reference = "its pipeline"
     """The source of `expected`, in words."""
+    is_built_from_config = True
+    """Whether the configuration alone describes the whole network."""
 
     def __init__(self, source: Source, pool: Pool, device: str) -> None:
         self.source, self.pool, self.device = source, pool, device
@@ -55,6 +62,8 @@ class Task(ABC):
         self.config.use_cache = False
         self.dtype = getattr(torch, source.variant.precision)
         self.size_bytes = 0
+        self.wanted_engine: str = source.options.engine
+        self._threads = spare_threads() if device == "cpu" and source.options.engine != "compile" else 1
         self.network_s = 0.0
         """Processor seconds in the network so far."""
         if source.graph is not None:
@@ -115,7 +124,7 @@ class Task(ABC):
         network = self._network().to("cpu" if source.variant.engine in engines.IN_ONNXRUNTIME else self.device)
         self.engine, self.size_bytes = engines.in_torch(network), engines.size_bytes(network)
         self._fit(network.model)
-        wanted, code = source.options.engine, fingerprint(source.member, source.base_dir)
+        wanted, code = self.wanted_engine, fingerprint(source.member, source.base_dir)
         try:
             self.engine = engines.chosen(network, wanted, code, self._trials(), source.member.name)
         except ValueError as error:
@@ -136,14 +145,49 @@ class Task(ABC):
             from coe.members.devices.onnx_session import counted
 
             return counted(source.folder / source.graph, lambda session: run(engines.in_session(session)), len(items))
-        # The served engine may not be torch. The counts hold for every precision, and a CPU is fastest in float32.
-        network = self._network().float()
-        self._fit(network.model)
-        return torch_work.counted(network, lambda: run(engines.in_torch(network)), len(items))
+
+        def count(network: Network) -> Work:
+            with SkippingProducts():
+                return torch_work.counted(network, lambda: run(engines.in_torch(network)), len(items))
+
+        # The served engine may not be torch. The counts hold for every precision.
+        if self.is_built_from_config:
+            with suppress(Exception):  # such as for a layer that computes its shape from a buffer
+                return count(self._weightless_network)
+        if self.engine.name == WEIGHTLESS:
+            raise source.invalid(f"the operations of {source.name} cannot be counted without its weights")
+        return count(self._network().float())
+
+    def count_parameters(self) -> int:
+        """Return the number of parameters that the configuration describes, or 0 if it does not describe them."""
+        if self.source.graph is not None or not self.is_built_from_config:
+            return 0
+        return sum(weight.numel() for weight in self._weightless_network.parameters())
+
+    def load_without_weights(self) -> None:
+        """Like `load`, but for a network that computes nothing."""
+        plain = engines.in_torch(self._weightless_network)
+
+        def run(inputs: Inputs) -> NDArray[np.float32]:
+            with SkippingProducts():
+                return plain.run(inputs)
+
+        self.engine = Engine(WEIGHTLESS, run)
+        self.size_bytes = self.count_parameters() * self.dtype.itemsize
+        self._fit(self._weightless_network.model)
+
+    @cached_property
+    def _weightless_network(self) -> Network:
+        auto = getattr(transformers, f"AutoModelFor{self.kind}")
+        config = copy.deepcopy(self.config)
+        config._experts_implementation = "eager"  # whose products are counted
+        return self._as_network(build_without_weights(lambda: auto.from_config(config, dtype=torch.float32)))
 
     def _network(self) -> Network:
         model = self._model(self.dtype)
-        model = model if self.source.base is None else model.merge_and_unload()
+        return self._as_network(model if self.source.base is None else model.merge_and_unload())
+
+    def _as_network(self, model: Any) -> Network:
         return Network(model, lambda model, inputs: model(**inputs, return_dict=True).logits)
 
     def _model(self, dtype: Any) -> Any:
@@ -175,6 +219,16 @@ class Task(ABC):
         outputs = self.engine.run(inputs)
         self.network_s += time.process_time() - started
         return outputs
+
+    def _run_passes(self, passes: Iterable[Inputs]) -> list[NDArray[np.float32]]:
+        """Run several passes, on spare threads if there are any. Each has one thread, so no output changes."""
+        if self._threads == 1:
+            return list(map(self._run, passes))
+        return list(self._executor.map(self._run, passes))
+
+    @cached_property
+    def _executor(self) -> ThreadPoolExecutor:
+        return ThreadPoolExecutor(self._threads, "network", initializer=torch.set_num_threads, initargs=(1,))
 
     def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:
         """Return this task's probabilities and those of `reference`, which must be equal."""
@@ -223,8 +277,8 @@ class Pictures(Task):
         self._processor = ImageProcessor(checkpoint.read_processor(source, self.config))
         self.is_fast = pool.is_picture and source.member.preprocessing == "fast"
 
-    def load(self) -> None:
-        super().load()
+    def _fit(self, model: Any) -> None:
+        del model
         for_arrays = (Step("process an array", lambda row: self._pixel_values(row[0])),)
         self._images = ImagePipeline(self.steps or for_arrays)
 
@@ -248,12 +302,12 @@ class Pictures(Task):
 
     def scores_preprocessed(self, inputs: Sequence[NDArray[Any]]) -> Probabilities:
         """Return the probabilities for outputs of the processor, or for uint8 crops."""
-        logits = []
+        return self._from_logits(np.concatenate(self._run_passes(self._passes(inputs))))
+
+    def _passes(self, inputs: Sequence[NDArray[Any]]) -> Iterator[Inputs]:
         for shape, alike in itertools.groupby(inputs, key=np.shape):
             while part := list(itertools.islice(alike, MAX_PICTURES[self.device])):
-                pixel_values = self._normalize(part) if len(shape) == 3 else np.concatenate(part)
-                logits.append(self._run({"pixel_values": pixel_values}))
-        return self._from_logits(np.concatenate(logits))
+                yield {"pixel_values": self._normalize(part) if len(shape) == 3 else np.concatenate(part)}
 
     def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
         """Return passes of at most `MAX_PICTURES` images."""

@@ -11,11 +11,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import listed, softmax, spelled
+from coe.data.labels import listed, softmax
 from coe.errors import Remedy
 from coe.members.hub import checkpoint, engines
-from coe.members.hub.classes import ClassMap
-from coe.members.hub.engines import Inputs
+from coe.members.hub.classes import ClassMap, class_words
+from coe.members.hub.engines import Inputs, Network
 from coe.members.hub.lengths import groups, padded_passes
 from coe.members.hub.source import Source
 from coe.members.hub.tasks import Task
@@ -73,8 +73,10 @@ class Texts(Task):
         if self._loaded_encoder is not None:
             return self._longest
 
-        stated_limit = self._stated_limit()
-        return min(stated_limit, self.source.options.max_length or stated_limit)
+        return self._limited(self._stated_limit())
+
+    def _limited(self, model_limit: int) -> int:
+        return min(model_limit, self.source.options.max_length or model_limit)
 
     def _stated_limit(self) -> int:
         return checkpoint.most_tokens(self.config, self._tokenizer, None)
@@ -196,16 +198,18 @@ class Texts(Task):
 
     # --- Loading ------------------------------------------------------------------------------------------------------
 
+    def _as_network(self, model: Any) -> Network:
+        is_decoder_without_padding = self._pad_id is None and hasattr(model, "score")
+        return Network(model, _score_last_token) if is_decoder_without_padding else super()._as_network(model)
+
     def _fit(self, model: Any) -> None:
         """Texts are padded, or run together at all, only if that leaves their outputs the same.
 
-        It does not for a decoder without a padding token, FNet, or a graph that is quantized by each batch's range.
+        It does not for FNet, or for a graph that is quantized by each batch's range.
         """
         most = self.engine.width or checkpoint.most_tokens(self.config, self._tokenizer, model)
-        self._longest = min(most, self.source.options.max_length or most)
+        self._longest = self._limited(most)
         self._loaded_encoder = self._new_encoder(self._longest)
-        if model is not None and self._pad_id is None and hasattr(model, "score"):
-            model.config.get_text_config().pad_token_id = -1  # else a decoder refuses even texts of equal length
 
         first, *_, last = self._rows(self.made_up()[1:])
         shortest = min(len(first["input_ids"]), len(last["input_ids"]))
@@ -254,7 +258,9 @@ class Texts(Task):
 
     def _outputs(self, rows: Sequence[TokenRow], passes: Sequence[IntArray]) -> NDArray[np.float32]:
         """Return the network's outputs in the order of the rows."""
-        outputs = [self._run(self._padded([rows[position] for position in own.tolist()])) for own in passes]
+        inputs = (self._padded([rows[position] for position in own.tolist()]) for own in passes)
+        is_long = self._width(rows) > MAX_TOKENS["cpu"]  # several such passes at once could exhaust the memory
+        outputs = list(map(self._run, inputs)) if is_long else self._run_passes(inputs)
         return np.concatenate(outputs)[np.argsort(np.concatenate(passes))]
 
     def _width(self, rows: Sequence[TokenRow]) -> int:
@@ -284,6 +290,16 @@ class Texts(Task):
         return self._in_columns(self._pipeline("text-classification", tokenizer=tokenizer), items, truncation=True)
 
 
+def _score_last_token(model: Any, inputs: dict[str, Any]) -> Any:
+    """Apply a decoder's head to the last token by the mask. The library would look for a padding token instead."""
+    logits = model.score(model.base_model(**inputs)[0])
+    if "attention_mask" not in inputs:
+        return logits[:, -1]
+
+    last = inputs["attention_mask"].sum(dim=1) - 1
+    return logits.gather(1, last[:, None, None].expand(-1, 1, logits.shape[2]))[:, 0]
+
+
 class ZeroShot(Texts):
     """An entailment model, which is asked whether a text implies each class: one sequence for every class."""
 
@@ -299,11 +315,8 @@ class ZeroShot(Texts):
                 "option hypothesis must contain {} as a placeholder for the class", source.options.hypothesis
             )
         given = source.options.classes or {}
-        if isinstance(given, list | tuple):
-            given = {name: name for name in given}
-        words = {spelled(name): str(text) for name, text in given.items()} if isinstance(given, dict) else {"": ""}
-        said = [words.get(name, name) for name in classes]
-        if words.keys() - set(classes) or len(set(said)) < len(said) or any(text.isdecimal() for text in said):
+        said = class_words(given, classes)
+        if said is None or any(text.isdecimal() for text in said):
             rule = f"needs a distinct description for each class of the data: {listed(classes)}"
             raise source.invalid(rule, str(given or ""), f"write `classes: {{{classes[0]}: a complaint, ...}}`")
         self._entailment = entailing[0]

@@ -10,7 +10,7 @@ from typing import Any
 from coe.data.images import MIN_DECODED_SIDE as MIN_DECODED_SIDE
 from coe.data.images import DecodedImage, decode, is_large, to_8_bits
 from coe.members.base import Batch, BatchReply
-from coe.members.devices.assignment import placed
+from coe.members.devices.assignment import placed, spare_threads
 from coe.members.images.geometry import Geometry, Resized, ResizeMethod
 from coe.members.preprocessing import PreprocessingPool, Step, apply_steps
 
@@ -67,7 +67,7 @@ class ImagePipeline:
         self._total_s = 0.0
 
         device = placed()
-        threads = 1 if device is None else device.threads
+        threads = spare_threads() if device is None else device.threads
         self._map = PreprocessingPool([steps], threads).map if threads > 1 else map
 
     def preprocess(self, rows: Iterable[Any]) -> list[Any]:

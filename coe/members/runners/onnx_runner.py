@@ -45,7 +45,7 @@ from coe.data.labels import (
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
-from coe.members.devices.assignment import CPU, placed_on
+from coe.members.devices.assignment import CPU, placed_on, spare_threads
 from coe.members.devices.onnx_session import counted, session_of
 from coe.members.images.geometry import Geometry, Pixels, stack_channels_first
 from coe.members.images.options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
@@ -70,6 +70,8 @@ REGRESSED = "variable"
 """The name that skl2onnx and onnxmltools give to the output of a regressor."""
 ENOUGH_TO_TELL = 8
 """Number of items from which labels that mostly contradict the probabilities mean that the classes are in another order."""
+MIN_THREADED_GIB = 0.004
+"""A smaller graph gains little from spare threads."""
 
 
 class OnnxRunner(Runner):
@@ -206,7 +208,10 @@ class OnnxRunner(Runner):
                 f"the weights file {self._path} does not exist", remedy="export the model, or fix the path"
             )
         try:
-            return session_of(self._path, self._member.name, tensorrt=self._member.engine == "tensorrt")
+            threads = spare_threads() if self.memory_gib() >= MIN_THREADED_GIB else 1
+            return session_of(
+                self._path, self._member.name, tensorrt=self._member.engine == "tensorrt", threads=threads
+            )
         except Unavailable:
             raise
         except Exception as error:  # ONNX Runtime's exceptions have no other common base class

@@ -24,7 +24,7 @@ from coe.data.labels import Logits, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
-from coe.members.devices.assignment import CPU, compute_threads, placed_on
+from coe.members.devices.assignment import CPU, compute_threads, placed_on, spare_threads
 from coe.members.images.options import cropped_pool, image_options, read_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps
 from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
@@ -51,6 +51,8 @@ except ImportError as error:
     raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
 
 GIB = 2**30
+SLOW_BATCH_S = 0.1
+"""A module that is faster gains little from spare threads."""
 
 
 class TorchRunner(Runner):
@@ -75,6 +77,7 @@ class TorchRunner(Runner):
         self._preprocess: Callable[[Any], Any] | None = None
         self.casts_integers = False
         """Whether the module needs floats although the pool has integers."""
+        self._spare_threads = spare_threads()
         self._preprocess_s = 0.0
         self._total_s = 0.0
 
@@ -253,7 +256,10 @@ class TorchRunner(Runner):
             return logits_of(self._call, inputs).float().cpu().numpy()
 
     def _run(self, inputs: Any, items: int) -> Probabilities:
+        started_s = time.monotonic()
         logits = self._forward(inputs)
+        if self._spare_threads > 1 and time.monotonic() - started_s > SLOW_BATCH_S:
+            torch.set_num_threads(self._spare_threads)
 
         if self._pool.labels:
             return self._label_scores(logits, inputs)
@@ -287,6 +293,8 @@ class TorchRunner(Runner):
     def close(self) -> None:
         """Release the module and its memory."""
         self._module = self._call = None
+        if self._spare_threads > 1:
+            torch.set_num_threads(1)
         if self._device == "cuda":
             torch.cuda.empty_cache()
 

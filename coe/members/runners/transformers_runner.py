@@ -40,6 +40,7 @@ try:
     from coe.members.devices import torch_device
     from coe.members.hub.checkpoint import reading
     from coe.members.hub.engines import IN_ONNXRUNTIME, NAMES
+    from coe.members.hub.language_model import LanguageModel
     from coe.members.hub.student_encoder import StudentEncoder
     from coe.members.hub.tasks import Pictures, Task
     from coe.members.hub.texts import Texts, ZeroShot
@@ -48,6 +49,8 @@ except ImportError as error:
     raise Unavailable(f"runner 'transformers' needs torch and transformers ({error}): {remedy}") from error
 
 GIB = 2**30
+MAX_LOCAL_PARAMETERS = 10**9
+"""A larger model is not loaded for planning if its answers are logged."""
 TOLERANCE = {"float32": 0.001, "float16": 0.05, "bfloat16": 0.05}
 """The most by which a probability may differ from that of the pipeline, which computes in float32."""
 
@@ -73,7 +76,9 @@ class TransformersRunner(Runner):
             options = self._source.options
             has_texts = self._pool.is_text or self._pool.is_record  # records are pairs of texts
             kind: type[Task] = ZeroShot if options.hypothesis else Texts if has_texts else Pictures
-            if (options.head or options.hypothesis) and not self._pool.is_text:
+            if self._source.member.is_prompted:
+                kind = LanguageModel
+            if (options.head or options.hypothesis or kind is LanguageModel) and not self._pool.is_text:
                 raise self._source.invalid("takes text, but the data contains none", self._pool.input_dtype)
             if options.head and self._source.member.score is not None:
                 raise not_a_score(self._source.where, "embeddings with a classifier")
@@ -100,13 +105,22 @@ class TransformersRunner(Runner):
         """The model's classes that the pool lacks. Raises `InvalidInput` for all mistakes that show without the weights."""
         return self._inspected().classes.others
 
+    def is_too_large(self) -> bool:
+        """Return whether the configuration has more than `MAX_LOCAL_PARAMETERS`."""
+        with reading(self._source):
+            return self._inspected().count_parameters() > MAX_LOCAL_PARAMETERS
+
+    def load_without_weights(self) -> None:
+        """Build the network from its configuration."""
+        with reading(self._source):
+            self._inspected().load_without_weights()
+
     def load(self) -> None:
         """Read the model; `InvalidInput` where it is no classifier of the pool's items and classes."""
         torch.set_num_threads(compute_threads())
         task = self._inspected()
         with reading(self._source):
             task.load()
-        torch.set_num_threads(compute_threads(task.size_bytes))  # the engines were compared without spare threads
         task.network_s = self._busy_s = 0.0
         self.in_order = () if task.classes.is_confirmed else task.classes.in_order
         self.is_by_name = task.classes.is_by_name

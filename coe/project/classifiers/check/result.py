@@ -78,6 +78,7 @@ class Check:
         monitoring: How live accuracy is monitored, in words.
         refutation: The audits in the project's ledger that refute the certificate, in words; empty if none do.
         owned_fleet: The free GPUs and the highest load, if the plan runs on owned or reserved GPU servers.
+        log_status: Whether the reference model was compared with its logged answers, in words; empty without a log.
         recall_losses: The rare classes of which the plan finds materially less than the user's model does.
     """
 
@@ -102,6 +103,7 @@ class Check:
     monitoring: str = ""
     refutation: str = ""
     owned_fleet: OwnedFleet | None = None
+    log_status: str = ""
     recall_losses: tuple[RecallLoss, ...] = ()
 
     def __str__(self) -> str:
@@ -114,7 +116,15 @@ class Check:
         return _join_paragraphs(
             [*self._headline(), cost.basis],
             self.tiers(),
-            [self.accuracy(), *self.by_class(), *opportunities, self.monitoring, *self._fleet_lines(), data],
+            [
+                self.accuracy(),
+                self.log_status,
+                *self.by_class(),
+                *opportunities,
+                self.monitoring,
+                *self._fleet_lines(),
+                data,
+            ],
             ["Warnings", *warnings] if warnings else [],
             [f"next: {tip}"] if tip else [],
         )
@@ -184,6 +194,7 @@ class Check:
             "basis": cost.basis,
             "comparisons": list(self.comparisons),
             "certified": not self.refusal,
+            "log_status": self.log_status,
             "refusal": self.refusal,
             "refutation": self.refutation,
             "single_model_certified": None if single.single is None else not single.is_single_uncertified,

@@ -86,6 +86,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         recall_losses=plan_recall_losses(file, stages, plan),
         cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, request),
         is_rebalanced=stages.requirements.may_be_rebalanced(),
+        log_status="" if stages.students.log is None else stages.students.log.describe(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
         notes=(
             *filter(None, [live.warning]),

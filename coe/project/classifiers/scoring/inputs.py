@@ -262,6 +262,7 @@ class ScoringProject(ProjectFolder):
             fields["classes"] = list(self._options.classes)
         if self._infers_format:
             fields["file"] = "table.parquet"  # never read; the suffix says that the rows have columns
+            fields.pop("answers", None)
         return files.validated("--classes", fields, Data)
 
     def _no_classes_problem(self, model: str) -> Problem:

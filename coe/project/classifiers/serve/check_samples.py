@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 MAX_ROWS = 32
 UNCERTAIN_ROWS = 4
+REPEATED_HUB_ROWS = 4
+"""Transformers are slow, and a random layer would show on any row."""
 MAX_BYTES = 2 * 2**20
 """The size of a sample's inputs. It has at least one row, however large."""
 
@@ -60,7 +62,9 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samp
             f"self-check: up to {MAX_ROWS} rows of the data are deployed with the models; "
             f"to use synthetic inputs instead, list the data in {IGNORE}"
         )
-    if skipped := [model for model, text in texts.items() if not text]:
+    for model in (model for model, text in texts.items() if not text and plan.pool.member(model).logged):
+        notify(f"self-check: skipped for {model}, whose logged answers would need rows of the data")
+    if skipped := [model for model, text in texts.items() if not text and not plan.pool.member(model).logged]:
         also = ", and those that reject synthetic inputs" if origin == "synthetic" else ""
         notify(f"self-check: skipped for nondeterministic models{also}: {', '.join(skipped)}")
 
@@ -95,6 +99,9 @@ def _cached_sample(project: ClassifierProject, pool: Pool, name: str, origin: Or
 
 def _synthetic_sample(project: ClassifierProject, pool: Pool, member: Member) -> CheckSample | None:
     """Return the model's outputs on this machine, or None if it is nondeterministic or rejects the inputs."""
+    if member.logged:
+        return None
+
     row_bytes = np.dtype(np.float32).itemsize * math.prod(pool.input_shape)
     rows = synthetic_rows(pool, min(MAX_ROWS, max(1, MAX_BYTES // row_bytes)))
 
@@ -107,8 +114,8 @@ def _synthetic_sample(project: ClassifierProject, pool: Pool, member: Member) ->
 def _data_sample(project: ClassifierProject, member: Member) -> CheckSample | None:
     """Return rows of the data with the model's outputs, or None if it is nondeterministic."""
     certified = _certified_sample(project, member)
-    if certified is None:
-        return None
+    if certified is None or member.logged:
+        return certified
 
     try:
         alone = _run_twice(project, member, certified.rows)
@@ -140,11 +147,12 @@ def _run_twice(project: ClassifierProject, member: Member, rows: Batch) -> Check
         runner.load()
         try:
             probs, answers = zip(*predict_each(runner.ask, rows), strict=True)
-            repeated_probs = [row_probs for row_probs, _ in predict_each(runner.ask, rows)]
+            repeated = rows[:REPEATED_HUB_ROWS] if member.runner == "transformers" else rows
+            repeated_probs = [row_probs for row_probs, _ in predict_each(runner.ask, repeated)]
         except Exception as error:
             raise _ModelError from error
 
-    if np.abs(np.subtract(probs, repeated_probs)).max() > ROUNDING:
+    if np.abs(np.subtract(probs[: len(repeated)], repeated_probs)).max() > ROUNDING:
         return None
     return CheckSample(member.sha256, rows, np.array(probs), np.array(answers))
 

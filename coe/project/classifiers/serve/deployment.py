@@ -16,8 +16,8 @@ from coe.deploy import service
 from coe.deploy.build import header
 from coe.deploy.connection import connected
 from coe.deploy.package_reuse import reuse_packages, running_envs
-from coe.deploy.smoke_check import faults, self_check_alerts
-from coe.errors import Command, Unavailable
+from coe.deploy.smoke_check import faults, self_check_alerts, with_served_model
+from coe.errors import Command, InvalidInput, Unavailable
 from coe.members.base import make_runner
 from coe.project.classifiers.check.plan_text import plan_summary
 from coe.project.classifiers.check.scaling_notes import deployment_notes
@@ -164,6 +164,7 @@ def _deploy(
         forget_packages(project, code)
         record_files(project, plan)
         _run_smoke_test(project, plan, name)
+        _compare_with_log(project, plan, name, notify)
         for alert in self_check_alerts(name, plan) if samples.texts else ():
             notify(alert)
     return state
@@ -202,6 +203,21 @@ def _run_smoke_test(project: ClassifierProject, plan: Plan, application_name: st
         raise Unavailable(
             f"the service is running, but {details} on a row of the data. Fix the error, then run: {Command('up')}"
         )
+
+
+def _compare_with_log(project: ClassifierProject, plan: Plan, application_name: str, notify: Notify) -> None:
+    """Compare the deployed reference model with its logged answers, unless that has been done."""
+    log = project.stages.students.log
+    if log is None or log.comparison().rows:
+        return
+
+    try:
+        with_served_model(application_name, plan, plan.workload.reference, log.compare_deployed)
+    except TimeoutError:
+        notify(f"{plan.workload.reference} did not answer in time")
+    except InvalidInput as error:
+        raise Unavailable(f"the certificate does not hold, so stop the service ({Command('down')}). {error}") from None
+    notify(log.describe())
 
 
 def _portability_notes(code: Mapping[str, str]) -> Iterator[str]:

@@ -24,6 +24,7 @@ from coe.project.cache import digest
 from coe.project.classifiers.keys.remedy_lines import guarantee_line
 from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
 from coe.project.classifiers.stages.inputs import Inputs
+from coe.project.classifiers.stages.logged_reference import LoggedReference
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.classifiers.stages.reference_answers import reference_predictions
 from coe.project.classifiers.stages.student_choice import StudentChoice
@@ -56,7 +57,8 @@ class Distillation:
     def teacher(self) -> Member | None:
         """The reference model if its answers are needed before the search, and None otherwise."""
         file = self._project.file
-        if not (file.is_label_free or file.trains_students):
+        has_log = file.data is not None and file.data.answers is not None
+        if not (file.is_label_free or file.trains_students or has_log):
             return None
 
         if file.reference == BEST:
@@ -64,6 +66,15 @@ class Distillation:
             rule = "must name the reference model, because there are several models"
             raise InvalidInput(Problem(location(self._project, "promise"), rule, remedy=f"write `{line}`"))
         return self._inputs.pool.member(file.reference)
+
+    @cached_property
+    def log(self) -> LoggedReference | None:
+        """The teacher's logged answers, if the data has them."""
+        if self.teacher is None or not self.teacher.logged:
+            return None
+
+        pool = self._inputs.pool.model_copy(update={"members": (self.teacher,)})
+        return LoggedReference(self._project, pool, self._inputs.rows, self._pricing.confirm_requests)
 
     @cached_property
     def pool(self) -> Pool:
@@ -161,6 +172,9 @@ class Distillation:
     def _teacher_predictions(self) -> PredictionTable:
         """The teacher's predictions for all rows, including those for training."""
         assert self.teacher is not None
+        if self.log is not None:
+            return self.log.predictions()
+
         pool = self._inputs.pool.model_copy(update={"members": (self.teacher,)})
         rows = replace(self._inputs.rows, y=self._file_labels, classes=pool.classes)
         return reference_predictions(self._project, pool, rows, self._pricing.confirm_requests)
@@ -196,8 +210,9 @@ class Distillation:
             actual = f"{len(x):,} rows, with {distinct_answers} distinct answers from {teacher.name}"
             raise InvalidInput(Problem(location(project, "data"), rule, actual, "provide at least 1,000 rows"))
 
-        # Recipes may label synthetic rows with the teacher, unless its calls can cost money.
-        label_rows = None if teacher.runner in REMOTE_RUNNERS else partial(self._run_teacher, teacher)
+        # Recipes may label synthetic rows with the teacher, unless its calls can cost money or hours.
+        is_costly = teacher.runner in REMOTE_RUNNERS or teacher.logged
+        label_rows = None if is_costly else partial(self._run_teacher, teacher)
         training_set = TrainingSet.from_outputs(teacher, pool, project.folder, x, answers, probs, label_rows)
         training_fingerprint = digest(
             fingerprint(teacher, project.folder), pool.classes, pool.columns, *predictions.content[rows], *answers

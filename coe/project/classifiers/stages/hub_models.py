@@ -17,10 +17,11 @@ import numpy as np
 from coe.cascade.search import search
 from coe.cascade.space import Space
 from coe.data.dataset import DataSet
-from coe.errors import CoeError, gathered
+from coe.errors import CoeError, InvalidInput, gathered
 from coe.members.base import make_runner
-from coe.members.checks.preflight import FirstLook, compared, first_look
+from coe.members.checks.preflight import COMPARED_ROWS, FirstLook, compared, first_look
 from coe.members.code import fingerprint
+from coe.members.devices.assignment import using_all_cores
 from coe.members.hub.source import Source
 from coe.project.cache import ProjectCache, digest
 from coe.project.folder import ProjectFolder
@@ -32,6 +33,8 @@ RUNNER = "transformers"
 CLASSES_FILE = "classes.json"
 REMOTE_RUNNERS = ("openai", "endpoint")
 """Runners whose calls may cost money and take no time on this machine. The preflight skips them."""
+WARNING_ROWS = 8
+"""The rows on which `compare_or_warn` compares a model, which may take seconds for each."""
 LONG_RUN_S = 20.0
 """A full run that takes at least this long is worth a search on the sample, to predict the savings."""
 LIKELY_SAVINGS_BELOW = 0.75
@@ -75,39 +78,75 @@ def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
 
 
 def _has_fixed_classes(member: Member) -> bool:
-    return member.runner not in (RUNNER, "sklearn") or "hypothesis" in member.options
+    return member.runner not in (RUNNER, "sklearn") or "hypothesis" in member.options or member.is_prompted
 
 
-def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet) -> FirstLook | None:
-    """Compare the models with their pipelines and run them on a sample. Return None if no model is from the Hub."""
+def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet, *, is_resumed: bool = False) -> FirstLook | None:
+    """Compare the models with their pipelines, and run them on a sample unless an earlier run is being resumed.
+
+    Returns:
+        The results on the sample, or None if no model is from the Hub or the run is resumed.
+    """
     if all(member.runner != RUNNER for member in pool.members):
         return None
 
-    folder = project.folder
-    local_members = tuple(member for member in pool.members if member.runner not in REMOTE_RUNNERS)
-    local_pool = pool.model_copy(update={"members": local_members})
+    local = [member for member in pool.members if member.runner not in REMOTE_RUNNERS]
+    if is_resumed:
+        new = [member for member in local if member.runner == RUNNER and not _record(project, "compared", member)]
+        _compare(project, pool, new, data, COMPARED_ROWS)
+        return None
 
-    results = compared(local_pool, folder, data, partial(project.progress, "loading and testing the models"))
-    for name, result in results.items():
-        if result:
-            inputs = {"model": fingerprint(pool.member(name), folder)}
-            project.cache.store_text(_comparison_file(name), inputs, f"{name} {result}.")
+    _compare(project, pool, local, data, COMPARED_ROWS)
+    local_pool = pool.model_copy(update={"members": tuple(local)})
+    with using_all_cores():
+        return first_look(local_pool, project.folder, data, partial(project.progress, "running the models on a sample"))
 
-    return first_look(local_pool, folder, data, partial(project.progress, "running the models on a sample"))
+
+def compare_or_warn(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
+    """Compare a teacher, or the models of a project without labels, with their pipelines.
+
+    A difference is only a warning, because earlier releases accepted such projects.
+    """
+    for member in pool.members:
+        is_users = member.runner == RUNNER and member.name in project.file.models
+        if is_users and not (_record(project, "compared", member) or _record(project, "mismatched", member)):
+            try:
+                _compare(project, pool, [member], data, WARNING_ROWS)
+            except InvalidInput as error:  # if the model itself is invalid, running it raises the same error
+                project.cache.store_text(*_record_key(project, "mismatched", member), f"{error}.")
 
 
 def pipeline_comparisons(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
-    """Return a sentence for each model whose current version has been compared with its pipeline."""
-    sentences = []
-    for member in pool.members:
-        name = _comparison_file(member.name)
-        if member.runner == RUNNER and project.cache.is_fresh(name, {"model": fingerprint(member, project.folder)}):
-            sentences.append(files.read_text(project.cache.path(name)))
-    return tuple(sentences)
+    """Return a sentence for each model whose current version matches its pipeline."""
+    return tuple(filter(None, (_record(project, "compared", member) for member in pool.members)))
 
 
-def _comparison_file(model: str) -> str:
-    return f"compared/{digest(model)[:16]}.txt"
+def pipeline_warnings(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
+    """Return a sentence for each model in which `compare_or_warn` found a difference."""
+    return tuple(filter(None, (_record(project, "mismatched", member) for member in pool.members)))
+
+
+def _compare(project: ProjectFolder, pool: Pool, members: Sequence[Member], data: DataSet, rows: int) -> None:
+    if not members:
+        return
+
+    progress = partial(project.progress, "loading and testing the models")
+    results = compared(pool.model_copy(update={"members": tuple(members)}), project.folder, data, progress, rows)
+    for member in (member for member in members if results[member.name]):
+        project.cache.store_text(*_record_key(project, "compared", member), f"{member.name} {results[member.name]}.")
+
+
+def _record(project: ProjectFolder, kind: str, member: Member) -> str:
+    """Return the stored result of a comparison of this version of a model, or an empty string."""
+    if member.runner != RUNNER:
+        return ""
+
+    name, inputs = _record_key(project, kind, member)
+    return files.read_text(project.cache.path(name)) if project.cache.is_fresh(name, inputs) else ""
+
+
+def _record_key(project: ProjectFolder, kind: str, member: Member) -> tuple[str, dict[str, str]]:
+    return f"{kind}/{digest(member.name)[:16]}.txt", {"model": fingerprint(member, project.folder)}
 
 
 def early_results(preflight: FirstLook, total_rows: int, workload: Workload | None) -> Iterator[str]:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 
+from coe.cost.fees import HOSTED_RUNNER
 from coe.data.dataset import DataSet, content_hashes, positions_of, read_data
 from coe.data.labels import spelled
 from coe.data.table_files import is_table, parts_by_content
@@ -22,7 +23,7 @@ from coe.members.own_classes import own_classes
 from coe.members.score_scale import infer_score_scale, is_scale_open, score_scale_note
 from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
-from coe.project.classifiers.keys.remedy_lines import with_project_values
+from coe.project.classifiers.keys.remedy_lines import guarantee_line, with_project_values
 from coe.project.classifiers.stages import hub_models, long_texts, multi_label
 from coe.project.classifiers.stages.input_dtype import rounding_notes, with_input_dtype
 from coe.project.classifiers.stages.input_options import infer_input_options, with_input_options
@@ -125,6 +126,8 @@ class Inputs:
         members = [long_texts.with_long_texts(member, project.file.long_texts) for member in members]
 
         settings = data_settings(project)
+        if settings.answers is not None:
+            members = _with_logged_reference(project, members)
         has_own_classes = is_label_free or project.file.is_multi_label
         pool = Pool(
             name=project.name,
@@ -348,6 +351,23 @@ def _no_classes_problem(project: ProjectFolder, model: str) -> Problem:
 
 def _label_names(rows: DataSet) -> tuple[str, ...]:
     return rows.classes or tuple(str(number) for number in range(int(rows.y.max()) + 1))
+
+
+def _with_logged_reference(project: ProjectFolder, members: Sequence[Member]) -> list[Member]:
+    """Mark the reference model as the one whose outputs `data.answers` holds."""
+    where = location(project, "data.answers")
+    reference = next((member for member in members if member.name == project.file.reference), None)
+    if reference is None:
+        line = guarantee_line(project.file, is_label_free=project.file.is_label_free)
+        raise InvalidInput(Problem(where, "needs a guarantee that names the logged model", remedy=f"write `{line}`"))
+
+    kind = "answers" if isinstance(data_settings(project).answers, str) else "scores"
+    if project.file.is_multi_label or reference.runner == HOSTED_RUNNER:
+        rule = "supports neither `multi_label` nor a hosted LLM, whose price depends on its tokens"
+        raise InvalidInput(Problem(where, rule, remedy="remove this key"))
+    if reference.score is not None:
+        raise InvalidInput(Problem(where, "does not support a model with one raw score", remedy="remove this key"))
+    return [member.model_copy(update={"logged": kind}) if member is reference else member for member in members]
 
 
 def _with_pipelined_tokenization(member: Member) -> Member:

@@ -42,6 +42,7 @@ def model_inputs(
     named_columns = [names for names in columns_by_model if names not in ((), (ANY_TEXT,))]
     by_name = any(member.columns for member in members)
 
+    logged = tuple(map(spelled, data.logged_columns))
     labels = None
     if file.is_multi_label:
         labels = (*file.named_labels, *map(spelled, data.classes))
@@ -53,7 +54,9 @@ def model_inputs(
     image = spelled(data.image or "")
     if text or image:
         input_columns = (image,) if image else text
-        return (*named_columns, input_columns), ModelInputs(text, image, by_name=by_name, folder=folder, labels=labels)
+        return (*named_columns, input_columns), ModelInputs(
+            text, image, by_name=by_name, folder=folder, labels=labels, logged=logged
+        )
 
     # Otherwise the models do.
     runners = {member.runner for member in members}
@@ -64,6 +67,7 @@ def model_inputs(
         by_name=by_name,
         folder=folder,
         labels=labels,
+        logged=logged,
         keeps_integers="torch" in runners if data.dtype is None else data.dtype != "float32",
     )
     all_name_their_columns = len(named_columns) == len(members)

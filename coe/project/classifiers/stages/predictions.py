@@ -29,7 +29,6 @@ from coe.members.checks.majority import no_better_than_majority
 from coe.members.checks.staleness import asked_again, without_rounding_changes
 from coe.members.code import fingerprint
 from coe.members.packaged.mlflow_models import is_mlflow_uri
-from coe.members.predict import predict
 from coe.project.by_class import named
 from coe.project.cache import digest
 from coe.project.classifiers.stages import hub_models
@@ -38,6 +37,7 @@ from coe.project.classifiers.stages.inputs import Inputs, data_settings
 from coe.project.classifiers.stages.item_sizes import item_sizes
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
+from coe.project.classifiers.stages.row_outputs import RowOutputs, run_models
 from coe.project.classifiers.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.project.folder import ProjectFolder, announce, location
 from coe.storage import files
@@ -117,6 +117,7 @@ class Predictions:
         first_rows = data.x[:INSPECTED_ROWS]
 
         yield from self._compare_with_libraries()
+        yield from hub_models.pipeline_warnings(self._project, pool)
 
         for member in pool.members:
             if is_mlflow_uri(member.description):
@@ -194,9 +195,14 @@ class Predictions:
         data = self._students.data
         progress = partial(project.progress, "running the models")
 
-        preflight = None if project.file.is_label_free else hub_models.run_preflight(project, pool, data)
+        is_resumed = any(RowOutputs(project, pool, member).exists() for member in pool.members)
+        if project.file.is_label_free:
+            hub_models.compare_or_warn(project, pool, data)
+            return run_models(project, pool, data, progress, checkpoint)
+
+        preflight = hub_models.run_preflight(project, pool, data, is_resumed=is_resumed)
         if preflight is None:
-            return predict(pool, project.folder, data, progress, checkpoint)
+            return run_models(project, pool, data, progress, checkpoint)
 
         # Savings can be predicted only from a sample that covers all models.
         promise = project.file.promise
@@ -206,7 +212,7 @@ class Predictions:
         for sentence in hub_models.early_results(preflight, len(data), workload):
             announce(project, sentence)
 
-        return predict(pool, project.folder, data, preflight.by_time(pool, progress), checkpoint, known=preflight.table)
+        return run_models(project, pool, data, preflight.by_time(pool, progress), checkpoint, known=preflight.table)
 
     def _checkpointer(
         self, reused: PredictionTable | None, fingerprints: Mapping[str, str]
@@ -332,6 +338,7 @@ class Predictions:
         revisions = self._read_revisions()
         for name in changed:
             revisions[name] = digest(revisions.get(name), cached.fingerprint([name]))
+            RowOutputs(self._project, self._students.pool, self._students.pool.member(name)).clear()
         cache.store_text(REVISIONS_FILE, {}, json.dumps(revisions))
 
         unchanged = [name for name in cached.members if name not in changed]

@@ -13,10 +13,10 @@ from coe.cost.fees import HOSTED_RUNNER
 from coe.data.dataset import DataSet, content_hashes
 from coe.members.checks.staleness import asked_again
 from coe.members.code import fingerprint
-from coe.members.devices.assignment import using_threads
-from coe.members.predict import REQUESTS, predict
-from coe.profiling.threads import thread_counts
+from coe.members.predict import REQUESTS
 from coe.project.cache import Fingerprints, ProjectCache, digest
+from coe.project.classifiers.stages import hub_models
+from coe.project.classifiers.stages.row_outputs import RowOutputs, run_models
 from coe.project.classifiers.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.project.folder import Progress, ProjectFolder
 from coe.storage import files
@@ -53,6 +53,7 @@ def reference_predictions(
     new_rows = np.flatnonzero(~np.isin(distinct.items, () if table is None else table.items))
     if len(new_rows):
         confirm_requests(pool, len(new_rows))
+        hub_models.compare_or_warn(project, pool, rows)
 
     # A hosted model's answers are paid for, so they are stored after each chunk.
     chunk_size = REQUESTS if member.runner == HOSTED_RUNNER else max(1, len(new_rows))
@@ -60,8 +61,7 @@ def reference_predictions(
     for start in range(0, len(new_rows), chunk_size):
         chunk = with_file_ids.rows(new_rows[start : start + chunk_size])
         progress = partial(_report_progress, project.progress, f"running {member.name}", start, len(new_rows))
-        with using_threads(max(thread_counts(), default=1)):
-            predictions = _keyed_by_content(predict(pool, project.folder, chunk, progress))
+        predictions = _keyed_by_content(run_models(project, pool, chunk, progress))
         table = predictions if table is None else _concatenate(table, predictions)
         project.cache.store(REFERENCE_FILE, inputs, partial(files.write_predictions, table=table))
     assert table is not None
@@ -110,6 +110,8 @@ def _load_valid(project: ProjectFolder, pool: Pool, rows: DataSet, inputs: Finge
         return table
 
     has_changed = asked_again(member, pool, project.folder, rows, table) == "changed"
+    if has_changed:
+        RowOutputs(project, pool, member).clear()
     return None if has_changed else table
 
 

@@ -107,8 +107,8 @@ class StudentChoice:
 
     @cached_property
     def _reference_row_s(self) -> float:
-        """The reference model's time for a row, as seconds of one core. A remote model always counts as expensive."""
-        if self.teacher.runner in REMOTE_RUNNERS:
+        """The reference model's time for a row, as seconds of one core. A remote or logged one counts as expensive."""
+        if self.teacher.runner in REMOTE_RUNNERS or self.teacher.logged:
             return math.inf
         if given_s := self._given_row_s():
             return min(given_s)

@@ -1,0 +1,46 @@
+"""Networks without weights, for counting the operations and the memory of a model from its configuration.
+
+Every weight is a single zero, expanded to its shape. Unlike on torch's `meta` device, activations have values, so code
+that inspects masks or token IDs still runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._pytree import tree_map_only
+
+_HEAVY_OPERATIONS = {"linear", "matmul", "mm", "addmm", "bmm", "baddbmm", "embedding", "conv2d", "convolution"}
+
+
+def build_without_weights(build: Callable[[], Any]) -> Any:
+    """Call a function that builds a module, without allocating or initializing its weights."""
+    with torch.device("meta"):
+        module = build()
+
+    # Tied weights stay tied.
+    placeholders = {weight: torch.nn.Parameter(_zeros_like(weight)) for weight in module.parameters()}
+    for part in module.modules():
+        for name, weight in list(part.named_parameters(recurse=False, remove_duplicate=False)):
+            setattr(part, name, placeholders[weight])
+        for name, buffer in list(part.named_buffers(recurse=False)):
+            setattr(part, name, _zeros_like(buffer))
+    return module.eval()
+
+
+class SkippingProducts(TorchDispatchMode):  # type: ignore[misc]
+    """A context in which matrix products, convolutions and embeddings return zeros without computing anything."""
+
+    def __torch_dispatch__(self, func: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if func.overloadpacket.__name__ not in _HEAVY_OPERATIONS:
+            return func(*args, **(kwargs or {}))
+
+        args, kwargs = tree_map_only(torch.Tensor, lambda tensor: tensor.to("meta"), (args, kwargs or {}))
+        return torch.zeros_like(func(*args, **kwargs), device="cpu")
+
+
+def _zeros_like(tensor: Any) -> Any:
+    return torch.zeros((), dtype=tensor.dtype, device="cpu").expand(tensor.shape)

@@ -1,0 +1,76 @@
+"""The entry that `coe init --model` proposes for a model on the Hugging Face Hub. Only its settings are downloaded."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from coe.errors import InvalidInput, Problem
+from coe.members.hub.source import CONFIG, Source
+from coe.types import Member
+
+EXAMPLE_CLASSES = ("negative", "positive")
+EXAMPLE_PROMPT = "{item}\n\nWhich of these fits the text: {classes}? Answer with that word only."
+
+
+@dataclass(frozen=True)
+class HubModel:
+    """A model's entry in `coe.yaml`, with what else the file must say."""
+
+    entry: dict[str, Any]
+    comments: tuple[str, ...] = ()
+    reads_images: bool = False
+    is_multi_label: bool = False
+
+
+def propose_hub_model(name: str, classes: Sequence[str]) -> HubModel:
+    """Return the entry for a model's latest commit.
+
+    Args:
+        name: Its name or URL on the Hub.
+        classes: The data's classes; empty if it has no labels.
+
+    Raises:
+        InvalidInput: The model is no classifier.
+        Unavailable: The Hub does not have it, or cannot be reached.
+    """
+    name = name.removeprefix("https://huggingface.co/").strip("/")
+    member = Member(name="large", runner="transformers", model=name)
+    revision = Source(member, Path()).latest_commit()
+
+    source = Source(member.model_copy(update={"options": {"revision": revision}}), Path())
+    return _by_task(source, {"revision": revision}, classes)
+
+
+def _by_task(source: Source, pinned: dict[str, Any], classes: Sequence[str]) -> HubModel:
+    config = source.settings(CONFIG)
+    architectures = ", ".join(config.get("architectures") or ())
+    entry = {"transformers": source.name, **pinned}
+    words = {"classes": list(classes or EXAMPLE_CLASSES)}
+
+    if source.is_language_model:
+        comment = (
+            "Replace `prompt` and `classes` with yours. If you have its answers, name their column: `data.answers`."
+        )
+        saved_dtype = config.get("dtype") or config.get("torch_dtype")
+        precision = {"precision": saved_dtype} if saved_dtype in ("float16", "bfloat16") else {}
+        return HubModel(entry | precision | {"prompt": EXAMPLE_PROMPT} | words, (comment,))
+
+    source.check_task()
+    if any(str(label).lower().startswith("entail") for label in (config.get("id2label") or {}).values()):
+        return HubModel(
+            {"zero-shot": source.name, **pinned, **words}, ("It scores the words in `classes`; use yours.",)
+        )
+
+    is_timm = "pretrained_cfg" in config
+    if "Classification" not in architectures and not is_timm and source.base is None:
+        remedy = f"a sentence encoder needs a head, in coe.yaml: {{embeddings: {source.name}, head: head.skops}}"
+        raise InvalidInput(Problem("--model", "must be a classifier or a language model", architectures, remedy))
+
+    return HubModel(
+        entry | ({"threshold": 0.5, "score": "sigmoid"} if source.has_one_output else {}),
+        reads_images=is_timm or "ImageClassification" in architectures,
+        is_multi_label=config.get("problem_type") == "multi_label_classification",
+    )
