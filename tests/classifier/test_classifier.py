@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from sklearn.base import clone
 from sklearn.compose import make_column_transformer
 from sklearn.datasets import load_digits, make_classification
 from sklearn.dummy import DummyClassifier
@@ -157,7 +158,7 @@ def test_too_few_rows_leave_the_reference_alone(tmp_path: Path) -> None:
         fitted = CascadeClassifier(ESTIMATORS, costs=COSTS).fit(x, y)
     assert fitted.certificate_ is None
     (name,) = fitted.cascade_.members
-    alone = dict(ESTIMATORS)[name].fit(x, y)
+    alone = clone(dict(ESTIMATORS)[name]).fit(x, y)
     assert (fitted.predict(x) == alone.predict(x)).all()
     with pytest.raises(InvalidInput, match="fit it on more rows"):
         fitted.save(tmp_path)
