@@ -43,6 +43,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "gpu_estimates": ("throughput_timm",),
     "heterogeneous": _PLACEMENT,
     "large_models": ("text_teachers", "text_headlines", "text_goemotions"),
+    "logged_answers": ("text_teachers",),
     "learned": ("vision_imagenet",),
     "llm_placement": ("trace_azure_llm", "llm_zeroeval"),
     "llm_speed": ("llm_speed",),
@@ -56,6 +57,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
 PACKAGES: Mapping[str, tuple[str, ...]] = {
     "all_labels": ("sentence_transformers",),
     "large_models": ("transformers",),
+    "logged_answers": ("transformers",),
     "llm_placement": ("pulp",),
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),

@@ -12,7 +12,7 @@ from coe.members.hub.source import CONFIG, Source
 from coe.types import Member
 
 EXAMPLE_CLASSES = ("negative", "positive")
-EXAMPLE_PROMPT = "{item}\n\nWhich of these fits the text: {classes}? Answer with that word only."
+EXAMPLE_PROMPT = "Text: {item} Which of these fits the text: {classes}? Answer with that word only."
 
 
 @dataclass(frozen=True)

@@ -14,17 +14,20 @@ import numpy as np
 
 from coe.errors import InvalidInput, Problem
 from coe.project.file import FILE
-from coe.project.proposal import proposal
+from coe.project.proposal import hub_proposal, proposal
 from coe.storage import files
 
 POINTS = 3000
 
 
-def write_proposal(folder: Path) -> str | None:
-    """Write a `coe.yaml` for the models and the table in a folder, and return its text; None where it has no such files."""
+def write_proposal(folder: Path, model: str | None = None) -> str | None:
+    """Write a `coe.yaml` for a folder's data and models, or for a Hub model. Return its text, or None without any."""
     if (folder / FILE).exists():
         raise InvalidInput(Problem(str(folder / FILE), "already exists", remedy="choose another folder"))
-    if (text := proposal(folder)) is not None:
+
+    text = proposal(folder) if model is None else hub_proposal(folder, model)
+    if text is not None:
+        folder.mkdir(parents=True, exist_ok=True)
         files.write_text(folder / FILE, text)
     return text
 

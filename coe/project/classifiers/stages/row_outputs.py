@@ -1,7 +1,7 @@
 """The outputs of slow models, row by row in `.coe/outputs/`, so that no row is computed twice.
 
-They survive an interrupted run, and stay valid when rows are added. Each model has a folder of append-only chunks, whose
-names begin with a digest of all that the outputs depend on.
+They survive an interrupted run, and stay valid when rows are added. Each model has a folder of append-only chunks,
+whose names begin with a digest of all that the outputs depend on.
 """
 
 from __future__ import annotations

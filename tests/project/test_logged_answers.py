@@ -1,0 +1,77 @@
+"""A log of the reference model's outputs replaces running it, and a log of another model is caught."""
+
+import numpy as np
+import pandas as pd
+import pytest
+import yaml
+
+import coe
+from coe.members.checks.logged_answers import MAX_ROWS
+
+MODELS = """
+from pathlib import Path
+import numpy as np
+
+def scores(margins):
+    spam = 1 / (1 + np.exp(-3 * margins))
+    return np.column_stack([1 - spam, spam])
+
+def small(x):
+    return scores(x[:, 0] + 0.1 * x[:, 1])
+
+def large(x):
+    assert x.shape[1] == 2, "the log is no feature"
+    with Path(__file__).with_name("seen.txt").open("a") as file:
+        np.savetxt(file, x)
+    return scores(x[:, 0])
+"""
+X = np.random.default_rng(0).normal(size=(3000, 2)).round(4)
+ANSWERS = np.where(X[:, 0] > 0, "spam", "ham")
+SCORES = 1 / (1 + np.exp(-3 * X[:, 0]))
+
+
+def logged_project(folder, log, answers="logged", has_labels=False):
+    table = pd.DataFrame({"a": X[:, 0], "b": X[:, 1], "logged": log} | ({"label": ANSWERS} if has_labels else {}))
+    table.to_csv(folder / "rows.csv", index=False)
+    (folder / "logged_models.py").write_text(MODELS)
+
+    guarantee = {"accuracy": "within 2% of large"} if has_labels else {"differs": "at most 2% from large"}
+    keys = {
+        "models": {name: f"logged_models:{name}" for name in ("small", "large")},
+        "data": {"file": "rows.csv", "answers": answers, "classes": ["ham", "spam"]},
+        "students": False,
+        "machines": ["aws/c7i.large"],
+        "timings": {"small": {"core": {1: "0.1 ms"}}, "large": {"core": {1: "50 ms"}}},
+        "promise": {**guarantee, "p99": "5 s", "load": "100/s"},
+    }
+    (folder / "coe.yaml").write_text(yaml.safe_dump(keys))
+    return coe.open(folder)
+
+
+@pytest.mark.parametrize("has_labels", [False, True])
+@pytest.mark.parametrize(("log", "answers"), [(np.char.upper(ANSWERS), "logged"), (SCORES, {"spam": "logged"})])
+def test_the_model_runs_on_few_rows_and_is_still_planned(tmp_path, log, answers, has_labels):
+    project = logged_project(tmp_path, log, answers, has_labels)
+
+    report = " ".join(str(project.check()).split())
+
+    assert f"repeats on {MAX_ROWS} of {MAX_ROWS} rows" in report
+    assert set(project.plan().cascade.members) == {"small", "large"}
+    assert (project.predictions().outputs(["large"]).answers[:, 0] == (ANSWERS == "spam")).all()
+    assert len(np.unique(np.loadtxt(tmp_path / "seen.txt"), axis=0)) < 3 * MAX_ROWS
+
+
+@pytest.mark.parametrize(
+    ("log", "answers", "message"),
+    [
+        (np.where(X[:, 0] > 0.3, "spam", "ham"), "logged", "must be a log of large"),
+        (SCORES**2, {"spam": "logged"}, "must be a log of large"),
+        (["maybe", *ANSWERS[1:]], "logged", "maybe"),
+        (["", *ANSWERS[1:]], "logged", "in every row"),
+        (X[:, 0], {"spam": "logged"}, "convert logits"),
+        (ANSWERS, "loged", "logged"),
+    ],
+)
+def test_a_wrong_log_is_rejected(tmp_path, log, answers, message):
+    with pytest.raises(coe.InvalidInput, match=message):
+        logged_project(tmp_path, log, answers).check()
