@@ -84,6 +84,7 @@ nav:
           - formats.md
           - images.md
           - hugging-face.md
+          - expensive-models.md
           - multi-label.md
           - student-recipes.md
           - projects.md

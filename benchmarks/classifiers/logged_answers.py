@@ -3,7 +3,7 @@
     python -m benchmarks.classifiers.logged_answers --data FOLDER [--json OUT]
 
 The log holds GPT-4's answers to Banking77, reduced to whether the intent concerns a card. The configuration is that of
-Llama 3.1 8B, with SmolLM2's tokenizer, because Llama's needs a license.
+Llama 3.1 8B, with SmolLM2's smaller vocabulary, because Llama's tokenizer needs a license: 7.4 billion parameters.
 """
 
 import argparse
@@ -46,7 +46,7 @@ def write_project(data: Path, folder: Path) -> float:
 
     LlamaConfig(
         architectures=["LlamaForCausalLM"],
-        vocab_size=128_256,
+        vocab_size=49_152,
         hidden_size=4096,
         intermediate_size=14_336,
         num_hidden_layers=32,

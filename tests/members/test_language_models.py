@@ -21,7 +21,11 @@ SEVERAL_TOKENS = ["very negative", "rather positive"]
 
 
 def prompted(model, words=ONE_TOKEN, **options):
-    options = {"revision": downloaded(model), "prompt": PROMPT, "classes": words} | options
+    options = {
+        "revision": downloaded(model),
+        "prompt": PROMPT,
+        "classes": dict(zip("01", words, strict=True)),
+    } | options
     member = coe.Member(name="lm", runner="transformers", model=model, options=options)
     pool = coe.Pool(classes=("0", "1"), input_shape=(1,), input_dtype="text", members=(member,))
     return make_runner(member, pool, Path()), as_inputs(np.array(TEXTS, dtype=object)[:, None], pool)
@@ -98,7 +102,7 @@ def test_the_configuration_gives_the_operations_and_memory_of_the_real_model(mod
     with FlopCounterMode(display=False) as counter:
         real.predict(x[:1])
 
-    assert counted.work(x[:1]).flops == pytest.approx(counter.get_total_flops(), rel=0.03)
+    assert counted.inner.work(x[:1]).flops == pytest.approx(counter.get_total_flops(), rel=0.03)
     assert counted.memory_gib() == pytest.approx(real.memory_gib())
 
 

@@ -61,7 +61,9 @@ def test_a_killed_check_resumes_with_the_same_certificate(tmp_path):
     assert subprocess.run([sys.executable, "-c", script], cwd=folder, check=False).returncode == -signal.SIGKILL
 
     assert count_computed_rows(folder) < 0.35 * ROWS
-    assert str(coe.open(folder).plan().certificate) == str(coe.open(whole).plan().certificate) != "None"
+    resumed, uninterrupted = (coe.open(path).plan().cascade.certificate for path in (folder, whole))
+    assert resumed is not None
+    assert resumed == uninterrupted
 
     np.savez(folder / "rows.npz", x=x)
     assert 100 <= count_computed_rows(folder) < 0.1 * ROWS

@@ -66,8 +66,9 @@ def _after_prefill(model: Any, inputs: dict[str, Any], *, needs_cache: bool) -> 
 
         reply = _repeat(tokens, prompt_mask)
         mask = torch.cat([prompt_mask, torch.ones_like(reply)], dim=1)
-        cache = copy.deepcopy(prefill.past_key_values)  # the pass extends it
-        output = _run_decoder(model, reply, mask, last=len(tokens), use_cache=True, past_key_values=cache)
+        name = "cache" if "cache" in prefill else "past_key_values"  # its name in older versions of transformers
+        cache = copy.deepcopy(prefill[name])  # the pass extends it
+        output = _run_decoder(model, reply, mask, last=len(tokens), use_cache=True, **{name: cache})
         return torch.cat([first_logits, output.logits], dim=1)
 
     return continue_with
