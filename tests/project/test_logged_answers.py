@@ -1,12 +1,18 @@
 """A log of the reference model's outputs replaces running it, and a log of another model is caught."""
 
+import subprocess
+import sys
+import tempfile
+
 import numpy as np
 import pandas as pd
 import pytest
 import yaml
 
 import coe
+from coe.deploy.local_cluster import free_port
 from coe.members.checks.logged_answers import MAX_ROWS
+from tests.stock_cluster import BUSY_MACHINE
 
 MODELS = """
 from pathlib import Path
@@ -25,6 +31,19 @@ def large(x):
         np.savetxt(file, x)
     return scores(x[:, 0])
 """
+DEPLOY_UNSEEN_MODEL = """
+import coe, pytest
+from coe.members.interface import Runner
+
+Runner.is_too_large = lambda self: True
+project = coe.open(".")
+assert "rests on the log" in " ".join(str(project.check()).split())
+try:
+    with pytest.raises(coe.Unavailable, match="must be a log of large"):
+        project.up(local=True)
+finally:
+    project.down()
+"""
 X = np.random.default_rng(0).normal(size=(3000, 2)).round(4)
 ANSWERS = np.where(X[:, 0] > 0, "spam", "ham")
 SCORES = 1 / (1 + np.exp(-3 * X[:, 0]))
@@ -40,6 +59,7 @@ def logged_project(folder, log, answers="logged", has_labels=False):
         "models": {name: f"logged_models:{name}" for name in ("small", "large")},
         "data": {"file": "rows.csv", "answers": answers, "classes": ["ham", "spam"]},
         "students": False,
+        "service": {"port": free_port()},
         "machines": ["aws/c7i.large"],
         "timings": {"small": {"core": {1: "0.1 ms"}}, "large": {"core": {1: "50 ms"}}},
         "promise": {**guarantee, "p99": "5 s", "load": "100/s"},
@@ -75,3 +95,18 @@ def test_the_model_runs_on_few_rows_and_is_still_planned(tmp_path, log, answers,
 def test_a_wrong_log_is_rejected(tmp_path, log, answers, message):
     with pytest.raises(coe.InvalidInput, match=message):
         logged_project(tmp_path, log, answers).check()
+
+
+@pytest.mark.serving
+@pytest.mark.long
+def test_a_wrong_log_of_a_model_that_is_too_large_is_caught_at_deployment_and_stays_refuted(tmp_path, monkeypatch):
+    logged_project(tmp_path, ANSWERS)
+    (tmp_path / "logged_models.py").write_text(MODELS.replace("scores(x[:, 0])", "scores(x[:, 0] - 0.5)"))
+
+    with tempfile.TemporaryDirectory() as home:
+        for name, value in {**BUSY_MACHINE, "RAY_TMPDIR": home, "RAY_ADDRESS": "", "HOME": home}.items():
+            monkeypatch.setenv(name, value)
+        subprocess.run([sys.executable, "-c", DEPLOY_UNSEEN_MODEL], cwd=tmp_path, check=True, timeout=600)
+
+    with pytest.raises(coe.InvalidInput, match="must be a log of large"):
+        coe.open(tmp_path).check()

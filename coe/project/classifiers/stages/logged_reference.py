@@ -56,7 +56,7 @@ class LoggedReference:
         Raises:
             InvalidInput: A cell is invalid, or the model answers differently.
         """
-        self._require_match(self.comparison())
+        self.comparison()
 
         member = self._member
         threshold = threshold_of(member, self.pool)
@@ -76,8 +76,12 @@ class LoggedReference:
         )
 
     def comparison(self) -> LogComparison:
-        """Return the stored comparison, or make it here. It has no rows if the model is too large for that."""
-        return self.project.cache.get(
+        """Return the stored comparison, or make it here. It has no rows if the model is too large for that.
+
+        Raises:
+            InvalidInput: The comparison refutes the log.
+        """
+        comparison = self.project.cache.get(
             COMPARISON_FILE,
             self._cache_inputs,
             compute=self._compare_here,
@@ -85,6 +89,8 @@ class LoggedReference:
             write=lambda path, comparison: files.write_text(path, json.dumps(asdict(comparison))),
             survives_upgrade=True,
         )
+        self._require_match(comparison)
+        return comparison
 
     def compare_deployed(self, predict: Callable[[Batch], Probabilities]) -> None:
         """Compare the served model with the log, store the result, and raise `InvalidInput` if it differs."""
