@@ -17,7 +17,7 @@ FLAN = "google/flan-t5-small"
 PROMPT = "Review: {item}\nIs this review positive or negative? Answer:"
 TEXTS = ["Great.", "The battery died after two days, and nobody answered my calls.", "Not bad at all, café {included}"]
 ONE_TOKEN = ["negative", "positive"]
-SEVERAL_TOKENS = ["very negative", "rather positive"]
+SEVERAL_TOKENS = ["It is negative", "This is positive"]
 
 
 def prompted(model, words=ONE_TOKEN, **options):

@@ -29,7 +29,7 @@ from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
-from coe.members.hub.source import Source
+from coe.members.hub.source import CONFIG, Source
 from coe.members.hub.weightless import SkippingProducts, build_without_weights
 from coe.members.images.steps import ImagePipeline
 from coe.members.label_scores import sigmoid_scores
@@ -181,7 +181,13 @@ class Task(ABC):
         auto = getattr(transformers, f"AutoModelFor{self.kind}")
         config = copy.deepcopy(self.config)
         config._experts_implementation = "eager"  # whose products are counted
-        return self._as_network(build_without_weights(lambda: auto.from_config(config, dtype=torch.float32)))
+        model = build_without_weights(lambda: auto.from_config(config, dtype=torch.float32))
+
+        # T5 ignores this setting until it finds separate weights in the checkpoint.
+        head = model.get_output_embeddings() if self.kind == "Seq2SeqLM" else None
+        if head is not None and self.source.settings(CONFIG).get("tie_word_embeddings") is False:
+            head.weight = torch.nn.Parameter(head.weight.data)
+        return self._as_network(model)
 
     def _network(self) -> Network:
         model = self._model(self.dtype)
