@@ -1,4 +1,4 @@
-# Written by coe from plan 3c58bfc9156f (digits): settings for coe report in this folder
+# Written by coe from plan c6ac5bf3e47d (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

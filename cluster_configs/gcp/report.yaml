@@ -1,4 +1,4 @@
-# Written by coe from plan 1ddd0c9dfa60 (digits): settings for coe report in this folder
+# Written by coe from plan d6e8ce098865 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed
