@@ -98,9 +98,13 @@ def application_on(
     plan = args.plan
     routers = max(plan.router.replicas, args.max_routers)
     common = {} if logging is None else {"logging_config": logging}
+
+    # On a developer's machine, the CPUs stay free for the user's deployments, which request one each by default.
+    overrides = {"num_cpus": 0} if is_bound and not isinstance(places, Matching) else {}
+
     # Serve starts replicas in this order. With the largest shares first, none has to be preempted.
     largest_first = sorted(deployed_placements(plan, args.scaling), key=lambda p: -p.reserved_share)
-    handles = {p.deployment: _member(args, p, places, common, build_id) for p in largest_first}
+    handles = {p.deployment: _member(args, p, places, common, build_id, overrides) for p in largest_first}
     handles |= keeper_of(args.code.values(), on_head=args.scaling is not None)
     deployment = serve.deployment(BoundRouter if is_bound else Router).options(
         name=ROUTER,
@@ -109,7 +113,7 @@ def application_on(
         backpressure_config=BackpressureConfig(status_code=503, retry_after_s=RETRY_S),
         graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
         graceful_shutdown_timeout_s=SHUTDOWN_S,
-        ray_actor_options=places.router_options(routers, args.scaling) | _environment(args, ROUTER),
+        ray_actor_options=places.router_options(routers, args.scaling) | _environment(args, ROUTER) | overrides,
         max_replicas_per_node=plan.router.per_node if plan.router.shares_node and routers > 1 else None,
         **common,
         # Audits are sized for the plan, so they change with it, and without a restart.
@@ -135,7 +139,12 @@ def application_on(
 
 
 def _member(
-    args: CascadeArgs, placement: Placement, places: Places, common: dict[str, Any], build_id: str
+    args: CascadeArgs,
+    placement: Placement,
+    places: Places,
+    common: dict[str, Any],
+    build_id: str,
+    actor_overrides: dict[str, Any],
 ) -> Application:
     """The deployment of one placement, with the constructor's arguments of its replicas."""
     plan, name = args.plan, placement.deployment
@@ -161,7 +170,7 @@ def _member(
         graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
         graceful_shutdown_timeout_s=SHUTDOWN_S,
         **({"health_check_period_s": GPU_HEALTH_S} if model is None and offer.accelerators_per_node else {}),
-        ray_actor_options=options | _environment(args, name),
+        ray_actor_options=options | _environment(args, name) | actor_overrides,
         max_replicas_per_node=max_replicas_per_node(plan, placement, args.scaling),
         **common,
     )

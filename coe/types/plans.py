@@ -286,16 +286,9 @@ def _what_would_change_it(plan: Plan) -> list[str]:
             for rate_per_s, cascade, single in _with_mistakes(plan)
         ]
         head = f"  {'load':>11}  {'cascade $/h':>12}  {'single $/h':>12}"
-        sections.append(
-            "\n".join(
-                [
-                    f"At other loads{'' if plan.month is None else ', on fixed fleets'} (at most; `--what-if load=…` plans one in full)",
-                    head,
-                    *rows,
-                    f"  {break_even(plan)}",
-                ]
-            )
-        )
+        fleets = "" if plan.month is None else ", on fixed fleets"
+        title = f"At other loads{fleets} (at most; `--what-if load=…` plans one in full)"
+        sections.append("\n".join([title, head, *rows, f"  {break_even(plan)}"]))
     return sections
 
 

@@ -30,7 +30,7 @@ import sys, ray, coe
 from ray import serve
 from coe.deploy.connection import start_here
 
-@serve.deployment(ray_actor_options={"num_cpus": 0})
+@serve.deployment
 class Caller:
     def __init__(self, *cascades):
         self.cascade = cascades[0]

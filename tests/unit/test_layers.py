@@ -33,7 +33,7 @@ IMPORTS = {
     "gateway.routes": "errors utils types llm data cost cascade report",
     "simulator": "errors utils types cost cascade planner router report",
     "scheduler": "errors types cost cascade planner router report simulator",
-    "servers.planning": "errors types storage cost planner report simulator",
+    "servers.planning": "errors utils types storage cost planner report simulator",
     "methods": "errors utils types storage cost cascade",
     "members": "errors utils types storage llm data cost",
     "students": "errors types storage data members",
