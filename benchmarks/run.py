@@ -98,7 +98,7 @@ class Command:
         """The data sets that the command reads."""
         if "$DATA" in self.words:
             return list(FOLDERS.get(self.name, ()))
-        return [word.removeprefix("$DATA/") for word in self.words if word.startswith("$DATA/")]
+        return list(dict.fromkeys(word.split("/")[1] for word in self.words if word.startswith("$DATA/")))
 
     def missing(self, variables: Mapping[str, str]) -> list[str]:
         """The variables, data folders and packages that this command needs and does not find."""
