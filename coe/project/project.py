@@ -34,13 +34,13 @@ class Project(ClassifierProject):
     `check`, `plan`, `up`, `report` and `down` do what the commands of the same names do. The other methods, such as
     `predictions` and `cascades`, return the intermediate results of classifiers, and raise `InvalidInput` for a
     gateway. Results are computed on first use, cached in `.coe`, and recomputed only when their inputs change.
-    An open project sees edits to its `coe.yaml`.
 
     Args:
         folder: The project folder.
         progress: Called during long steps with the step's name, the work done and the total work.
         go_on: Called with a cost estimate before paid requests are sent to hosted models, and returns True to
             approve them. Without it, no paid requests are sent.
+        reload: Whether to follow later edits to `coe.yaml`, as a project from `Project.create` does.
 
     Attributes:
         folder: The project folder.
@@ -56,8 +56,14 @@ class Project(ClassifierProject):
     """
 
     def __init__(
-        self, folder: str | Path = ".", progress: Progress | None = None, go_on: Confirm | None = None
+        self,
+        folder: str | Path = ".",
+        progress: Progress | None = None,
+        go_on: Confirm | None = None,
+        *,
+        reload: bool = False,
     ) -> None:
+        self._reloads = reload
         self._file_path = Path(folder).absolute() / FILE
         self._file_version = _version_of(self._file_path)
         self._stages: Stages | None = None
@@ -110,7 +116,7 @@ class Project(ClassifierProject):
         write_project(
             Path(folder), models, data, keys, preprocess=preprocess, classes=classes, groups=groups, overwrite=overwrite
         )
-        return cls(folder)
+        return cls(folder, reload=True)
 
     @property
     def file(self) -> ProjectFile:
@@ -131,7 +137,7 @@ class Project(ClassifierProject):
         return self._stages
 
     def _reload_if_edited(self) -> None:
-        version = _version_of(self._file_path)
+        version = _version_of(self._file_path) if self._reloads else None
         if version is None or version == self._file_version:
             return
 
@@ -288,7 +294,9 @@ def _version_of(path: Path) -> tuple[int, bytes] | None:
     return None
 
 
-def open_project(folder: str | Path = ".", progress: Progress | None = None, go_on: Confirm | None = None) -> Project:
+def open_project(
+    folder: str | Path = ".", progress: Progress | None = None, go_on: Confirm | None = None, *, reload: bool = False
+) -> Project:
     """Open a project folder.
 
     Args:
@@ -296,6 +304,7 @@ def open_project(folder: str | Path = ".", progress: Progress | None = None, go_
         progress: Called during long steps with the step's name, the work done and the total work.
         go_on: Called with a cost estimate before paid requests are sent to hosted models, and returns True to
             approve them. Without it, no paid requests are sent.
+        reload: Whether to follow later edits to `coe.yaml`, as a project from `Project.create` does.
 
     Returns:
         The `Project`.
@@ -307,4 +316,4 @@ def open_project(folder: str | Path = ".", progress: Progress | None = None, go_
     About $... a month saved (...%): $... instead of $... for large alone.
     ...
     """
-    return Project(folder, progress, go_on)
+    return Project(folder, progress, go_on, reload=reload)

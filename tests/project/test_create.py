@@ -111,8 +111,11 @@ def test_an_open_project_sees_edits_which_create_then_does_not_overwrite(tmp_pat
     project = create(tmp_path)
     assert project.plan().workload.rate_per_s == 500
 
+    fixed, reloading = coe.open(project.folder), coe.open(project.folder, reload=True)
+
     path = project.folder / "coe.yaml"
     path.write_text(path.read_text().replace("500/s", "100/s"))
+    assert (fixed.workload().rate_per_s, reloading.workload().rate_per_s) == (500, 100)
     assert project.plan().workload.rate_per_s == 100
 
     with pytest.raises(coe.InvalidInput, match="overwrite=True"):
