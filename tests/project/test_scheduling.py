@@ -63,13 +63,13 @@ def test_an_upgrade_keeps_the_front_and_the_error_budget_but_later_changes_searc
 def test_an_upgrade_tests_again_only_if_the_predictions_really_change(tmp_path, monkeypatch, change, expected):
     open_project(tmp_path).cascades()
     pretend_an_older_release(tmp_path)
-    run_models = predictions.predict
+    run_models = predictions.run_models
 
     def run_differently(*arguments):
         table = run_models(*arguments)
         return replace(table, probs=(1 - change) * table.probs + change / 2)
 
-    monkeypatch.setattr(predictions, "predict", run_differently)
+    monkeypatch.setattr(predictions, "run_models", run_differently)
     coe.open(tmp_path).cascades()
 
     assert len(attempts(tmp_path)) == expected
