@@ -226,7 +226,7 @@ def test_a_project_with_labels_opts_in(folder):
             "students: [ngrams]\ndata:",
             "is not a recipe that applies to large.*choose from: first-trees, trees, mlp",
         ),
-        ("data:", "prevalence: {alarm: 1%}\ndata:", "prevalence and mistakes need labels"),
+        ("data:", "mistakes: {alarm: {fine: 1 USD}}\ndata:", "mistakes need labels"),
         ("week.csv", "{file: week.csv, classes: [yes, no]}", 'in quotes: \\["no", "yes"\\]'),
     ],
 )
