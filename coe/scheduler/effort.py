@@ -15,7 +15,7 @@ _GAP_WHEN_SPENT = 0.25
 
 
 class Effort(Enum):
-    """How thoroughly a request is planned. Only `FULL` gives the cost of the plan that would be served."""
+    """The search effort for a planning request. Only `FULL` gives the cost of the plan that would be served."""
 
     FULL = auto()
     """The whole search."""
