@@ -286,10 +286,10 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         check_is_fitted(self)
         return mlflow_options(self.named_estimators_.values())
 
-    def save(self, folder: str | Path) -> Path:
+    def save(self, folder: str | Path, *, strict: bool = False) -> Path:
         """Write a project that `coe.open` reads and `coe up` serves: coe.yaml, the estimators and the held-out rows.
 
-        Every estimator is reloaded first, and must answer the held-out rows as it does in memory.
+        Every estimator is reloaded first, and compared with the one in memory on the held-out rows.
 
         An existing coe.yaml that lists these estimators and rows is kept, including its `promise` key. The project
         repeats the search with costs in dollars, and its certificate accounts for the test that `fit` already ran on
@@ -297,13 +297,14 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
         Args:
             folder: The project folder. It is created if necessary.
+            strict: Whether to raise and write nothing, instead of warning, if a reloaded estimator fails or differs.
 
         Returns:
             The path of the folder.
 
         Raises:
             InvalidInput: If no rows were held out, if a cell is not a number, text or date, or if an existing coe.yaml
-                lists different models, groups or rows. Also if a reloaded estimator fails or answers differently.
+                lists different models, groups or rows.
         """
         check_is_fitted(self)
         if self._held_back is None:
@@ -322,7 +323,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             confidence=self.confidence,
             is_label_free=self._is_label_free,
         )
-        save_project(folder, self.named_estimators_, x, data, content, guarantee)
+        save_project(folder, self.named_estimators_, x, data, content, guarantee, strict=strict)
 
         assert self.cascade_.certificate is not None  # even the reference model alone has one
         record_spent_error_budget(folder, self.cascade_.certificate.looks)

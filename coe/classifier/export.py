@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from coe.errors import InvalidInput, Problem
+from coe.errors import CoeError, InvalidInput, Problem
 from coe.project.cache import ProjectCache
 from coe.project.classifiers.objects.examples import Examples
 from coe.project.classifiers.objects.models import Estimator
@@ -81,7 +81,14 @@ def check_existing_project(folder: Path, model_names: set[str], data: Mapping[st
 
 
 def save_project(
-    folder: Path, estimators: Mapping[str, Any], x: Any, data: Mapping[str, str], content: bytes, guarantee: Guarantee
+    folder: Path,
+    estimators: Mapping[str, Any],
+    x: Any,
+    data: Mapping[str, str],
+    content: bytes,
+    guarantee: Guarantee,
+    *,
+    strict: bool,
 ) -> None:
     """Write a project to a temporary folder, verify its estimators, and copy it to `folder`.
 
@@ -92,6 +99,7 @@ def save_project(
         data: The `data` key that describes them.
         content: The content of their file.
         guarantee: The guarantee that `fit` was given.
+        strict: Whether a failed verification raises instead of warning.
     """
     check_existing_project(folder, set(estimators), data)
     objects = {name: Estimator(estimator) for name, estimator in estimators.items()}
@@ -103,7 +111,13 @@ def save_project(
         written = sorted(staging.iterdir())
 
         write_project_file(staging, models, data, guarantee)
-        verify_models(staging, objects, Examples(x), first_id=1 if data["file"].endswith(".npz") else 0)
+        try:
+            verify_models(staging, objects, Examples(x), first_id=1 if data["file"].endswith(".npz") else 0)
+        except CoeError as error:
+            if strict:
+                raise
+            warnings.warn(f"The project in {folder} does not reproduce this classifier. {error}", stacklevel=3)
+
         if (folder / FILE).exists():
             _warn_of_kept_settings(folder, read_project(staging), guarantee)
 

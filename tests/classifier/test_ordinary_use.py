@@ -160,13 +160,17 @@ def test_a_function_that_cannot_be_imported_is_saved_with_its_estimator(tmp_path
     assert (table.outputs(["large"]).answers[:, 0] == table.labels).mean() > 0.9
 
 
-def test_save_writes_nothing_if_an_estimator_would_answer_differently(tmp_path):
+def test_save_reports_an_estimator_that_would_answer_differently(tmp_path):
     reads_index = FunctionTransformer(lambda x: x.assign(b=Y[x.index]))
     model = cascade(large=make_pipeline(reads_index, LogisticRegression())).fit(X, Y)
 
     with pytest.raises(coe.InvalidInput, match="'large': must answer alike"):
-        model.save(tmp_path / "shop")
+        model.save(tmp_path / "shop", strict=True)
     assert not (tmp_path / "shop").exists()
+
+    with pytest.warns(UserWarning, match="'large': must answer alike"):
+        model.save(tmp_path / "shop")
+    assert (tmp_path / "shop/coe.yaml").exists()
 
 
 def test_save_warns_if_it_keeps_another_guarantee(tmp_path):
