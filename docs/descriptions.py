@@ -84,7 +84,7 @@ MACHINE_KEYS = {
     "usd_per_hour": "The price of the whole machine.",
     "quota": "The maximum number of such machines; unlimited by default.",
     "paid": "Whether all `quota` reserved or owned nodes are [paid for in any case](on-premises.md#paid-capacity). "
-    "By default, they are if `machines` also lists types to rent.",
+    "By default, only a reservation that is listed beside its on-demand type is.",
     "region": "The cloud region. Any other than the price list's needs `usd_per_hour`.",
     "market": "`on_demand`, `spot`, `reserved`, `owned`, `serverless` or `simulated`. "
     "A server that you describe defaults to `owned`, and is never released.",

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from coe.types import CostLine, Offer, Plan, Prices
+from coe.types import CostLine, Offer, Plan
 from coe.types.hardware import ALWAYS_PAID
 
 RESERVED_SUFFIX = "-reserved"
@@ -20,28 +20,23 @@ def may_be_paid(offer: Offer) -> bool:
     return offer.paid is None and offer.market in ALWAYS_PAID and bool(offer.quota)
 
 
-def with_paid_defaults(prices: Prices) -> Prices:
-    """Mark reserved and owned nodes as paid if they compete with rented ones.
-
-    Without anything to rent, all plans have the same invoice. Each is then priced for the nodes that it takes.
-    """
-    if not any(offer.market in ("on_demand", "spot") and not offer.for_routers for offer in prices.offers):
-        return prices
-
-    offers = (offer.model_copy(update={"paid": True}) if may_be_paid(offer) else offer for offer in prices.offers)
-    return prices.model_copy(update={"offers": tuple(offers)})
-
-
 def named_by_market(offers: Sequence[Offer]) -> list[Offer]:
-    """Rename each reservation whose instance type is also listed on demand, as in ``g6.xlarge-reserved``."""
+    """Rename each reservation whose instance type is also listed on demand, as in ``g6.xlarge-reserved``.
+
+    Such a reservation is paid by default if it has a quota.
+    """
     on_demand = {(offer.node_type, offer.region) for offer in offers if offer.market == "on_demand"}
 
     def renamed(offer: Offer) -> Offer:
         if offer.market != "reserved" or (offer.node_type, offer.region) not in on_demand:
             return offer
 
-        instance_type = offer.instance_type or offer.node_type
-        return offer.model_copy(update={"node_type": offer.node_type + RESERVED_SUFFIX, "instance_type": instance_type})
+        changes = {
+            "node_type": offer.node_type + RESERVED_SUFFIX,
+            "instance_type": offer.instance_type or offer.node_type,
+            "paid": True if may_be_paid(offer) else offer.paid,
+        }
+        return offer.model_copy(update=changes)
 
     return list(map(renamed, offers))
 

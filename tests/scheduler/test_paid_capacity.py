@@ -34,7 +34,7 @@ def open_project(folder, machines, load="200/s", **settings):
 
 
 def test_a_reservation_that_carries_the_load_rents_nothing(tmp_path):
-    check = open_project(tmp_path, [{"aws/g5.12xlarge": SERVER}, L4]).check()
+    check = open_project(tmp_path, [{"aws/g5.12xlarge": {**SERVER, "paid": True}}, L4]).check()
     result = check.as_dict()
 
     assert result["machines"] == result["idle_paid_nodes"] == {"g5.12xlarge": 1}
@@ -51,11 +51,13 @@ def test_a_reservation_that_carries_the_load_rents_nothing(tmp_path):
     assert monthly(check.plan, usd_per_hour=3.0).saved_usd == pytest.approx(0)
 
 
-def test_a_reservation_that_is_only_on_offer_competes_by_its_price(tmp_path):
-    plan = open_project(tmp_path, [{"aws/g5.12xlarge": {**SERVER, "paid": False}}, L4]).plan()
+@pytest.mark.parametrize("keys", [{}, {"paid": False}])
+def test_other_reservations_compete_by_their_price_and_get_a_warning_unless_the_key_is_set(tmp_path, keys):
+    check = open_project(tmp_path, [{"aws/g5.12xlarge": SERVER | keys}, L4]).check()
 
-    assert [nodes.node_type for nodes in plan.nodes] == ["g6.xlarge"]
-    assert plan.cost.usd_per_hour_allocation < 3
+    assert [nodes.node_type for nodes in check.plan.nodes] == ["g6.xlarge"]
+    assert check.plan.cost.usd_per_hour_allocation < 3
+    assert ("those $4,380 a month. If you already pay for it, add `paid: true`" in str(check)) == (not keys)
 
 
 @pytest.mark.parametrize(("keys", "remedy"), [({"market": "reserved"}, "quota: 1"), ({"quota": 1}, "market: reserved")])

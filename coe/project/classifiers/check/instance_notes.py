@@ -9,7 +9,6 @@ from coe.cost import machines
 from coe.cost.catalog import Catalog
 from coe.cost.estimate import VNNI_SPEEDUP
 from coe.cost.instance_types import full_type, has_vnni
-from coe.cost.paid_capacity import with_paid_defaults
 from coe.errors import CoeError, Command
 from coe.planner.branch_and_bound import solve_root
 from coe.planner.candidates import build_candidate
@@ -137,7 +136,7 @@ class _TypeSearch:
         profiles = Profiles(profiles=tuple(by_device.values()))
 
         pins = parse_placement(self.plans.project.file.placement, prices, profiles, "placement")
-        return replace(self.request, prices=with_paid_defaults(prices), profiles=profiles, pins=pins)
+        return replace(self.request, prices=prices, profiles=profiles, pins=pins)
 
 
 def _promising_nodes(request: PlanRequest) -> Mapping[str, int]:

@@ -24,7 +24,7 @@ def paid_capacity_line(plan: Plan) -> str:
     if idle := idle_nodes(plan):
         names = ", ".join(f"{count} x {node_type}" for node_type, count in idle.items())
         line += f" Idle: {names} ({dollars(idle_usd)})."
-    return f"{line} If they are only on offer, add `paid: false` to their entries in `machines`."
+    return f"{line} If they are only on offer, write `paid: false` in their entries in `machines`."
 
 
 def paid_key_notes(plan: Plan, offers: Sequence[Offer]) -> Iterator[Note]:
@@ -38,10 +38,18 @@ def paid_key_notes(plan: Plan, offers: Sequence[Offer]) -> Iterator[Note]:
     if rents_nodes and uncounted:
         yield (
             f"{_names(uncounted)}: priced only if used. If you already pay for such nodes, give their number in "
-            "`machines`, as in `quota: 1`, and they fill first. Otherwise, add `paid: false`."
+            "`machines`, as in `quota: 1, paid: true`, and they fill first. Otherwise, add `paid: false`."
         )
 
-    if spare := [offer for offer in offers if may_be_paid(offer) and counts.get(offer.node_type) != offer.quota]:
+    spare = [offer for offer in offers if may_be_paid(offer) and counts.get(offer.node_type) != offer.quota]
+    if spare and rents_nodes:
+        hourly_usd = sum(((offer.quota or 0) - counts.get(offer.node_type, 0)) * offer.usd_per_hour for offer in spare)
+        yield (
+            f"The plan rents nodes while {_names(spare)} stays idle, and the costs leave out those "
+            f"{dollars(HOURS_PER_MONTH * hourly_usd)} a month. If you already pay for it, add `paid: true` to its "
+            "entry in `machines`, and it fills first. Otherwise, add `paid: false`."
+        )
+    elif spare:
         yield Remark(
             f"The costs leave out the unused nodes of {_names(spare)}. To compare whole invoices, add `paid: true` to "
             "their entries in `machines`."

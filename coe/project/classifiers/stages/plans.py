@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coe.cascade.accuracy_bounds import most_accurate_first
-from coe.cost.paid_capacity import with_paid_defaults
 from coe.data.column_examples import with_public_examples
 from coe.errors import Command, Infeasible
 from coe.project.cache import digest, file_digest
@@ -103,7 +102,7 @@ class Plans:
             self._published_pool(),
             table.split(SPLIT),
             self.timings.profiles(),
-            with_paid_defaults(prices),
+            prices,
             workload,
             pins,
             cascades=tuple(cascades) if workload.budget is None else most_accurate_first(cascades, table),
