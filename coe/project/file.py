@@ -286,6 +286,8 @@ class ProjectFile(FrozenModel):
     """Answer with sets of labels: `true` for all labels at a threshold of 0.5, another threshold, or the labels that
     matter, such as `[toxic, threat]` or `{toxic: 0.5, threat: 0.2}`.
     """
+    compact_sets: bool = False
+    """With 32 or more labels, give the data's sets of several labels no class index of their own, to save memory."""
     long_texts: Literal["truncate", "reject", "windows"] = "truncate"
     """What a transformer does with a text beyond its token limit. `reject` refuses it before any model runs. `windows`
     scores up to 32 overlapping parts, and takes each label's highest score.

@@ -47,6 +47,7 @@ _PIPELINED_LINE = (
 )
 _MULTI_LABEL_LINE = (
     "multi_label: true  # name only the labels that matter, and less will escalate: {toxic: 0.5, threat: 0.2}"
+    "\ncompact_sets: true  # saves memory with 32 or more labels"
 )
 _PRECISIONS = ["float32", "float16"]
 _PRECISION_COMMENT = "  # float16 is certified as a model of its own, for GPUs. Remove it if `machines` has none."

@@ -4,8 +4,8 @@ The class of a set is named by its JSON list, such as ``["anger", "disgust"]``. 
 With many, only the smaller sets do, and all others share the class `OTHER_SET`. Only the reference model may answer
 with that class, so two different sets never count as equal.
 
-From 32 labels on, that would leave even pairs to the reference model. A set of two or more labels then has the class of
-its *checksum*, with which any model may answer, and the number of classes grows only with the labels. The checksum is
+From 32 labels on, that would leave even pairs to the reference model. A set that is not listed then has the class of
+its *checksum*, with which any model may answer, so the classes need only grow with the labels. The checksum is
 the syndrome of an extended Hamming code: sets that differ in up to three labels never share one, and others do with a
 chance of about 1 in 128. `LabelSets.separate` renumbers those, so that an item's equal classes mean equal sets.
 
@@ -72,11 +72,11 @@ def needs_checksums(n_labels: int) -> bool:
     return n_labels > 1 and max_set_size(n_labels) == 1
 
 
-def checksum_classes(labels: Sequence[str]) -> tuple[str, ...]:
-    """Return the classes of a pool with many labels: the empty set, each label alone, and the checksums."""
+def checksum_classes(labels: Sequence[str], observed: Iterable[str] = ()) -> tuple[str, ...]:
+    """Return the `set_classes` of a pool with many labels, with the checksums in place of `OTHER_SET`."""
     n_checksums = max(MIN_CHECKSUMS, 2 << (len(labels) - 1).bit_length())
-    singles = (set_name([label]) for label in labels)
-    return (set_name(()), *singles, *(f"{OTHER_SET} {checksum}" for checksum in range(n_checksums)))
+    listed = set_classes(labels, observed)[:-1]
+    return (*listed, *(f"{OTHER_SET} {checksum}" for checksum in range(n_checksums)))
 
 
 class LabelSets:
@@ -239,8 +239,8 @@ def _parse_classes(classes: tuple[str, ...]) -> LabelSets | None:
     except (ValueError, TypeError, KeyError):  # ordinary classes, of which one is named like the empty set
         return None
 
-    expected = checksum_classes(labels) if sets.has_checksums else set_classes(labels, classes[: sets.other])
-    return sets if labels and expected == classes else None
+    make_classes = checksum_classes if sets.has_checksums else set_classes
+    return sets if labels and make_classes(labels, classes[: sets.other]) == classes else None
 
 
 def _label_codes(n_labels: int, n_checksums: int) -> IntArray:

@@ -13,6 +13,7 @@ import coe
 from coe.cascade.evaluate import recall_by_class
 from coe.ledger import LedgerReader
 from coe.project.classifiers.stages import multi_label
+from coe.serving.http.protocol import class_index
 from coe.types.label_sets import OTHER_SET, checksum_classes, label_sets
 from coe.types.records import Audit
 from tests.journeys.commands import run
@@ -81,13 +82,15 @@ def test_sets_that_differ_in_up_to_three_labels_have_different_checksums():
         assert SETS.classes_of(base)[0] not in SETS.classes_of(changed)
 
 
-@pytest.mark.parametrize(("guarantee", "truth"), [("accuracy: within 10% of best", 3), ("differs: 10% from large", 2)])
-def test_large_sets_are_answered_early_and_compared_exactly(tmp_path, guarantee, truth):
-    opened = project(tmp_path, guarantee)
+@pytest.mark.parametrize(("guarantee", "truth"), [("accuracy: within 10% of large", 3), ("differs: 10% from large", 2)])
+@pytest.mark.parametrize("is_compact", [False, True])
+def test_large_sets_are_answered_early_and_compared_exactly(tmp_path, guarantee, truth, is_compact):
+    opened = project(tmp_path, guarantee, f"compact_sets: {is_compact}\n")
     table = opened.predictions()
     tags = tagged(1000)
 
-    assert table.probs.shape[2] < 4 * len(LABELS) < len(set(names(tags[:, 9:])))
+    assert (table.probs.shape[2] < 4 * len(LABELS)) == is_compact
+    assert ("`compact_sets: true`" in " ".join(opened.stages.inputs.notes())) != is_compact
     assert opened.check().plan.stats.calls.get("large", 0) < 0.1
     for model in range(3):
         assert list(table.answers[:, model] == table.labels) == list(are_equal(tags, model, truth))
@@ -99,7 +102,7 @@ def test_large_sets_are_answered_early_and_compared_exactly(tmp_path, guarantee,
 
 @pytest.mark.parametrize("mode", ["audits", "shadow"])
 def test_the_router_and_its_audits_tell_sets_with_one_checksum_apart(tmp_path, mode):
-    keys = f"{AGREE}monitoring: {mode}\nservice: {{audits: {{share: 1, usd_per_hour: 100}}}}\n"
+    keys = f"{AGREE}compact_sets: true\nmonitoring: {mode}\nservice: {{audits: {{share: 1, usd_per_hour: 100}}}}\n"
     service = start(project(tmp_path, "differs: 10% from large", keys))
     tags = tagged(300, seed=1)
     service.send(tags[:, :9])
@@ -144,3 +147,12 @@ def test_a_project_of_an_earlier_release_keeps_its_classes_until_told_otherwise(
 
     (tmp_path / ".coe/predictions.npz").unlink()
     assert "large" not in coe.open(tmp_path).plan().cascade.tiers[0].members
+
+    classes = coe.open(tmp_path).pool.classes
+    sets = indicators(np.vstack([tagged(50), tagged(50, seed=1)])[:, 9:])
+    replied = [class_index(answer, classes) for answer in label_sets(classes).classes_of(sets)]
+    assert replied == list(label_sets(before.classes).classes_of(sets))
+
+
+def test_the_best_model_can_be_the_reference(tmp_path):
+    assert project(tmp_path, "accuracy: within 10% of best").pool.classes == checksum_classes(LABELS)

@@ -19,7 +19,16 @@ from jsonschema import Draft202012Validator
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import QueryCost
 from coe.serving.http import protocol
-from coe.serving.http.protocol import checked_text, class_name, details, parsed_json, refused, shown, tokens
+from coe.serving.http.protocol import (
+    checked_text,
+    class_index,
+    class_name,
+    details,
+    parsed_json,
+    refused,
+    shown,
+    tokens,
+)
 from coe.types.records import Answer
 
 JsonSchema = dict[str, Any]
@@ -241,7 +250,7 @@ def completion(
         "choices": [{"index": 0, "message": message, "logprobs": None, "finish_reason": "stop"}],
         **({} if counts is None else {"usage": {**counts, "total_tokens": sum(counts.values())}}),
         "coe": {
-            "class": answer.answer,
+            "class": class_index(answer.answer, classes),
             "tier": answer.tier + 1,
             "score": answer.score,
             "agreed": answer.agreed,

@@ -46,6 +46,7 @@ from coe.serving.http.protocol import (
     check_count,
     check_finite,
     check_id,
+    class_index,
     class_name,
     context_of,
     details,
@@ -358,7 +359,7 @@ def _answer(name: str, answer: Answer | Unanswered, classes: Sequence[str]) -> d
     return {
         "id": name,
         "answer": class_name(answer.answer, classes),
-        "class": answer.answer,
+        "class": class_index(answer.answer, classes),
         "tier": answer.tier + 1,
         "score": answer.score,
         "degraded": answer.degraded,

@@ -34,6 +34,7 @@ from coe.serving.http import number_arrays
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
 from coe.types import Access, Plan, Pool
+from coe.types.label_sets import label_sets
 from coe.types.pool import Column
 from coe.types.records import Answer
 from coe.web.request_context import RequestContext
@@ -442,6 +443,12 @@ def retry_after(seconds: float) -> dict[str, str]:
 def class_name(answer: int, classes: Sequence[str]) -> str | None:
     """The class of an answer; None where all members that replied abstained."""
     return classes[answer] if answer >= 0 else None
+
+
+def class_index(answer: int, classes: Sequence[str]) -> int:
+    """Return the index that a reply gives for an answer. All label sets without a class of their own share one."""
+    sets = label_sets(tuple(classes))
+    return answer if sets is None else min(answer, sets.other)
 
 
 def answer_headers(answers: Sequence[Answer | Unanswered]) -> dict[str, str]:

@@ -56,11 +56,7 @@ def with_labels(project: ProjectFolder, pool: Pool, rows: DataSet) -> Pool:
         )
         members.append(member.model_copy(update={"label_outputs": settings, "threshold": None}))
 
-    classes = set_classes(labels, _true_sets(project, rows, labels, all_labels))
-
-    # Other classes would need a new certificate, and an upgrade must not spend error budget.
-    if needs_checksums(len(labels)) and (file.reference == BEST or _stored_classes(project) != classes):
-        classes = checksum_classes(labels)
+    classes = _classes(project, labels, _true_sets(project, rows, labels, all_labels))
     return pool.model_copy(update={"labels": labels, "classes": classes, "members": tuple(members)})
 
 
@@ -94,6 +90,19 @@ def with_exact_sets(project: ProjectFolder, pool: Pool, file_rows: DataSet, tabl
     return replace(
         table, answers=answers, probs=probs, labels=sets.true_classes(truth, answers, probs), true_sets=truth
     )
+
+
+def _classes(project: ProjectFolder, labels: Sequence[str], true_sets: Sequence[str]) -> tuple[str, ...]:
+    listed_classes = set_classes(labels, true_sets)
+    if not needs_checksums(len(labels)):
+        return listed_classes
+
+    # No release accepted this many labels with `best`, so no client relies on those indices.
+    if project.file.compact_sets or project.file.reference == BEST:
+        return checksum_classes(labels)
+
+    # Other classes would need a new certificate, and an upgrade must not spend error budget.
+    return listed_classes if _stored_classes(project) == listed_classes else checksum_classes(labels, true_sets)
 
 
 def _stored_classes(project: ProjectFolder) -> tuple[str, ...]:
@@ -200,6 +209,11 @@ def label_notes(project: ProjectFolder, pool: Pool, file_rows: DataSet) -> Itera
         yield (
             "Every answer with two or more labels escalates, as in the release that certified this project. To certify "
             f"it again without that rule, delete .coe/{PREDICTIONS_FILE}."
+        )
+    elif needs_checksums(len(pool.labels)) and (ratio := len(pool.classes) // len(checksum_classes(pool.labels))) > 1:
+        yield (
+            f"Each set of labels in the data has a class index, so predictions take {ratio} times the memory. Unless "
+            "clients read that index, add `compact_sets: true`."
         )
 
     outputs = _reference_outputs(project, pool)

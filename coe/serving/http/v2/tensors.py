@@ -40,6 +40,7 @@ from coe.serving.http.protocol import (
     check_count,
     check_finite,
     check_id,
+    class_index,
     class_name,
     error_body,
     numbers,
@@ -70,7 +71,7 @@ Column = Callable[[Answer, Sequence[str]], object]
 
 OUTPUTS: Mapping[str, tuple[str, Column]] = {
     "label": ("BYTES", lambda answer, classes: class_name(answer.answer, classes) or ""),
-    "answer": ("INT64", lambda answer, _: answer.answer),
+    "answer": ("INT64", lambda answer, classes: class_index(answer.answer, classes)),
     "score": ("FP32", lambda answer, _: float(np.float32(answer.score))),
     "tier": ("INT32", lambda answer, _: answer.tier + 1),
     "degraded": ("BOOL", lambda answer, _: answer.degraded),
