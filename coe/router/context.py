@@ -103,6 +103,8 @@ class RouterContext:
     """A call is duplicated on an idle replica after this multiple of its planned time. None disables hedging."""
     rejects_degraded: bool = False
     """Whether a query fails instead of getting an answer that a missing vote or tier could have changed."""
+    is_starting: Callable[[], bool] = bool
+    """Returns whether a model has yet to load for the first time."""
     batch_bytes: float = math.inf
     """The maximum size of one call."""
     round_trip_s: Mapping[str, float] = field(default_factory=dict)
@@ -141,6 +143,11 @@ class RouterContext:
     """Detects models at zero replicas. None for a fixed fleet."""
 
     tasks: BackgroundTasks = field(default_factory=BackgroundTasks)
+
+    @property
+    def withholds_degraded(self) -> bool:
+        """Whether degraded answers are withheld now: with `rejects_degraded`, and always during startup."""
+        return self.rejects_degraded or self.is_starting()
 
     def slo_s(self, tier: int) -> float:
         """Return the time within which a query that reaches `tier` should be answered."""

@@ -9,7 +9,7 @@ started by then omits the query, and the ledger records it as skipped. A call in
 **Failures.** A call that fails, returns invalid output or exceeds the latency SLO is retried once if there is time.
 Otherwise the member's vote is missing. Every call is billed when it ends. If no member of the last tier answers, the
 query falls back on the answer of an earlier tier, marked as degraded. It fails only if there is no such answer, or
-with `rejects_degraded`.
+with `withholds_degraded`.
 
 **Overload.** A full tier rejects the queries that reach it, and no others. See `coe.router.admission`, and
 `coe.router.large_images` for queries that take far longer than planned.
@@ -303,7 +303,7 @@ class RouterCore:
     def _retry_after_s(self) -> float | None:
         """Return the time until an unanswered query may succeed, or None if it may at once."""
         retries_in_s = [tier.retry_in_s() for tier in self.tiers]
-        if self._context.rejects_degraded:
+        if self._context.withholds_degraded:
             return max(DEGRADED_RETRY_S, retries_in_s[-1] or 0.0)
         return earliest_retry_s(retries_in_s)
 
@@ -324,7 +324,7 @@ class RouterCore:
         degraded = decision.degraded.tolist()
 
         # Only the last tier accepts an answer that a missing vote could have changed.
-        if is_last_tier and self._context.rejects_degraded and True in degraded:
+        if is_last_tier and self._context.withholds_degraded and True in degraded:
             accepted = (decision.accepted & (decision.settled | ~decision.degraded)).tolist()
 
         escalated = []
@@ -353,7 +353,7 @@ class RouterCore:
             elif is_last_tier:
                 self._finish(query, query.fallback)
             else:
-                if label != MISSING_VOTE and not self._context.rejects_degraded:
+                if label != MISSING_VOTE and not self._context.withholds_degraded:
                     query.fallback = answer
                     query.fallback_votes = query.deciding_votes
                 query.queued_s = now_s
@@ -365,7 +365,7 @@ class RouterCore:
     def _withhold(self, query: Query, answer: Answer) -> None:
         """Leave a query to the last tier, for `tighten`. If that has no room, the early answer becomes a fallback."""
         last_tier = self.tiers[-1]
-        if not self._context.rejects_degraded:
+        if not self._context.withholds_degraded:
             query.fallback = answer
             query.fallback_votes = query.deciding_votes
 

@@ -41,7 +41,7 @@ class ShadowMode:
         shadow = query.shadow_answer
         vote = query.reference_vote
         if vote is None:
-            if shadow is not None and not self._context.rejects_degraded:
+            if shadow is not None and not self._context.withholds_degraded:
                 query.fallback = shadow
             return query.fallback
 
