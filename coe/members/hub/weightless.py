@@ -1,6 +1,6 @@
 """Networks without weights, for counting the operations and the memory of a model from its configuration.
 
-Every weight is a single zero, expanded to its shape. Unlike on torch's `meta` device, activations have values, so code
+Every matrix is a single zero, expanded to its shape. Unlike on torch's `meta` device, activations have values, so code
 that inspects masks or token IDs still runs.
 """
 
@@ -43,4 +43,6 @@ class SkippingProducts(TorchDispatchMode):  # type: ignore[misc]
 
 
 def _zeros_like(tensor: Any) -> Any:
-    return torch.zeros((), dtype=tensor.dtype, device="cpu").expand(tensor.shape)
+    # torch fuses a bias with its matrix product only if the bias is contiguous.
+    stored_shape = tensor.shape if tensor.ndim == 1 else ()
+    return torch.zeros(stored_shape, dtype=tensor.dtype, device="cpu").expand(tensor.shape)
