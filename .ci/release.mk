@@ -1,6 +1,6 @@
-# Renew the pinned versions and the prices, and build a release.
+# Renew the pinned versions and the prices, and test and build a release.
 
-.PHONY: constraints prices release
+.PHONY: constraints prices test-release release
 
 # Ray stays at the oldest version that pyproject.toml allows, because `make test-newest` covers the newest. torch is a very large
 # download, so it is upgraded manually.
@@ -16,6 +16,10 @@ constraints: setup
 
 prices: setup
 	$(BIN)/coe import prices latest -o coe/cost/prices.json
+
+# Run the tests that CI leaves out. A second run continues where the first one stopped. TARGETS=test-long runs a part.
+test-release: setup
+	$(BIN)/python -m tests.release $(TARGETS)
 
 # Costs are computed from the bundled price list, so a release requires hosted API prices that are at most 90 days old.
 release: setup

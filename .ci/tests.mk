@@ -1,6 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-fast test-slow test-long test-smoke test-all test-journeys test-upgrade test-faults test-gpu test-kubernetes test-focus test-timm test-newest newest
+.PHONY: test-fast test-slow test-long test-smoke test-all test-journeys test-upgrade test-faults test-gpu test-kubernetes test-focus test-timm test-newest newest coverage
 
 # The name of `make test` up to 0.3.0.
 test-fast: test
@@ -58,6 +58,18 @@ test-focus: .venv/focus/installed
 	@command -v micromamba > /dev/null || { echo "make test-focus needs micromamba on the PATH"; exit 1; }
 	@test -x $(@D)/bin/python || micromamba create -q -y -p $(abspath $(@D)) -c conda-forge python=3.12
 	@$(INSTALL) --python $(@D)/bin/python focus-validator==2.2.1 'pyarrow<22'
+	@touch $@
+
+# The branch coverage of the core packages by their own tests. TESTS=tests measures it with the tests of all packages.
+CORE = cascade cost planner report router scheduler simulator
+TESTS = $(addprefix tests/,$(CORE))
+
+coverage: setup .venv/coverage
+	PYTHONPATH="$(CURDIR)/.venv/coverage" $(BIN)/pytest -n $(JOBS) -m 'not long and not serving' $(TESTS) \
+	$(addprefix --cov=coe/,$(CORE)) --cov-branch --cov-report=term:skip-covered --cov-report=html:build/coverage
+
+.venv/coverage: .ci/tests.mk .venv/uv
+	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ coverage==7.18.1 pytest-cov==7.1.0
 	@touch $@
 
 test-timm: setup .venv/timm

@@ -15,7 +15,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-pytest_plugins = ["tests.tiers", "tests.skips", "tests.skl2onnx_support"]
+pytest_plugins = ["tests.tiers", "tests.skips", "tests.resume", "tests.skl2onnx_support"]
 
 GOLDEN = Path(__file__).parent / "golden"
 

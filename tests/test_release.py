@@ -1,0 +1,77 @@
+"""`make test-release` continues after its tests are killed, and keeps the results of commits apart."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests import release
+
+pytestmark = pytest.mark.slow
+
+TESTS = """
+import os, pathlib, pytest
+
+@pytest.fixture
+def cleanup():
+    yield
+    assert os.environ["FAULT"] != "teardown"
+
+def test_first():
+    with open("build/runs", "a") as file:
+        file.write("x")
+
+def test_second(cleanup):
+    if os.environ["FAULT"] == "kill":
+        os.kill(os.getpid(), 9)
+    if os.environ["FAULT"] == "skip":
+        pytest.skip("needs root")
+"""
+
+
+def commit():
+    subprocess.run(["git", "add", "."], check=True)
+    subprocess.run(["git", "-c", "user.name=a", "-c", "user.email=a@example.com", "commit", "-qm", "a"], check=True)
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setattr(release, "TARGETS", ("test-long",))
+    monkeypatch.chdir(tmp_path)
+
+    Path("Makefile").write_text(f"test-long:\n\t'{sys.executable}' -m pytest -p tests.resume $(WORKERS)\n")
+    Path("test_example.py").write_text(TESTS)
+    Path(".gitignore").write_text("build\n__pycache__\n")
+    subprocess.run(["git", "init", "-q"], check=True)
+    commit()
+
+    def run_with(fault=""):
+        monkeypatch.setenv("FAULT", fault)
+        code = release.main(release.TARGETS)
+        return code, " ".join(capsys.readouterr().out.partition("test-long")[2].split())
+
+    return run_with
+
+
+def test_only_what_has_not_passed_runs_again(run, monkeypatch):
+    assert run("kill") == (1, "failed 1 passed")
+    assert run("teardown") == (1, "failed 1 failed, 1 passed failed: test_example.py::test_second")
+    assert run("skip") == (1, "incomplete 1 passed, 1 skipped skipped: test_example.py::test_second")
+
+    monkeypatch.setenv("WORKERS", "-p xdist.plugin -n 1 --dist=loadgroup")
+    assert run() == (0, "passed 2 passed")
+    assert Path("build/runs").read_text() == "x"
+
+
+def test_a_change_must_be_committed_and_tested_again(run):
+    assert run() == (0, "passed 2 passed")
+
+    Path("new.py").touch()
+    assert run() == (2, "")
+
+    commit()
+    assert run() == (0, "passed 2 passed")
+    assert Path("build/runs").read_text() == "xx"
