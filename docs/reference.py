@@ -123,8 +123,11 @@ def _command_section(name: str) -> str:
 
 def _group_section(name: str, group: Any) -> str:
     rows = ((f"`coe {name} {sub}`", _first(command.help)) for sub, command in _subcommands(group))
-    summary = f"{_first(group.help or VERBS[name][1])} `coe {name} COMMAND --help` lists each command's options.\n"
-    return "\n".join((f"### coe {name}\n", summary, _table(("Command", "Description"), rows)))
+    parts = [f"### coe {name}\n", f"{_first(group.help or VERBS[name][1])}\n", _table(("Command", "Description"), rows)]
+
+    for sub, command in _subcommands(group):
+        parts += [f"Options of `coe {name} {sub}`:\n", _list(map(_option, _options(command)))]
+    return "\n".join(parts)
 
 
 def _options(command: Any) -> list[Any]:
