@@ -23,10 +23,10 @@ from scipy.optimize import least_squares
 
 from benchmarks.figures import publish
 from benchmarks.planning.hardware import counted_networks
-from benchmarks.planning.published_gpu_times import MATRIX_PRODUCT_TFLOPS, Published, published_times
+from benchmarks.planning.published_gpu_times import MATRIX_PRODUCT_TFLOPS, Published, end_to_end_times, published_times
 from coe.cost import gpu_time
 from coe.cost.accelerators import accelerator
-from coe.cost.gpu_rates import Bits, GpuRates, bits_of
+from coe.cost.gpu_rates import RATES, Bits, GpuRates, bits_of
 from coe.cost.gpu_time import Work
 from coe.cost.machines import price_list
 
@@ -163,6 +163,12 @@ def print_groups(
     publish(f"held out, by {title}", rows, None)
 
 
+def end_to_end_ratios(works: Works) -> dict[str, float]:
+    """Return each engine's ratio for a whole server on an L4, with the rates that plans use. No fit has seen these."""
+    times = list(end_to_end_times())
+    return {time.variant.engine: float(ratio) for time, ratio in zip(times, ratios(times, works, RATES), strict=True)}
+
+
 def cheapest(times: Sequence[Published], own: Ratios) -> dict[str, object]:
     """Return how often the estimates pick the cheapest GPU type, among batches timed on several rentable types."""
     usd: dict[str, float] = defaultdict(lambda: np.inf)
@@ -195,7 +201,7 @@ def count(data: Path) -> None:
 
     with open(data / "vision_imagenet" / "models.csv", newline="") as file:
         pool = {f"{row['timm_arch']}@{row['input_px']}" for row in csv.DictReader(file) if row["timm_arch"]}
-    write_counts(pool | {time.network for time in published_times(data)})
+    write_counts(pool | {time.network for time in (*published_times(data), *end_to_end_times())})
 
 
 def main() -> None:
@@ -229,6 +235,7 @@ def main() -> None:
     publish("gpu_estimates", [{"estimate": name, **errors(own)} for name, own in methods.items()], args.json)
     choices = [{"estimate": name, **cheapest(times, own)} for name, own in methods.items()]
     publish("the cheapest GPU type", choices, None)
+    publish("a server of BERT-large on an L4", [end_to_end_ratios(works)], None)
     print_constants(fit(times, works))
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from benchmarks.planning.hardware import gunzipped_rows
 from coe.cost.accelerators import accelerator
-from coe.types.variants import Precision, Variant
+from coe.types.variants import Engine, Precision, Variant
 
 MATRIX_PRODUCT_TFLOPS = {
     "P4": (4.96, None),
@@ -132,6 +132,12 @@ TENSORRT = {
 """Mean milliseconds in float16 for these numbers of texts and tokens, from `demo/BERT/README.md` of
 github.com/NVIDIA/TensorRT. The T4 and the A30 are from 007c3470, and the others from a revision that has the L4."""
 
+INFINITY_TOKENS = 1_150_000
+INFINITY: dict[Engine, float] = {"torch": 59.107, "compile": 19.562, "onnxruntime": 24.448, "tensorrt": 23.367}
+"""Seconds for that many tokens of BERT-large in float16 on an L4, from `docs/docs/benchmarking.md` of
+github.com/michaelfeil/infinity at 862acd72. They include HTTP and tokenizing, so no rate is fitted to them. Its
+run of sentence-transformers is assumed to have had unfused attention, which the source does not state."""
+
 
 @dataclass(frozen=True)
 class Published:
@@ -153,6 +159,14 @@ class Published:
 def published_times(data: Path) -> list[Published]:
     """Return the times of all sources. `data` holds `throughput_timm`."""
     return [*quoted_times(), *_timm_times(data)]
+
+
+def end_to_end_times() -> Iterator[Published]:
+    """Yield `INFINITY` as batches of 32 texts of its mean length, 449 tokens."""
+    for engine, total_s in INFINITY.items():
+        seconds = total_s * 32 * 449 / INFINITY_TOKENS
+        network = "bert-large@449/eager" if engine == "torch" else "bert-large@449"
+        yield Published("infinity", network, "L4", Variant("float16", engine), 32, seconds)
 
 
 def quoted_times() -> Iterator[Published]:

@@ -29,6 +29,12 @@ def test_batches_of_bert_on_a_t4_take_about_their_published_time(precision):
     assert 0.85 <= np.median(ratios) <= 1.2
 
 
+def test_the_headroom_absorbs_a_whole_server_on_an_l4():
+    ratios = gpu_estimates.end_to_end_ratios(counted_networks()).values()
+
+    assert 1 / gpu_estimates.ABSORBED < min(ratios) <= max(ratios) < gpu_estimates.ABSORBED
+
+
 @pytest.mark.slow
 @needs_data("throughput_timm")
 def test_the_rates_are_the_fit_and_the_stated_error_covers_the_held_out_one():
