@@ -263,6 +263,14 @@ class Runner(ABC):
         del batch
         return 0, 0
 
+    def warm_up_lengths(self, batch_size: int) -> None:
+        """Run the extreme shapes of a GPU's batches once, if items vary in length.
+
+        Args:
+            batch_size: The most items of a batch.
+        """
+        del batch_size
+
     def left_on_cpu(self, batch: Batch) -> str:
         """Find a tensor that would stay on the CPU if the network were moved to a GPU.
 

@@ -358,7 +358,7 @@ def check_outputs(
 
 
 def _warm_up(runner: Checked, pool: Pool, placement: Placement, device: Device) -> None:
-    """Run each batch size that has a slow first call. On a GPU every size has, and the largest one shows that memory suffices."""
+    """Run each batch size that has a slow first call. On a GPU every size has, and the largest one must fit."""
     most = placement.batch_size
     if not device.gpu and runner.inner.variant.engine != "compile":
         most = 1
@@ -367,6 +367,8 @@ def _warm_up(runner: Checked, pool: Pool, placement: Placement, device: Device) 
     for size in dict.fromkeys([most, *range(1, min(most, WARM_SIZES if device.gpu else 2) + 1)]):
         try:
             runner.predict(blank_batch(pool, size))
+            if device.gpu and size == most:
+                runner.inner.warm_up_lengths(most)
         except Exception as error:  # a function may read JSON, say, which the made-up item is not
             if device.gpu and is_out_of_memory(error):
                 remedy = "measure its memory with coe plan --measure, or give it a larger share under `placement`"

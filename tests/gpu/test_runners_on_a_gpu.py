@@ -22,6 +22,7 @@ from coe.deploy import gpu_check
 from coe.deploy.profile import _Measurement, measured_on
 from coe.errors import Unavailable
 from coe.members.devices.assignment import CPU, Device
+from coe.members.hub.texts import Texts
 from coe.members.images.options import with_fast_preprocessing
 from coe.members.shorthand import member_from
 from coe.router.queries import DeviceLost
@@ -60,6 +61,7 @@ def test_the_placement_decides_the_device_and_the_member_the_precision(tmp_path:
         assert (weight.device.type, weight.dtype) == (kind, getattr(torch, precision))
         assert runner.predict(ITEMS).argmax(axis=1).tolist() == [1, 0]
     assert not torch.backends.cudnn.allow_tf32
+    assert not torch.backends.cuda.cudnn_sdp_enabled()
 
 
 def test_a_model_of_the_hub_answers_on_a_gpu_as_its_pipeline(tmp_path: Path, request: pytest.FixtureRequest) -> None:
@@ -70,6 +72,34 @@ def test_a_model_of_the_hub_answers_on_a_gpu_as_its_pipeline(tmp_path: Path, req
     runner = loaded(pool, placement(), str(tmp_path), WHOLE)  # which compares the two
     assert (runner.inner._task.device, runner.inner._task.dtype) == ("cuda", torch.float16)
     assert runner.memory_gib() > 0
+
+
+@pytest.mark.parametrize("fitting_tokens", [10**6, 300], ids=["enough-memory", "little-memory"])
+def test_no_pass_of_texts_exceeds_those_of_the_warm_up(
+    tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, fitting_tokens: int
+) -> None:
+    shapes = []
+    run = Texts._run
+
+    def run_within_memory(task: Texts, inputs: Any) -> Any:
+        if inputs["input_ids"].size > fitting_tokens:
+            raise torch.OutOfMemoryError("CUDA out of memory")
+        shapes.append((*inputs["input_ids"].shape, inputs["input_ids"].size))
+        return run(task, inputs)
+
+    tiny_models.saved(tmp_path / "m")
+    request.getfixturevalue("gpu")
+    monkeypatch.setattr(Texts, "_run", run_within_memory)
+    member = member_from("net", {"transformers": "m"}, tmp_path)
+    pool = Pool(classes=tiny_models.NAMES, input_shape=(1,), input_dtype="text", members=(member,))
+    runner = loaded(pool, placement(16), str(tmp_path), WHOLE)
+    warm_shapes = np.array(shapes)
+
+    for text in (" ", "film " * 1000):
+        runner.predict(np.full((16, 1), text))
+
+    assert (np.array(shapes) <= warm_shapes.max(axis=0)).all()
+    assert (np.array(shapes) >= warm_shapes.min(axis=0)).all()
 
 
 def test_images_are_normalized_on_a_gpu_as_on_a_cpu(tmp_path: Path, request: pytest.FixtureRequest) -> None:

@@ -55,6 +55,7 @@ def chosen_device(member: str, precision: Precision) -> str:
     if device is not None and (reason := gpu_problem(precision)):
         raise unusable(member, device, reason)
     torch.backends.cudnn.allow_tf32 = False  # by default convolutions round to 10 bits, which no certificate has seen
+    torch.backends.cuda.enable_cudnn_sdp(False)  # cuDNN's attention compiles for every new batch size and length
     if device is not None and device.limit_bytes is not None:
         total = torch.cuda.get_device_properties(0).total_memory
         torch.cuda.set_per_process_memory_fraction(min(1.0, device.limit_bytes / total))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -13,17 +14,20 @@ from numpy.typing import NDArray
 
 from coe.data.labels import listed, softmax
 from coe.errors import Remedy
+from coe.members.devices.assignment import is_out_of_memory
 from coe.members.hub import checkpoint, engines
 from coe.members.hub.classes import ClassMap, class_words
 from coe.members.hub.engines import Inputs, Network
 from coe.members.hub.lengths import groups, padded_passes
 from coe.members.hub.source import Source
 from coe.members.hub.tasks import Task
-from coe.members.hub.tokenizing import Sequences, TextCapacity, TextEncoder, TokenRow
+from coe.members.hub.tokenizing import MAX_WINDOWS, Sequences, TextCapacity, TextEncoder, TokenRow
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Pool, Probabilities
+
+log = logging.getLogger("coe.member")
 
 CPU_CALL_TOKENS = 8
 """The fixed cost of a pass on a CPU, in tokens; measured with DistilBERT."""
@@ -31,6 +35,8 @@ GPU_CALL_TOKENS = 512
 """The same on a GPU, for a float32 network of `BERT_WIDTH`: about the tokens that it computes during the launches."""
 BERT_WIDTH = 768
 MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
+WARM_UP_TOKENS = 512
+"""The longest text of a warm-up, unless `max_length` is set. A whole context may not fit, and may never be needed."""
 SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
 _USE_REJECT = "write `long_texts: reject`"
 
@@ -51,6 +57,7 @@ class Texts(Task):
         self._pad_id: int | None = getattr(inner, "pad_token_id", None)
         self._longest = checkpoint.NO_LIMIT
         self._may_pad = self._may_group = True
+        self._max_pass_tokens = dict(MAX_TOKENS)
         self._loaded_encoder: TextEncoder | None = None
 
         self._uses_windows = source.options.long_texts == "windows"
@@ -231,6 +238,51 @@ class Texts(Task):
     def _rows(self, items: Sequence[Any]) -> list[TokenRow]:
         return [row for sequences in self._encoder.encode(items) for row in sequences]
 
+    # --- Warm-up ------------------------------------------------------------------------------------------------------
+
+    def warm_up(self, batch_size: int) -> None:
+        """Run the passes with the most tokens, the most rows and the fewest tokens that such batches can have.
+
+        TensorRT rebuilds its engine for any shape outside the range that it has seen, which must not delay a query.
+        """
+        n_sequences = batch_size * (len(self._hypotheses) or 1)
+        n_words = min(self.token_limit, self.source.options.max_length or WARM_UP_TOKENS)
+        rows = [row for row in self._rows([" ", "a", "a " * n_words]) if row["input_ids"]]
+        shortest, *_, longest = sorted(rows, key=lambda row: len(row["input_ids"]))
+
+        self._run_largest_pass(longest, n_sequences * (MAX_WINDOWS if self._uses_windows else 1))
+        self._run_largest_pass(shortest, n_sequences)
+        self._run(self._padded([shortest]))
+
+    def _run_largest_pass(self, row: TokenRow, max_rows: int) -> None:
+        """Run as many copies of a row as a pass may have. If they do not fit, lower that limit for all later passes.
+
+        A plan reserves memory for texts of the usual lengths, so a lack of it here must not stop the replica.
+        """
+        name = self.source.member.name
+        length = len(row["input_ids"])
+        n_rows = min(max_rows, max(1, self._max_pass_tokens[self.device] // length)) if self._may_group else 1
+
+        while not self._fits([row] * n_rows):
+            if n_rows == 1:
+                log.warning(
+                    "%s has no GPU memory for a text of %d tokens; raise its share in `placement`", name, length
+                )
+                return
+
+            n_rows //= 2
+            self._max_pass_tokens[self.device] = n_rows * length
+            log.warning("%s limits its passes to %d tokens, for lack of GPU memory", name, n_rows * length)
+
+    def _fits(self, rows: Sequence[TokenRow]) -> bool:
+        try:
+            self._run(self._padded(rows))
+        except Exception as error:  # each engine has its own type
+            if not is_out_of_memory(error):
+                raise
+            return False
+        return True
+
     # --- Running ------------------------------------------------------------------------------------------------------
 
     def _passes(self, rows: Sequence[TokenRow], device: str) -> list[IntArray]:
@@ -246,7 +298,7 @@ class Texts(Task):
 
     def _groups(self, lengths: IntArray, device: str) -> list[IntArray]:
         call_tokens = CPU_CALL_TOKENS if device == "cpu" else self._gpu_call_tokens
-        max_tokens = MAX_TOKENS[device] if self._may_group else 1
+        max_tokens = self._max_pass_tokens[device] if self._may_group else 1
         return groups(lengths, call_tokens, max_tokens, may_pad=self._may_pad)
 
     @cached_property

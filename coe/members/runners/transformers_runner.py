@@ -217,6 +217,12 @@ class TransformersRunner(Runner):
         """Describe the passes in which batches would run on a GPU."""
         return self._inspected().gpu_passes(self._items(batch), batch_sizes)
 
+    def warm_up_lengths(self, batch_size: int) -> None:
+        """Run the largest and the smallest passes of texts."""
+        task = self._inspected()
+        if isinstance(task, Texts):
+            task.warm_up(batch_size)
+
     def token_counts(self, batch: Batch) -> IntArray | None:
         """Count the tokens of texts. Images have none."""
         task = self._inspected()
