@@ -49,6 +49,7 @@ from coe.serving.readiness import ReadinessRule
 from coe.serving.scaling_policy import ROUTER
 from coe.storage.files import to_yaml, write_atomically, write_text
 from coe.types import Access, Audits, BearerTokens, LedgerLimits, Offer, Plan, Scaling, Tracing
+from coe.types.clients import ClientSettings
 from coe.types.hardware import provenance
 from coe.types.servers import AnyPlan, ServerPlan
 
@@ -78,6 +79,7 @@ def serve_config(
     logs: Literal["text", "json"] = "text",
     machines: Sequence[Offer] = (),
     readiness: ReadinessRule = "first_tier",
+    clients: ClientSettings | None = None,
 ) -> dict[str, Any]:
     """The configuration for `serve run`. It holds the whole plan; the only other files it needs are weights and a ledger folder.
 
@@ -90,6 +92,7 @@ def serve_config(
     grpc_port: the port for gRPC; None for none.
     machines: further instance types that nodes of the cluster may have.
     readiness: the tiers that must be able to answer for `/readyz` to return 200.
+    clients: the settings for clients of OpenAI's and Hugging Face's APIs.
 
     Raises `InvalidInput` for hosted models without a price in the plan, for node types that cannot be labels, for two equal
     ports, for a service that other machines can reach without a token, and for audits that do not fit this plan; `Stale` for
@@ -111,6 +114,7 @@ def serve_config(
         if placement.api is not None:
             plan.api(placement.api)  # refuses a call that could not be billed
     routers = _max_routers(scaling, host)
+    client_args = {} if clients is None else clients.model_dump(mode="json", exclude_defaults=True)
     config: dict[str, Any] = {
         "proxy_location": "EveryNode" if is_everywhere else "HeadOnly",
         "http_options": {"host": host, "port": port, "request_timeout_s": timeout_s},
@@ -136,6 +140,7 @@ def serve_config(
                     **({} if access is None else {"access": access.model_dump(mode="json", exclude_none=True)}),
                     **({} if scaling is None else {"scaling": scaling.model_dump(mode="json")}),
                     **({} if readiness == "first_tier" else {"readiness": readiness}),
+                    **({"clients": client_args} if client_args else {}),
                     **({"max_routers": routers} if routers > plan.router.replicas else {}),
                     **({} if audits is None else {"audits": audits.model_dump(mode="json", exclude_none=True)}),
                     **(

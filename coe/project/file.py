@@ -46,6 +46,7 @@ from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, Pos
 from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
+from coe.types.clients import ModerationMap
 from coe.types.kubernetes import KubernetesSettings
 from coe.types.pool import STUDENT, ArrayDtype, Preprocessing, Tokenization
 from coe.types.redis_address import RedisAddress
@@ -288,6 +289,10 @@ class ProjectFile(FrozenModel):
     """
     compact_sets: bool = False
     """With 32 or more labels, give the data's sets of several labels no class index of their own, to save memory."""
+    moderation: ModerationMap | None = None
+    """The labels that flag a text at `/v1/moderations`, each with one or more of OpenAI's categories or with `other`:
+    `{toxic: harassment, spam: other}`. By default, every label flags. `{}` turns the route off.
+    """
     long_texts: Literal["truncate", "reject", "windows"] = "truncate"
     """What a transformer does with a text beyond its token limit. `reject` refuses it before any model runs. `windows`
     scores up to 32 overlapping parts, and takes each label's highest score.
@@ -428,7 +433,7 @@ class ProjectFile(FrozenModel):
                     "preprocessing",
                     "students",
                     "tokenization",
-                }.union({"long_texts", "multi_label"})
+                }.union({"long_texts", "moderation", "multi_label"})
                 & self.model_fields_set
             )
         ):

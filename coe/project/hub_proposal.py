@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from coe.errors import InvalidInput, Problem
+from coe.members.hub.classes import config_labels
 from coe.members.hub.source import CONFIG, Source
 from coe.types import Member
 
@@ -23,6 +24,7 @@ class HubModel:
     comments: tuple[str, ...] = ()
     reads_images: bool = False
     is_multi_label: bool = False
+    labels: tuple[str, ...] = ()
 
 
 def propose_hub_model(name: str, classes: Sequence[str]) -> HubModel:
@@ -73,4 +75,5 @@ def _by_task(source: Source, pinned: dict[str, Any], classes: Sequence[str]) -> 
         entry | ({"threshold": 0.5, "score": "sigmoid"} if source.has_one_output else {}),
         reads_images=is_timm or "ImageClassification" in architectures,
         is_multi_label=config.get("problem_type") == "multi_label_classification",
+        labels=config_labels(config),
     )

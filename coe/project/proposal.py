@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,8 @@ from coe.data.time_order import holds_dates, row_times, sorted_time_column, spli
 from coe.errors import CoeError
 from coe.members.discovery import entries, models_in
 from coe.project.hub_proposal import propose_hub_model
-from coe.project.text_proposal import TextTable, is_multi_label_head, text_table
+from coe.project.moderation_proposal import propose_moderation
+from coe.project.text_proposal import TextTable, head_labels, is_multi_label_head, text_table
 from coe.types.pool import STUDENTS
 
 HELD_OUT = {"test", "testing", "holdout", "heldout", "valid", "validation", "val", "eval", "dev", "rest"}
@@ -84,6 +85,8 @@ def proposal(folder: Path) -> str | None:
     is_multi_label = (texts is not None and texts.is_multi_label) or any(map(is_multi_label_head, models))
     if is_multi_label:
         lines.append(_MULTI_LABEL_LINE)
+    if is_multi_label and texts is not None and kinds == {"transformers"}:
+        lines += _moderation_lines(head_labels(max(models, key=_size_bytes)) or texts.label_names)
     if image_folders:
         lines.append(_FAST_LINE)
     elif "transformers" in kinds:
@@ -126,6 +129,8 @@ def hub_proposal(folder: Path, name: str) -> str:
         lines.append(_PIPELINED_LINE)
     if model.is_multi_label:
         lines.append(_MULTI_LABEL_LINE)
+    if model.is_multi_label and not model.reads_images:
+        lines += _moderation_lines(model.labels)
     return "\n".join([*lines, *_deployment_lines("differs: at most 5% from large", "1 s")]) + "\n"
 
 
@@ -148,8 +153,20 @@ def _text_proposal(folder: Path) -> str | None:
     if texts.is_multi_label and texts.label_names:
         labels = _yaml(list(texts.zero_shot_labels))
         lines.append(f"multi_label: {labels}  # the most frequent labels; name those that matter")
+        lines += _moderation_lines(texts.zero_shot_labels)
     lines.append(_PIPELINED_LINE)
     return "\n".join([*lines, *_deployment_lines("differs: at most 5% from large", "1 s")]) + "\n"
+
+
+def _moderation_lines(labels: Sequence[str]) -> Iterator[str]:
+    """Yield the keys that keep a multi-label transformer from passing harmful texts, or flagging harmless ones."""
+    yield "long_texts: windows  # scores all of a long text; `truncate` ignores what follows the token limit"
+
+    moderation = propose_moderation(labels)
+    yield "# Only these labels flag a text at /v1/moderations. Give each one of OpenAI's categories, or `other`."
+    if others := [label for label in labels if label not in moderation]:
+        yield f"# Not recognized as harmful: {', '.join(map(repr, others))}"
+    yield f"moderation: {_yaml(moderation)}"
 
 
 def _with_precisions(path: Path, form: dict[str, Any]) -> dict[str, Any]:

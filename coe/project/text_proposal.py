@@ -16,6 +16,7 @@ from coe.data.label_lists import LIST_COLUMNS, indicator_columns, labels_in
 from coe.data.table import Cells
 from coe.data.table_files import read_table
 from coe.errors import CoeError
+from coe.members.hub.classes import config_labels
 
 MIN_ROWS = 20
 SAMPLE_ROWS = 1000
@@ -98,6 +99,14 @@ def is_multi_label_head(model: Path) -> bool:
     """Return whether a folder holds a transformer that was trained for several labels at once."""
     config = model / "config.json"
     return config.is_file() and b'"multi_label_classification"' in config.read_bytes()
+
+
+def head_labels(model: Path) -> tuple[str, ...]:
+    """Return the labels that the config in a transformer's folder names, if it can be read."""
+    try:
+        return config_labels(json.loads((model / "config.json").read_bytes()))
+    except (OSError, ValueError):
+        return ()
 
 
 def _text_column(columns: Mapping[str, Cells]) -> str | None:

@@ -107,6 +107,7 @@ class ActivePlan:
         scaling: The autoscaling settings; None for a fixed fleet.
         drift_store: Keeps the audits' state in the cluster, in addition to the ledger's directory.
         withdraw: Asks a replica to drop a call that is overdue.
+        is_starting: Returns whether a model has yet to load for the first time.
     """
 
     def __init__(
@@ -130,6 +131,7 @@ class ActivePlan:
         scaling: Scaling | None = None,
         drift_store: DriftStore | None = None,
         withdraw: Callable[[asyncio.Future[MemberReply]], None] = lambda _call: None,
+        is_starting: Callable[[], bool] = bool,
     ) -> None:
         self.plan = plan
         self.demand = demand
@@ -141,6 +143,7 @@ class ActivePlan:
         self._list_replicas = running
         self._peers = peers
         self._withdraw = withdraw
+        self._is_starting = is_starting
 
         self._peer_ids: Collection[str] = ()
         self._failure_counts: Counter[str] = Counter()  # by deployment
@@ -212,6 +215,7 @@ class ActivePlan:
             routers=plan.router.replicas,
             hedge_after=plan.workload.hedge_after,
             rejects_degraded=plan.workload.rejects_degraded,
+            is_starting=self._is_starting,
             batch_bytes=_max_batch_bytes(),
             round_trip_s=plan.round_trip_s,
             item_length=length_function(plan.pool) if has_work_curves or max_length else None,

@@ -20,16 +20,17 @@ from coe.cluster.vcpu_replicas import max_replicas_per_node, stays_on_head
 from coe.cluster.versions import versioned
 from coe.cost.capacity import in_flight
 from coe.router.scaling import deployed_placements
+from coe.serving.http.protocol import ROUTER_QUEUE
 from coe.serving.member import HostedReplica, MemberReplica
 from coe.serving.occupancy import connected_nodes
 from coe.serving.readiness import ReadinessRule
 from coe.serving.router import BoundRouter, Router
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
+from coe.types.clients import ClientSettings
 
 MEMBER_QUEUE = 8
 """The least number of batches that may wait at one replica; the router sends two, and more across a link."""
-ROUTER_QUEUE = 2000
 RETRY_S = 2.0
 """Seconds after which clients may ask again where Serve's proxy refuses them, since no router runs."""
 GPU_HEALTH_S = 2.0
@@ -37,7 +38,7 @@ GPU_HEALTH_S = 2.0
 SHUTDOWN_POLL_S = 0.2
 SHUTDOWN_S = 10.0
 """Seconds that a stopping replica has to finish its work; batches take far less."""
-_ROUTER_SETTINGS = {"ledger_dir", "ledger", "tracing", "access", "scaling", "readiness"}
+_ROUTER_SETTINGS = {"ledger_dir", "ledger", "tracing", "access", "scaling", "readiness", "clients"}
 """The arguments that a router reads only when it starts."""
 
 
@@ -69,6 +70,8 @@ class CascadeArgs(BaseModel):
     """Shadow audits of early answers by the last tier; None for none."""
     readiness: ReadinessRule = "first_tier"
     """The tiers that must be able to answer for `/readyz` to return 200."""
+    clients: ClientSettings = ClientSettings()
+    """The settings for clients of OpenAI's and Hugging Face's APIs."""
     machines: tuple[Offer, ...] = ()
     """The project's instance types that the plan does not use, so that their nodes are not mistaken for the plan's."""
 
@@ -135,6 +138,7 @@ def application_on(
         args.audits,
         routers,
         args.readiness,
+        args.clients,
     )
 
 

@@ -1,4 +1,6 @@
-"""The readiness of a router: every tier has started, and the first one can form its quorum.
+"""The readiness of a router: every model has loaded once, and the first tier can form its quorum.
+
+Until every model has loaded, the router also withholds degraded answers.
 
 A later tier that goes down does not count, or load balancers would also drop the queries that never reach it. With
 `service.readiness: all_tiers` it does, so that they switch to another cluster.
@@ -9,9 +11,11 @@ recovery would never show.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Literal
 
 from coe.types import Cascade
@@ -38,7 +42,7 @@ class Readiness:
             self._of.setdefault(member, []).append(deployment)
         self._failed: dict[str, tuple[int, float]] = {}
         self._has_answered: set[str] = set()
-        self._was_complete = False
+        self._loading = list(self._of)
 
     def failed(self, deployment: str) -> None:
         """Record that a call of `deployment` failed."""
@@ -65,12 +69,20 @@ class Readiness:
             absent: Those that have none now.
             rule: The tiers that must be able to answer once all have started.
         """
-        missing = self.missing({*starting, *absent})
-        is_starting = not self._was_complete and not self._has_answered.issuperset(starting)
-        self._was_complete |= not missing
+        down = {*starting, *absent}
+        if loading := self.loading(starting, absent):
+            return self.missing(down) or [f"still loading: {', '.join(loading)}"]
+        return self.missing(down) if rule == "all_tiers" or self._shortfall(0, down) else []
 
-        needs_all_tiers = is_starting or rule == "all_tiers"
-        return missing if needs_all_tiers or self._shortfall(0, {*starting, *absent}) else []
+    def loading(self, starting: Collection[str], absent: Collection[str]) -> list[str]:
+        """Return the models that have never been able to answer. The arguments are those of `blocking`."""
+        self._loading = [member for member in self._loading if self._is_loading(member, starting, absent)]
+        return self._loading
+
+    def _is_loading(self, member: str, starting: Collection[str], absent: Collection[str]) -> bool:
+        deployments = set(self._of[member])
+        has_never_answered = deployments.isdisjoint(self._has_answered)
+        return has_never_answered and not deployments.isdisjoint(starting) and deployments <= {*starting, *absent}
 
     def _shortfall(self, tier: int, absent: Collection[str]) -> str:
         """Describe the models that a tier needs and lacks; empty if it can answer."""
@@ -93,8 +105,8 @@ class Readiness:
 class Starting:
     """Deployments that have not had a running replica since the service began.
 
-    Serve starts a router as soon as its own process is up, while members may still load their weights. It is only queried on
-    request, and while such deployments are left; once one has run, `Readiness` judges it by its calls.
+    Serve starts a router as soon as its own process is up, while members may still load their weights. It is only queried
+    while such deployments are left; once one has run, `Readiness` judges it by its calls.
     """
 
     def __init__(self, deployments: Collection[str], running: Callable[[], Mapping[str, Collection[str]]]) -> None:
@@ -113,5 +125,20 @@ class Starting:
                 return self._left
             finally:
                 asking.shutdown(wait=False)
-            self._left -= {name for name, replicas in running.items() if replicas}
+            self._note(running)
         return self._left
+
+    @property
+    def deployments(self) -> Collection[str]:
+        """The result of the latest query."""
+        return self._left
+
+    async def watch(self, running: Callable[[], Mapping[str, Collection[str]]], every_s: float) -> None:
+        """Poll `running` until all have started, so that startup ends even if nobody probes the router."""
+        while self._left:
+            with suppress(Exception):  # the controller may be restarting
+                self._note(await asyncio.to_thread(running))
+            await asyncio.sleep(every_s)
+
+    def _note(self, running: Mapping[str, Collection[str]]) -> None:
+        self._left -= {name for name, replicas in running.items() if replicas}

@@ -37,7 +37,7 @@ from coe.serving.http.web import application
 from coe.serving.live_totals import Told
 from coe.serving.logs import write_to_serves_log
 from coe.serving.readiness import ReadinessRule, Starting
-from coe.serving.replica_discovery import Replicas, alive_nodes, running_replicas
+from coe.serving.replica_discovery import EVERY_S, Replicas, alive_nodes, running_replicas
 from coe.serving.scaling_policy import ROUTER
 from coe.serving.self_check_alerts import SelfCheckAlerts
 from coe.serving.shared_totals import TotalsRequest
@@ -45,6 +45,7 @@ from coe.serving.telemetry import provider_of
 from coe.serving.transport import Address, ConnectionPool
 from coe.serving.work_report import WorkReport
 from coe.types import Access, Audits, Placement, Plan, Scaling, Tracing
+from coe.types.clients import ClientSettings
 from coe.types.records import Answer
 from coe.utils.private_api import unchecked_handle, with_configured_transport
 from coe.web.access import AccessPolicy
@@ -80,6 +81,7 @@ class BoundRouter:
         audits: Audits | None = None,
         max_routers: int = 1,
         readiness: ReadinessRule = "first_tier",
+        clients: ClientSettings | None = None,
     ) -> None:
         write_to_serves_log()
         tune_web_server(DirectProtocol)
@@ -119,7 +121,10 @@ class BoundRouter:
         self._active = self._new_active_plan(plan, audits)
         self._retire_tasks: set[asyncio.Task[None]] = set()
 
-        self._starting = Starting(handles.keys() - deployments_allowed_at_zero(plan, scaling), self._callable_replicas)
+        required = handles.keys() - deployments_allowed_at_zero(plan, scaling)
+        self._starting = Starting(required, lambda: self._only_callable(self._running_replicas()))
+        self._startup_task: asyncio.Task[None] | None = None
+        self._has_started = False
 
         # The interfaces for clients.
         self._service = Service(
@@ -131,6 +136,7 @@ class BoundRouter:
             unavailable_tiers=lambda: self._active.readiness.missing(self._absent_deployments()),
             totals=self._active.totals,
             calls=lambda: self._pool.calls,
+            clients=clients or ClientSettings(),
         )
         self._access_policy = AccessPolicy(access, time.monotonic, self._count_queries)
         self._rpc, self._handle_api = self._new_rpc_apis(access)
@@ -184,6 +190,7 @@ class BoundRouter:
             scaling=self._scaling,
             demand=demand,
             cold_tiers=cold_tiers,
+            is_starting=self._is_starting,
         )
         active.totals.self_check_alerts = self._self_checks.alerts
         return active
@@ -268,9 +275,9 @@ class BoundRouter:
         """Return the IDs of this application's running replicas, by deployment."""
         return running_replicas(self._app_name)
 
-    def _callable_replicas(self) -> Mapping[str, Collection[str]]:
-        """Return `_running_replicas`, without the deployments whose calls the connection pool would still reject."""
-        return {name: replicas for name, replicas in self._running_replicas().items() if self._has_replica(name)}
+    def _only_callable(self, running: Mapping[str, Collection[str]]) -> Mapping[str, Collection[str]]:
+        """Return `running` without the deployments whose calls the connection pool would still reject."""
+        return {name: replicas for name, replicas in running.items() if self._has_replica(name)}
 
     async def _fetch_addresses(self, deployment: str) -> list[Address | None]:
         """Fetch the addresses of the replicas that are not connected yet, with None for one that reports none."""
@@ -368,6 +375,10 @@ class BoundRouter:
         # Serve also calls this method at startup, so a failed self-check is reported before the first query.
         if self._self_check_task is None:
             self._self_check_task = asyncio.ensure_future(self._self_checks.run(lambda: self._active.plan))
+
+        if self._startup_task is None:
+            watching = self._starting.watch(lambda: self._only_callable(self._discovery.running()), EVERY_S)
+            self._startup_task = asyncio.ensure_future(watching)
 
         if self._packing_task is None:
             packing = GpuPacking(self._replica_id, self._discovery, ClusterReader(self._app_name).read_gpu_usage)
@@ -475,6 +486,14 @@ class BoundRouter:
         """Return the reasons why the router is not ready."""
         return self._active.readiness.blocking(self._starting.look(), self._absent_deployments(), self._readiness_rule)
 
+    def _is_starting(self) -> bool:
+        """Return whether a model has yet to load for the first time. Every escalation asks, so this does not block."""
+        if not self._has_started:
+            self._has_started = not self._active.readiness.loading(
+                self._starting.deployments, self._absent_deployments()
+            )
+        return not self._has_started
+
     def _absent_deployments(self) -> set[str]:
         """Return the deployments that lack a replica. One at zero does not, since only a query can start it."""
         if self._scaling is None:
@@ -499,6 +518,8 @@ class BoundRouter:
             self._self_check_task.cancel()
         if self._packing_task is not None:
             self._packing_task.cancel()
+        if self._startup_task is not None:
+            self._startup_task.cancel()
         for request in self._start_requests.values():
             request.cancel()
 

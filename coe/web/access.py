@@ -19,7 +19,7 @@ from coe.web.rate_limiter import RateLimiter
 from coe.web.request_context import SERVE_SENDS_ID, RequestContext, UniqueIds, choose_request_id, first_headers, path_of
 from coe.web.tokens import TokenList
 
-OPEN_PATHS = frozenset({"/", "/health", "/healthz", "/readyz", "/v2/health/live", "/v2/health/ready"})
+OPEN_PATHS = frozenset({"/", "/health", "/healthz", "/ping", "/readyz", "/v2/health/live", "/v2/health/ready"})
 """The paths without authentication or limits: health checks, and the dashboard's page, which contains no data."""
 MONITORING_PATHS = frozenset({"/metrics", "/live.json", "/report", "/plan"})
 """The paths that describe the service. They cost nothing, so a client may read them after spending its budget."""

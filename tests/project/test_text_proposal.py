@@ -111,3 +111,23 @@ def test_the_reference_the_rare_classes_and_the_dates_are_named(tmp_path: Path) 
     assert (content["promise"]["accuracy"], content["promise"]["each_class"]) == ("within 1% of today", "auto")
     assert content["data"]["time"] == "sent"
     validated_pool(tmp_path, content)
+
+
+@pytest.mark.parametrize(
+    ("labels", "moderation"),
+    [
+        (("Toxic", "not_toxic", "self_harm", "sexual_orientation"), {"Toxic": "harassment", "self_harm": "self-harm"}),
+        (("threat", "spam", "other"), {"threat": ["harassment/threatening", "violence"], "spam": "other"}),
+        (("gratitude", "neutral"), {}),
+    ],
+)
+def test_a_multi_label_model_reads_whole_texts_and_flags_only_harmful_labels(
+    tmp_path: Path, labels: tuple[str, ...], moderation: dict[str, Any]
+) -> None:
+    save_bert(tmp_path / "model", labels)
+
+    content = propose(tmp_path, {})
+
+    assert content["moderation"] == moderation
+    assert (content["long_texts"], content["service"]["degraded"]) == ("windows", "reject")
+    assert validated_pool(tmp_path, content).labels == labels

@@ -16,13 +16,14 @@ import pytest
 from huggingface_hub import InferenceClient
 from huggingface_hub.errors import HfHubHTTPError
 from PIL import Image
-from scipy.special import expit
+from scipy.special import expit, logit
 
 from coe.members.scores import score_cut
 from coe.router.cold_start import ColdStart
 from coe.router.queries import MemberReply, Overloaded
 from coe.storage import files
 from coe.types import Access, BearerTokens, Placement
+from coe.types.clients import CATEGORIES, ClientSettings
 from coe.types.pool import Column
 from coe.types.records import Answer
 from coe.web.tokens import new_token, token_entry
@@ -36,6 +37,7 @@ HARMLESS = [{"label": label, "score": 0.01} for label in SCORES]
 REQUESTS = [
     pytest.param("/", {"inputs": ["a", "b", "c"]}, id="inference-api"),
     pytest.param("/predict", {"inputs": [["a"], ["b"], ["c"]]}, id="tei"),
+    pytest.param("/invocations", {"inputs": [["a"], ["b"], ["c"]]}, id="sagemaker"),
     pytest.param("/v1/moderations", {"input": ["a", "b", "c"]}, id="moderations"),
 ]
 """A request of three texts for each route."""
@@ -50,8 +52,18 @@ def _online(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="module")
 def moderation() -> Iterator[Served]:
-    with served(router=ModerationRouter()) as service:
+    with served(router=with_settings(ModerationRouter(), max_length=512)) as service:
         yield service
+
+
+def with_settings(router: FakeRouter, **settings: Any) -> FakeRouter:
+    router.clients = ClientSettings(**settings)
+    return router
+
+
+def moderate(service: Served, texts: list[str]) -> list[openai.types.Moderation]:
+    with openai.OpenAI(base_url=f"{service.url}/v1", api_key="none", _strict_response_validation=True) as client:
+        return client.moderations.create(input=texts).results
 
 
 def post(service: Served, path: str, body: Any, headers: dict[str, str] | None = None) -> httpx.Response:
@@ -88,8 +100,90 @@ def test_the_openai_client_gets_the_labels_as_categories(moderation: Served) -> 
             client.moderations.create(input=[{"type": "image_url", "image_url": {"url": "data:image/png;base64,"}}])
 
     assert (flagged.flagged, harmless.flagged, parts.flagged) == (True, False, True)
-    assert flagged.categories.model_extra == {"toxic": True, "insult": False, "threat": True}
-    assert flagged.category_scores.model_extra == SCORES
+    assert [getattr(flagged.categories, label) for label in SCORES] == [True, False, True]
+    assert {label: getattr(flagged.category_scores, label) for label in SCORES} == SCORES
+    assert (flagged.categories.harassment, flagged.category_scores.harassment) == (False, 0)
+
+
+def test_the_categories_are_those_of_the_openai_package() -> None:
+    fields = openai.types.moderation.Categories.model_fields
+    assert {field.alias or name for name, field in fields.items()} == set(CATEGORIES)
+
+
+def test_a_category_has_the_highest_score_of_its_labels() -> None:
+    categories = {"insult": ["harassment", "hate"], "toxic": "harassment", "threat": "violence"}
+    with served(router=with_settings(ModerationRouter(), moderation=categories)) as service:
+        (result,) = moderate(service, ["idiot"])
+
+    scores = result.category_scores
+    types = result.category_applied_input_types
+    assert {name for name, is_set in result.categories if is_set} == {"harassment", "violence", "toxic", "threat"}
+    assert (scores.harassment, scores.hate, scores.violence, scores.sexual) == (0.9, 0.2, 0.4, 0)
+    assert (types.hate, types.sexual) == (["text"], [])
+
+
+@pytest.mark.parametrize(("categories", "is_flagged"), [({"insult": "hate"}, False), ({"toxic": "other"}, True)])
+def test_only_mapped_labels_flag(categories: dict[str, str], is_flagged: bool) -> None:
+    with served(router=with_settings(ModerationRouter(), moderation=categories)) as service:
+        (result,) = moderate(service, ["idiot"])
+
+    assert result.flagged == is_flagged
+    assert result.categories.model_extra == dict.fromkeys(categories, is_flagged)
+
+
+def test_a_map_makes_any_text_classifier_a_moderation_model() -> None:
+    texts = list(map(str, range(20)))
+    router = with_settings(FakeRouter(planned(is_text=True)), moderation={"class-1": "hate"})
+    with served(router=router) as service:
+        answers = post(service, "/predict", {"items": [{"input": text} for text in texts]}).json()["answers"]
+        flags = [result.categories.hate for result in moderate(service, texts)]
+
+    assert flags == [answer["answer"] == "class-1" for answer in answers]
+    assert any(flags)
+
+
+def test_an_empty_text_does_not_fail_its_batch(moderation: Served) -> None:
+    assert [result.flagged for result in moderate(moderation, ["", "idiot"])] == [False, True]
+    assert post(moderation, "/v1/moderations", {"input": ""}).status_code == 200
+    assert post(moderation, "/v1/moderations", {"input": []}).status_code == 400
+
+
+def test_a_zero_shot_call_may_name_only_what_was_certified() -> None:
+    router = with_settings(ModerationRouter(), hypothesis="It is {}.", descriptions={"toxic": "rude"})
+
+    def scores(labels: list[str], **options: Any) -> list[tuple[str, float]]:
+        reply = InferenceClient(service.url).zero_shot_classification(
+            "idiot", labels, **{"multi_label": True} | options
+        )
+        return [(one.label, one.score) for one in reply]
+
+    with served(router=router) as service:
+        assert scores(["threat", "insult", "rude"]) == [("rude", 0.9), ("threat", 0.4), ("insult", 0.2)]
+        assert scores(list(SCORES), hypothesis_template="It is {}.")[0] == ("toxic", 0.9)
+
+        with pytest.raises(HfHubHTTPError, match="served labels .*rude.*insult.*threat"):
+            scores(["threat", "insult"])
+        with pytest.raises(HfHubHTTPError, match="multi_label: must be true"):
+            scores(list(SCORES), multi_label=False)
+        with pytest.raises(HfHubHTTPError, match="hypothesis_template: must be .*It is"):
+            scores(list(SCORES), hypothesis_template="About {}.")
+
+
+@pytest.mark.parametrize("options", [{"raw_scores": True}, {"parameters": {"function_to_apply": "none"}}])
+def test_labels_have_logits_and_classes_do_not(moderation: Served, options: dict[str, Any]) -> None:
+    ranked = post(moderation, "/predict", {"inputs": "idiot", **options}).json()
+    assert ranked == [one | {"score": pytest.approx(logit(one["score"]), abs=1e-4)} for one in RANKED]
+
+    with served(is_text=True) as service:
+        assert post(service, "/predict", {"inputs": "1", **options}).status_code == 422
+
+
+def test_info_and_ping_are_those_of_tei(moderation: Served) -> None:
+    info = httpx.get(f"{moderation.url}/info").json()
+
+    assert (info["max_input_length"], info["model_dtype"]) == (512, "float32")
+    assert min(info["max_concurrent_requests"], info["max_batch_tokens"], info["tokenization_workers"]) >= 1
+    assert httpx.get(f"{moderation.url}/ping").status_code == 200
 
 
 @PATHS
@@ -100,6 +194,13 @@ def test_the_openai_client_gets_the_labels_as_categories(moderation: Served) -> 
         ("/predict", {"truncate": True, "raw_scores": False, "inputs": ["idiot"]}, RANKED),
         ("/predict", {"inputs": [["hi"], ["idiot"]], "truncation_direction": "Right"}, [HARMLESS, RANKED]),
         ("/", {"inputs": "idiot", "parameters": {"top_k": None}, "options": {"wait_for_model": True}}, [RANKED]),
+        ("/invocations", {"inputs": "idiot"}, RANKED),
+        ("/", {"inputs": "idiot", "parameters": {"max_length": 512, "padding": True, "batch_size": 8}}, [RANKED]),
+        (
+            "/",
+            {"inputs": "idiot", "parameters": {"candidate_labels": "insult, toxic,threat", "multi_label": True}},
+            RANKED,
+        ),
         ("/", {"inputs": ["hi", "idiot"]}, [HARMLESS, RANKED]),
         ("/", {"inputs": "idiot", "parameters": {"return_all_scores": False}}, [RANKED[:1]]),
     ],
@@ -159,7 +260,7 @@ def test_a_single_score_is_one_label(scale: str, threshold: float) -> None:
     assert [one["score"] for (one,) in sigmoids] == pytest.approx(expit([2, -1]), abs=1e-5)
     assert [one["score"] for (one,) in logits] == pytest.approx([2, -1], abs=1e-5)
     assert (default.label, default.score) == ("toxic", pytest.approx(2 if scale == "raw" else expit(2), abs=1e-5))
-    assert [result["categories"] for result in results] == [{"toxic": True}, {"toxic": False}]
+    assert [result["categories"]["toxic"] for result in results] == [True, False]
 
 
 def test_a_fallback_has_the_scores_of_its_own_tier() -> None:
@@ -185,7 +286,8 @@ def test_a_fallback_has_the_scores_of_its_own_tier() -> None:
         ({"inputs": 3}, 422, "Validation"),
         ({"inputs": ["a", "b"]}, 422, "Validation"),
         ({"inputs": ["a", "b", "c"]}, 422, "Validation"),
-        ({"inputs": "a", "raw_scores": True}, 422, "Validation"),
+        ({"inputs": "a", "parameters": {"max_length": 128}}, 422, "Validation"),
+        ({"inputs": "a", "parameters": {"candidate_labels": [1, {}, "toxic"]}}, 422, "Validation"),
         ({"inputs": "a", "truncate": "no"}, 422, "Validation"),
         ({"inputs": "a", "truncation_direction": "left"}, 422, "Validation"),
         ({"inputs": "a", "parameters": {"function_to_apply": "softmax"}}, 422, "Validation"),
@@ -224,7 +326,7 @@ def test_services_without_texts_or_categories_say_so() -> None:
         assert "errors" in post(service, "/predict", {"inputs": "a"}).json()
         assert "must have the key 'items'" in post(service, "/", {"inputs": "a"}).json()["error"]
     with served(is_text=True) as service:
-        assert "threshold" in post(service, "/v1/moderations", {"input": "a"}).json()["error"]["message"]
+        assert "`moderation: " in post(service, "/v1/moderations", {"input": "a"}).json()["error"]["message"]
 
 
 # --- Tokens, limits and the ledger ------------------------------------------------------------------------------------

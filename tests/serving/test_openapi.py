@@ -59,7 +59,9 @@ OPERATIONS = [
     ("/v1/chat/completions", "post"),
     ("/v1/moderations", "post"),
     ("/", "post"),
+    ("/invocations", "post"),
     ("/health", "get"),
+    ("/ping", "get"),
     ("/info", "get"),
 ]
 
@@ -90,7 +92,7 @@ def test_no_request_breaks_the_service_and_every_response_is_as_described(
         seen[response.status_code] += 1
 
     holds()
-    if path == "/" or path.startswith("/v1/"):  # items of numbers: other files have texts
+    if path in ("/", "/invocations") or path.startswith("/v1/"):  # items of numbers: other files have texts
         assert set(seen) == {404}
         return
     assert "{name}" in path or seen[200] >= (5 if verb == "post" else 1), "the generated requests are good ones"
@@ -185,7 +187,7 @@ def test_the_document_says_who_needs_a_token(tmp_path: Path) -> None:
     assert told["components"]["securitySchemes"]["token"] == {"type": "http", "scheme": "bearer"}
     assert told["security"] == [{"token": []}]
     is_open = {path for path, verbs in told["paths"].items() if verbs.get("get", {}).get("security") == []}
-    assert is_open == {"/health", "/healthz", "/readyz", "/v2/health/live", "/v2/health/ready"}
+    assert is_open == {"/health", "/healthz", "/ping", "/readyz", "/v2/health/live", "/v2/health/ready"}
 
 
 def test_without_tokens_it_asks_for_none(document: dict[str, Any]) -> None:

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 
+import numpy as np
 import pytest
 
+from coe.router.queries import MemberReply, Unanswered
+from coe.serving.active_plan import ActivePlan
 from coe.serving.readiness import FAILURES, MEMORY_S, Readiness, Starting
-from tests import factories
+from coe.serving.transport import NoReplica
+from coe.simulator.virtual_clock import run_virtually
+from coe.types import Placement
+from tests import factories, report_case
+from tests.serving.active_plan_case import quick
 
 
 class Case:
@@ -98,3 +106,49 @@ def test_a_later_tier_that_goes_down_blocks_traffic_only_with_all_tiers() -> Non
     case.break_down("large@t4", "large@a100")
     assert not case.readiness.blocking((), ())
     assert case.readiness.blocking((), (), "all_tiers") == ["tier 2 needs 1 of 1 models; down: large"]
+
+
+def test_every_model_must_load_once_even_if_a_quorum_does_not_need_it() -> None:
+    readiness = Case(quorum=2).readiness
+    assert readiness.blocking(starting={"other@t4"}, absent=()) == ["still loading: other"]
+
+    readiness.answered("other@t4")
+    assert not readiness.blocking(starting={"other@t4"}, absent=())
+
+
+def test_startup_ends_without_any_probe() -> None:
+    listings = [{"a": ["replica"]}, {"a": []}]
+    starting = Starting(["a"], dict)
+
+    asyncio.run(starting.watch(listings.pop, every_s=0))
+
+    assert not listings
+    assert not starting.deployments
+
+
+def test_a_guess_is_withheld_only_until_every_model_has_loaded() -> None:
+    plan = quick(report_case.plan())
+    starting = {placement.deployment for placement in plan.placements if placement.member == "large"}
+    items = {"easy": np.array([0]), "hard": np.array([1])}
+
+    async def call(where: Placement, batch: np.ndarray) -> MemberReply:
+        if where.member == "large":
+            raise NoReplica("no replica is running")
+        answers = batch[:, 0] * plan.cascade.members.index(where.member)
+        return MemberReply(np.eye(3, dtype=np.float32)[answers], 0.0001)
+
+    async def run() -> None:
+        active = ActivePlan(
+            plan, None, call, "router", is_starting=lambda: bool(active.readiness.loading(starting, ()))
+        )
+        answers = await active.predict(items, 20.0)
+        assert [isinstance(answer, Unanswered) for answer in answers] == [False, True]
+        assert answers.retry_after_s
+        assert active.readiness.blocking(starting, ())
+
+        starting.clear()
+        assert [answer.status for answer in await active.predict(items, 20.0)] == ["ok", "fallback"]
+        assert not active.readiness.blocking(starting, ())
+        await active.close()
+
+    run_virtually(run())

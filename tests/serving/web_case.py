@@ -21,6 +21,7 @@ from coe.serving.http.protocol import Service
 from coe.serving.http.text_counts import TRUNCATED_TEXTS
 from coe.serving.http.web import application
 from coe.types import Access, Placement, Plan
+from coe.types.clients import ClientSettings
 from coe.types.pool import Column
 from coe.types.records import Answer, Record
 from coe.types.tables import PredictionTable
@@ -71,6 +72,7 @@ class FakeRouter:
         """Members whose calls fail."""
         self.abstaining: set[str] = set()
         """Members whose replies hold no answer."""
+        self.clients = ClientSettings()
         self.lacking: list[str] = []
         self.fault: Exception | None = None
         """Raised in place of an answer, such as `Overloaded`."""
@@ -166,7 +168,9 @@ def _served(
     router: FakeRouter, access: Access | None, log: logging.Logger | None, run_loop: Callable[..., Any]
 ) -> Iterator[Served]:
     found = router.plan
-    service = Service(found, access or Access(), router.ask, router.is_alive, lambda: router.lacking)
+    service = Service(
+        found, access or Access(), router.ask, router.is_alive, lambda: router.lacking, clients=router.clients
+    )
     api = application(service, log=log, submit=router.submit)
 
     class Protocol(DirectProtocol):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 
@@ -80,6 +81,13 @@ class ClassMap:
             probs = probs[:, :known] * (best < known)[:, None]
             probs[best < known] /= probs[best < known].sum(axis=1, keepdims=True)
         return probs
+
+
+def config_labels(config: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the labels in a model's config in the order of its outputs, or none if they are placeholders."""
+    by_number = config.get("id2label") or {}
+    names = tuple(spelled(by_number[number]) for number in sorted(by_number, key=int))
+    return () if all(name.startswith("LABEL_") for name in names) else names
 
 
 def class_words(given: object, classes: Sequence[str]) -> list[str] | None:

@@ -54,5 +54,10 @@ class NoStandby(Remark):
     """The models that have no standby, and the key that gives them one. `coe check` shows it below the nodes."""
 
 
+@dataclass(frozen=True)
+class Flags(Remark):
+    """The labels that flag a text for moderation clients. `coe check` shows them below the nodes."""
+
+
 Note = str | Remark
 """A plain string is a warning that needs action."""

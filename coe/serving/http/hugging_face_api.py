@@ -7,6 +7,7 @@ Each item gets a list of ``{"label", "score"}``. Errors have TEI's statuses, and
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Self
 
 import numpy as np
@@ -16,12 +17,13 @@ from fastapi.responses import JSONResponse, Response
 
 import coe
 from coe.errors import InvalidInput
+from coe.members.served_labels import scored_labels
 from coe.router.cold_start import ColdStart
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http import protocol
 from coe.serving.http.hugging_face_requests import Dialect, EmptyInputs, Inputs, InputsReader, NoSuchInputs
 from coe.serving.http.image_items import PictureReader
-from coe.serving.http.label_answers import LabelAnswer, label_answers, scored_labels
+from coe.serving.http.label_answers import LabelAnswer, label_answers
 from coe.serving.http.protocol import Handler, Service
 from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered
 from coe.serving.http.truncation import truncated_items
@@ -36,7 +38,9 @@ class InputsForm:
         self._pool = service.plan.pool
         self._images = PictureReader.of(self._pool)
         self._timeout_s = protocol.asked_timeout_s(protocol.context_of(request).headers.get("x-request-timeout-ms"))
-        self.reader = InputsReader(self._pool, service.records, fresh_ids, service.access.max_items, dialect)
+        self.reader = InputsReader(
+            self._pool, service.records, fresh_ids, service.access.max_items, dialect, service.clients
+        )
         self.read = self.reader.read
 
     def is_upload(self, body: bytes) -> bool:
@@ -70,13 +74,16 @@ class InputsForm:
             message = f"inputs[{results.index(None)}]: no model answered"
             return status, headers, orjson.dumps(_error(message, error_type))
 
-        ranked = [self._ranked(result)[: question.top_k] for result in results if result is not None]
+        ranked = [self._ranked(result, question) for result in results if result is not None]
         return 200, headers, orjson.dumps(ranked if question.is_nested else ranked[0])
 
-    def _ranked(self, result: LabelAnswer) -> list[dict[str, Any]]:
+    def _ranked(self, result: LabelAnswer, question: Inputs) -> list[dict[str, Any]]:
         first = () if self._pool.labels else result.labels
         labels = sorted(result.label_scores, key=lambda label: (label not in first, -result.label_scores[label]))
-        return [{"label": label, "score": result.label_scores[label]} for label in labels]
+        return [
+            {"label": question.label_names.get(label, label), "score": result.label_scores[label]}
+            for label in labels[: question.top_k]
+        ]
 
     @staticmethod
     def refusal(error: InvalidInput) -> Response:
@@ -110,6 +117,11 @@ class HuggingFaceApi:
         """Classify texts, pairs of texts or images, as Hugging Face's Inference API does."""
         return await answered(request, self._service, self.form, InputsForm.refusal)
 
+    async def invoke(self, request: Request) -> Response:
+        """Classify `inputs` like `/predict`, at the route that Text Embeddings Inference has for SageMaker."""
+        form = partial(InputsForm, self._service, self._fresh_ids, dialect="tei")
+        return await answered(request, self._service, form, InputsForm.refusal)
+
     def form(self, request: Request) -> InputsForm:
         """Return the form of a request with this head, or raise `InvalidInput`."""
         return InputsForm(self._service, self._fresh_ids, request, "inference_api")
@@ -125,18 +137,26 @@ class HuggingFaceApi:
         return Response()
 
     async def info(self) -> Response:
-        """Describe the model, with the fields of Text Embeddings Inference that apply to a cascade."""
+        """Describe the model, with the fields that Text Embeddings Inference requires."""
         plan = self._service.plan
         labels = scored_labels(plan.pool)
         classifier = {
             "id2label": {str(number): label for number, label in enumerate(labels)},
             "label2id": {label: number for number, label in enumerate(labels)},
         }
+        last_model = plan.pool.member(plan.cascade.tiers[-1].members[-1])
+        max_length = self._service.clients.max_length or protocol.MAX_TEXT_CHARS
         return JSONResponse(
             {
                 "model_id": plan.name,
                 "model_sha": plan.short_fingerprint,
+                "served_model_name": plan.name,
+                "model_dtype": last_model.computes_in,
                 "model_type": {"classifier": classifier},
+                "max_concurrent_requests": protocol.ROUTER_QUEUE,
+                "max_input_length": max_length,
+                "max_batch_tokens": max_length * max(placement.batch_size for placement in plan.placements),
+                "tokenization_workers": sum(placement.replicas for placement in plan.placements),
                 "max_client_batch_size": self._service.access.max_items,
                 "auto_truncate": not plan.pool.token_limits,
                 "version": coe.__version__,
@@ -182,14 +202,16 @@ def mount(api: FastAPI, service: Service) -> HuggingFaceApi:
         status: {"model": InputsError, "description": text} for status, text in _ERRORS.items()
     }
     body = {"type": "object", "properties": {"inputs": _INPUTS}, "required": ["inputs"]}
-    api.add_api_route(
-        "/",
-        own.classify,
-        methods=["POST"],
-        response_model=list[LabelScore] | list[list[LabelScore]],
-        responses=errors,
-        openapi_extra={"requestBody": protocol.json_body(body)},
-    )
-    api.add_api_route("/health", own.health, response_class=Response, responses={503: errors[503]})
+    for path, handler in (("/", own.classify), ("/invocations", own.invoke)):
+        api.add_api_route(
+            path,
+            handler,
+            methods=["POST"],
+            response_model=list[LabelScore] | list[list[LabelScore]],
+            responses=errors,
+            openapi_extra={"requestBody": protocol.json_body(body)},
+        )
+    for path in ("/health", "/ping"):
+        api.add_api_route(path, own.health, response_class=Response, responses={503: errors[503]})
     api.add_api_route("/info", own.info, response_model=dict[str, Any])
     return own

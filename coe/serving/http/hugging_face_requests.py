@@ -7,19 +7,20 @@ in another list, and takes a list of strings for a batch. TEI, at `/predict`, ta
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import numpy as np
 
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput
-from coe.serving.http import protocol
+from coe.members.served_labels import scoring_member
+from coe.serving.http import pipeline_parameters, protocol
 from coe.serving.http.image_items import PictureReader
-from coe.serving.http.label_answers import scoring_member
-from coe.serving.http.protocol import ObjectKeys, refused, shown
+from coe.serving.http.protocol import ObjectKeys, check_switch, refused, shown
 from coe.serving.http.top_classes import validate_top_k
 from coe.types import Pool
+from coe.types.clients import ClientSettings
 
 Dialect = Literal["inference_api", "tei"]
 
@@ -27,7 +28,9 @@ BODY = ObjectKeys(
     required=frozenset({"inputs"}),
     optional=frozenset({"model", "parameters", "options", "truncate", "truncation_direction", "raw_scores"}),
 )
-PARAMETERS = ObjectKeys(optional=frozenset({"top_k", "function_to_apply", "truncation", "return_all_scores"}))
+PARAMETERS = ObjectKeys(
+    optional=pipeline_parameters.KEYS | {"top_k", "function_to_apply", "truncation", "return_all_scores"}
+)
 PAIR = ObjectKeys(required=frozenset({"text"}), optional=frozenset({"text_pair"}))
 IMAGE_TOP_K = 5
 """The default of the image classification pipeline."""
@@ -58,7 +61,8 @@ class Inputs:
         is_nested: Whether the reply is a list with one list per item, instead of the only item's list.
         top_k: The most labels per item; None for all.
         may_truncate: Whether the client accepts an answer for a part of its text.
-        wants_logit: Whether a model with one output replies with that output, instead of its sigmoid.
+        wants_logit: Whether the scores are logits instead of their sigmoids.
+        label_names: The client's name for each label, in a zero-shot call.
     """
 
     items: Mapping[str, np.ndarray]
@@ -66,6 +70,7 @@ class Inputs:
     top_k: int | None = None
     may_truncate: bool = True
     wants_logit: bool = False
+    label_names: Mapping[str, str] = field(default_factory=dict)
 
 
 def takes_inputs(pool: Pool) -> bool:
@@ -83,6 +88,7 @@ class InputsReader:
     fresh_ids: Iterator[str]
     max_items: int
     dialect: Dialect
+    settings: ClientSettings
 
     def read(self, body: bytes) -> Inputs:
         """Parse a body of JSON, or an image file."""
@@ -114,14 +120,18 @@ class InputsReader:
         if inputs in ("", []):
             raise EmptyInputs(refused("inputs", "must not be empty").problems)
 
+        label_names = pipeline_parameters.candidate_names(parameters, self.pool, self.settings)
+        pipeline_parameters.check_fixed_parameters(parameters, self.pool, self.settings)
+
         is_image = PictureReader.of(self.pool) is not None
         is_batch = self._is_batch(inputs)
         return Inputs(
             self._batch_items(inputs) if is_batch else {next(self.fresh_ids): self._item("inputs", inputs)},
-            is_nested=is_batch or (self.dialect == "inference_api" and not is_image),
-            top_k=_top_k(parameters, IMAGE_TOP_K if is_image else None),
+            is_nested=is_batch or (self.dialect == "inference_api" and not is_image and not label_names),
+            top_k=_top_k(parameters, IMAGE_TOP_K if is_image and not label_names else None),
             may_truncate=_may_truncate(body, parameters),
             wants_logit=self._wants_logit(body, parameters),
+            label_names=label_names,
         )
 
     # --- Items --------------------------------------------------------------------------------------------------------
@@ -180,17 +190,18 @@ class InputsReader:
     # --- Options ------------------------------------------------------------------------------------------------------
 
     def _wants_logit(self, body: Mapping[str, Any], parameters: Mapping[str, Any]) -> bool:
-        """Return whether a single score is wanted without its sigmoid. Other models have only one kind of score."""
+        """Return whether scores are wanted without their sigmoid. The logits behind a softmax are not kept."""
         scorer = scoring_member(self.pool)
         function = parameters.get("function_to_apply")
-        is_raw = _switch("raw_scores", body.get("raw_scores"))
+        is_raw = check_switch("raw_scores", body.get("raw_scores"))
 
-        allowed = ["sigmoid", "none"] if scorer else ["sigmoid"] if self.pool.labels else ["softmax"]
+        has_logits = scorer is not None or bool(self.pool.labels)
+        allowed = ["sigmoid", "none"] if has_logits else ["softmax"]
         if function is not None and function not in allowed:
             rule = f"must be {' or '.join(allowed)} for this model"
             raise refused("parameters.function_to_apply", rule, shown(function))
-        if is_raw and scorer is None:
-            raise refused("raw_scores", "must be false: a cascade returns no logits")
+        if is_raw and not has_logits:
+            raise refused("raw_scores", "must be false: only multi-label models and single scores have logits")
 
         # TEI applies a sigmoid by default. A pipeline's default depends on the model, whose entry states it.
         if function is None and is_raw is None and self.dialect == "inference_api":
@@ -199,7 +210,7 @@ class InputsReader:
 
 
 def _top_k(parameters: Mapping[str, Any], default: int | None) -> int | None:
-    if _switch("parameters.return_all_scores", parameters.get("return_all_scores")) is False:
+    if check_switch("parameters.return_all_scores", parameters.get("return_all_scores")) is False:
         default = 1
     return validate_top_k("parameters.top_k", parameters.get("top_k", default))
 
@@ -210,13 +221,7 @@ def _may_truncate(body: Mapping[str, Any], parameters: Mapping[str, Any]) -> boo
         raise refused("truncation_direction", "must be right: the certificate covers no other", shown(direction))
 
     choices = [
-        _switch("truncate", body.get("truncate")),
-        _switch("parameters.truncation", parameters.get("truncation")),
+        check_switch("truncate", body.get("truncate")),
+        check_switch("parameters.truncation", parameters.get("truncation")),
     ]
     return False not in choices
-
-
-def _switch(where: str, value: Any) -> bool | None:
-    if value is not None and not isinstance(value, bool):
-        raise refused(where, "must be true or false", shown(value))
-    return value

@@ -11,10 +11,10 @@ from scipy.special import expit, logit
 
 from coe.members.label_scores import MIN_SCORE, SetCodec
 from coe.members.scores import ScoreCut, score_cut
-from coe.members.threshold import class_and_threshold
+from coe.members.served_labels import scoring_member
 from coe.router.queries import Answers, Unanswered, VoteRow
 from coe.serving.http.protocol import JsonObject, class_name
-from coe.types import Member, Pool, Probabilities
+from coe.types import Pool, Probabilities
 from coe.types.label_sets import set_name
 from coe.types.records import Answer
 
@@ -36,27 +36,12 @@ class LabelFields(JsonObject):
     label_scores: dict[str, float] | None = Field(None, description="Each label's score from the answering model.")
 
 
-def scoring_member(pool: Pool) -> Member | None:
-    """Return the last model that has one output instead of classes, or None. Its scale is the service's."""
-    return next((member for member in reversed(pool.members) if member.score is not None), None)
-
-
-def scored_labels(pool: Pool) -> tuple[str, ...]:
-    """Return the keys of `LabelAnswer.label_scores`. A single score belongs to the class of the high scores."""
-    scorer = scoring_member(pool)
-    if scorer is None:
-        return pool.labels or pool.classes
-
-    positive, _ = class_and_threshold(scorer, pool)
-    return (pool.classes[positive],)
-
-
 def label_answers(
     answers: Sequence[Answer | Unanswered], pool: Pool, *, as_logit: bool = False
 ) -> list[LabelAnswer | None]:
     """Return each item's labels and scores, from the first model that voted for the answer; None if there is none.
 
-    A model with one output gives the sigmoid of that output, or with `as_logit` the output itself.
+    With `as_logit`, a multi-label model or a model with one output gives its outputs instead of their sigmoids.
     """
     votes = answers.deciding_votes if isinstance(answers, Answers) else [None] * len(answers)
     return [_label_answer(answer, row, pool, as_logit) for answer, row in zip(answers, votes, strict=True)]
@@ -79,6 +64,9 @@ def _label_answer(answer: Answer | Unanswered, votes: VoteRow | None, pool: Pool
     row = slice(votes.row, votes.row + 1)
     codec = SetCodec(pool.member(model), pool)
     (values,), (is_present,) = codec.decode(votes.probs[row, column], votes.answers[row, column])
+    if as_logit:
+        (values,) = codec.logits(votes.probs[row, column], votes.answers[row, column])
+
     labels = [label for label, present in zip(pool.labels, is_present, strict=True) if present]
     return LabelAnswer(labels, dict(zip(pool.labels, values.tolist(), strict=True)), model)
 

@@ -1,37 +1,28 @@
-"""The bodies of OpenAI's `/v1/moderations`. The categories are the model's own labels."""
+"""The bodies of OpenAI's `/v1/moderations`. A result has OpenAI's categories, and the labels that flag a text."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pydantic import Field
 
-from coe.members.threshold import class_and_threshold
 from coe.serving.http import protocol
-from coe.serving.http.label_answers import LabelAnswer, scored_labels, scoring_member
+from coe.serving.http.label_answers import LabelAnswer
 from coe.serving.http.protocol import ObjectKeys, checked_text, refused, shown
-from coe.types import Pool
+from coe.types.clients import CATEGORIES, CategoriesByLabel
 
 BODY = ObjectKeys(required=frozenset({"input"}), optional=frozenset({"model"}))
 SCHEMA = BODY.schema(
     {
-        "input": {"anyOf": [protocol.TEXT, {"type": "array", "minItems": 1}]},
+        "input": {"anyOf": [protocol.TEXT | {"minLength": 0}, {"type": "array", "minItems": 1}]},
         "model": {"type": "string", "description": "Has no effect."},
     }
 )
 NO_CATEGORIES = (
-    "has no moderation categories: it must read single texts, and have `multi_label` or a model that names the class "
-    "to flag, as in `threshold: {toxic: 0.5}`"
+    "has no labels that flag a text: it must read single texts, and name them in coe.yaml, as in "
+    "`moderation: {toxic: harassment}`"
 )
-
-
-def categories_of(pool: Pool) -> tuple[str, ...]:
-    """Return the labels that flag a text: all of a multi-label model, or else the class that has a threshold."""
-    if pool.labels or scoring_member(pool) is not None:
-        return scored_labels(pool)
-
-    with_threshold = (member for member in pool.members if member.threshold is not None)
-    return tuple(dict.fromkeys(pool.classes[class_and_threshold(member, pool)[0]] for member in with_threshold))
 
 
 def parse_texts(body: bytes, max_items: int) -> list[str]:
@@ -42,27 +33,45 @@ def parse_texts(body: bytes, max_items: int) -> list[str]:
     """
     given = BODY.check("body", protocol.parsed_json(body))["input"]
     if not isinstance(given, list) or not given:
-        return [checked_text("input", given)]
+        return [_text("input", given)]
 
     protocol.check_count("input", len(given), max_items)
     if not isinstance(given[0], dict):
-        return [checked_text(f"input[{number}]", text) for number, text in enumerate(given)]
+        return [_text(f"input[{number}]", text) for number, text in enumerate(given)]
 
     for number, part in enumerate(given):
         if not isinstance(part, dict) or part.get("type") != "text":
             raise refused(f"input[{number}]", "must have the type 'text': this model reads no images", shown(part))
-    texts = [checked_text(f"input[{number}].text", part.get("text")) for number, part in enumerate(given)]
+    texts = [_text(f"input[{number}].text", part.get("text")) for number, part in enumerate(given)]
     return [checked_text("input", "\n".join(texts))]
 
 
-def moderation_result(answer: LabelAnswer, categories: tuple[str, ...]) -> dict[str, Any]:
-    """Return the entry of `results` for one text."""
-    flags = {category: category in answer.labels for category in categories}
+def _text(where: str, value: Any) -> str:
+    """Validate a text. Models take no empty one, so it is scored as a space instead of failing its batch."""
+    return checked_text(where, " " if value == "" else value)
+
+
+def labels_by_category(flagging: CategoriesByLabel) -> dict[str, list[str]]:
+    """Return the keys of a result with the labels that set each: the flagging labels, then OpenAI's categories."""
+    return {
+        key: [label for label, categories in flagging.items() if key == label or key in categories]
+        for key in (*flagging, *CATEGORIES)
+    }
+
+
+def moderation_result(answer: LabelAnswer, categories: Mapping[str, Sequence[str]]) -> dict[str, Any]:
+    """Return the entry of `results` for one text, given `labels_by_category`."""
+    flags = {}
+    scores = {}
+    for category, labels in categories.items():
+        flags[category] = any(label in answer.labels for label in labels)
+        scores[category] = max((answer.label_scores[label] for label in labels), default=0.0)
+
     return {
         "flagged": any(flags.values()),
         "categories": flags,
-        "category_scores": {category: answer.label_scores[category] for category in categories},
-        "category_applied_input_types": {category: ["text"] for category in categories},
+        "category_scores": scores,
+        "category_applied_input_types": {key: ["text"] if labels else [] for key, labels in categories.items()},
     }
 
 

@@ -13,6 +13,7 @@ from pydantic import Field
 
 from coe.errors import InvalidInput
 from coe.members.scores import has_scores
+from coe.members.served_labels import flagging_labels
 from coe.router.queries import Overloaded
 from coe.serving.http import chat, moderations, protocol
 from coe.serving.http.label_answers import LabelFields, answer_names, label_answers
@@ -109,8 +110,8 @@ class OpenAIApi:
         """Flag texts by the model's labels."""
         plan = self._service.plan
         context = context_of(request)
-        categories = moderations.categories_of(plan.pool)
-        if not categories or not plan.pool.is_text:
+        flagging = flagging_labels(plan.pool, self._service.clients.moderation)
+        if not flagging:
             message = f"{plan.name} {moderations.NO_CATEGORIES}"
             return _refused(message, 404, code="not_a_moderation_model")
 
@@ -131,6 +132,7 @@ class OpenAIApi:
         if len(results) < len(texts):
             return _refused("no model answered", 503, code="unanswered", headers=headers)
 
+        categories = moderations.labels_by_category(flagging)
         entries = [moderations.moderation_result(result, categories) for result in results]
         for position in truncated_items(answers):
             entries[position]["truncated"] = True

@@ -34,6 +34,7 @@ from coe.serving.http import number_arrays
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
 from coe.types import Access, Plan, Pool
+from coe.types.clients import ClientSettings
 from coe.types.label_sets import label_sets
 from coe.types.pool import Column
 from coe.types.records import Answer
@@ -42,6 +43,8 @@ from coe.web.web_server import BODY_IS_WHOLE, BODY_S
 
 JsonSchema = dict[str, Any]
 
+ROUTER_QUEUE = 2000
+"""The most requests that Ray Serve gives a router at once."""
 
 Ask = Callable[[Mapping[str, np.ndarray], float], Awaitable[list[Answer | Unanswered]]]
 Handler = Callable[[Request], Awaitable[Response]]
@@ -66,6 +69,7 @@ class Service:
     """A function that gives the number of member calls so far by transport."""
     unavailable_tiers: Callable[[], list[str]] = list
     """A function that describes the tiers that cannot answer, even if the router is ready."""
+    clients: ClientSettings = field(default_factory=ClientSettings)
     parser: BodyParser = field(default_factory=BodyParser)
     _limit: tuple[Plan | None, int] = (None, 0)
     _records: tuple[Plan | None, RecordReader | None] = (None, None)
@@ -260,6 +264,13 @@ def check_id(where: str, name: Any) -> None:
     """Raise `InvalidInput` unless `name` is a short string that can be written to the ledger."""
     if not isinstance(name, str) or not 1 <= len(name) <= MAX_ID_CHARS or not _is_whole(name):
         raise refused(where, f"must be a string of 1 to {MAX_ID_CHARS} characters", shown(name))
+
+
+def check_switch(where: str, value: Any) -> bool | None:
+    """Return an optional boolean, or raise `InvalidInput`."""
+    if value is not None and not isinstance(value, bool):
+        raise refused(where, "must be true or false", shown(value))
+    return value
 
 
 FLOAT32_MAX = float(np.finfo(np.float32).max)

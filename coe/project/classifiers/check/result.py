@@ -24,7 +24,7 @@ from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
 from coe.project.classifiers.check.simpler_option import SimplerOption
-from coe.project.classifiers.notes import Ceiling, NoStandby, Note, Opportunity, Tip, UnusedGpu
+from coe.project.classifiers.notes import Ceiling, Flags, NoStandby, Note, Opportunity, Tip, UnusedGpu
 from coe.report.money import against_cheapest_single, monthly, usd_range
 from coe.report.savings import saving_breakdown
 from coe.report.views.month import (
@@ -290,7 +290,7 @@ class Check:
             yield f"Nodes, autoscaled: {node_ranges(month.autoscaled)}."
         else:
             yield f"Nodes, running 24/7: {node_list(plan)}."
-        yield from (note.text for note in self.notes if isinstance(note, Ceiling | NoStandby))
+        yield from (note.text for note in self.notes if isinstance(note, Ceiling | NoStandby | Flags))
 
         if self.cheaper_types is not None and (tip := self.cheaper_types.tip(plan)) != self.best_tip:
             yield str(tip)

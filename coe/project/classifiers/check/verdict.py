@@ -28,6 +28,7 @@ from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_no
 from coe.project.classifiers.check.simpler_option import find_simpler_option
 from coe.project.classifiers.check.size_notes import size_notes
 from coe.project.classifiers.check.timing_notes import timing_notes
+from coe.project.classifiers.keys.clients import check_moderation, client_notes
 from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
 from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.notes import Note, Remark, Tip
@@ -54,6 +55,9 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         Infeasible: No plan meets all requirements.
     """
     file = project.file
+    if file.moderation:
+        check_moderation(project, stages.inputs.pool)
+
     refusal = ""
     try:
         cascades = stages.cascades.certified()
@@ -93,6 +97,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
             *_notes(project, stages, plan, request, has_audits=forecast is not None),
             *bottleneck_notes(plan, request),
             *image_notes(stages.plans, plan, request),
+            *client_notes(file, plan),
         ),
         is_written=bool(file.cascade),
         refusal=refusal,

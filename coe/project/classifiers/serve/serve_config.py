@@ -15,6 +15,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.checks.self_check import Samples
 from coe.members.remote import is_uri
 from coe.project.classifiers.check.scaling_notes import ceiling_notes
+from coe.project.classifiers.keys.clients import client_settings
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
@@ -109,6 +110,7 @@ def project_serve_config(
         port=settings.port,
         grpc_port=settings.grpc_port,
         readiness=settings.readiness,
+        clients=client_settings(project, project.stages.inputs, plan.workload.reference),
         machines=_lookalike_offers(project, plan) if is_cluster else (),
     )
 

@@ -212,6 +212,10 @@ class Inputs:
         """Yield the notes on the rows that exceed these models' token limits."""
         return long_texts.long_row_notes(self._project, self.pool, members, self.rows.x, self.rows_fingerprint)
 
+    def max_length(self, member: Member) -> int | None:
+        """Return the tokens that a transformer reads at once, or None if the items are no texts."""
+        return long_texts.max_length(self._project, self.pool, member, self.rows.x, self.rows_fingerprint)
+
     def input_option_notes(self) -> list[str]:
         """Return the notes about input options that were inferred, or that remain a guess."""
         return [inferred.note for inferred in self._input_options.values() if inferred.note]

@@ -111,6 +111,17 @@ def _read_limit(folder: Path, member: Member, pool: Pool) -> dict[str, Any]:
     return runner.text_capacity()._asdict()
 
 
+def max_length(
+    project: ProjectFolder, pool: Pool, member: Member, rows: NDArray[Any], rows_fingerprint: str
+) -> int | None:
+    """Return the tokens that a transformer reads at once, including special ones, or None if it reads no texts."""
+    if not _has_texts(pool):
+        return None
+
+    _, limit = _cached_count(project, pool, member, rows, rows_fingerprint)
+    return limit or None
+
+
 def without_long_rows(project: ProjectFolder, rows: DataSet, limits: Sequence[TokenLimit]) -> DataSet:
     """Return the rows that a service would accept, with a warning about the others in their summary.
 
@@ -175,13 +186,7 @@ def long_row_notes(
         if member.runner not in _RUNNERS_WITH_LIMITS or not _has_texts(pool) or _choice_of(member) == "reject":
             continue
 
-        count, limit = project.cache.get(
-            f"long-texts/{digest(member.name)[:16]}.json",
-            {"data": rows_fingerprint, "model": fingerprint(member, project.folder)},
-            compute=partial(_count_long_rows, project.folder, member, pool, rows),
-            read=_read_json,
-            write=_write_json,
-        )
+        count, limit = _cached_count(project, pool, member, rows, rows_fingerprint)
         if count:
             finding = f"{count:,} of {len(rows):,} {rows_name} exceed the {limit:,} tokens that {member.name} reads"
             yield finding + _consequence(project, member)
@@ -238,6 +243,18 @@ def _consequence(project: ProjectFolder, member: Member) -> str:
     if member.name not in project.file.models or "long_texts" in member.options:
         return ", and are truncated."
     return ", and are truncated. To change that, set `long_texts: reject` or `long_texts: windows`."
+
+
+def _cached_count(
+    project: ProjectFolder, pool: Pool, member: Member, rows: NDArray[Any], rows_fingerprint: str
+) -> list[int]:
+    return project.cache.get(
+        f"long-texts/{digest(member.name)[:16]}.json",
+        {"data": rows_fingerprint, "model": fingerprint(member, project.folder)},
+        compute=partial(_count_long_rows, project.folder, member, pool, rows),
+        read=_read_json,
+        write=_write_json,
+    )
 
 
 def _count_long_rows(folder: Path, member: Member, pool: Pool, rows: NDArray[Any]) -> list[int]:

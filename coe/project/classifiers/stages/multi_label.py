@@ -14,6 +14,7 @@ from coe.data.dataset import DataSet, positions_of
 from coe.data.labels import folded, listed, spelled
 from coe.errors import CoeError, InvalidInput, Problem, did_you_mean, model_location
 from coe.members import label_scores
+from coe.members.hub.classes import config_labels
 from coe.members.hub.source import CONFIG, Source
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.file import Promise
@@ -183,9 +184,7 @@ def own_labels(member: Member, folder: Path) -> tuple[str, ...]:
 
     source = Source(member, folder)
     source.check_pinned()
-    by_number = source.settings(CONFIG).get("id2label") or {}
-    names = tuple(spelled(by_number[number]) for number in sorted(by_number, key=int))
-    return () if all(name.startswith("LABEL_") for name in names) else names
+    return config_labels(source.settings(CONFIG))
 
 
 def assumed_order(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:

@@ -1,0 +1,93 @@
+"""The key `moderation`, and the other settings and notes for clients of OpenAI's and Hugging Face's APIs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import yaml
+
+from coe.data.labels import listed, spelled
+from coe.errors import InvalidInput, Problem, did_you_mean
+from coe.members.served_labels import flagging_labels, scored_labels
+from coe.project.classifiers.notes import Flags, Note, Remark
+from coe.project.classifiers.stages.inputs import Inputs
+from coe.project.file import ProjectFile
+from coe.project.folder import ProjectFolder, location
+from coe.project.moderation_proposal import propose_moderation
+from coe.types import Plan, Pool
+from coe.types.clients import OTHER, CategoriesByLabel, ClientSettings
+
+
+def check_moderation(project: ProjectFolder, pool: Pool) -> None:
+    """Raise `InvalidInput` if the key `moderation` names a label that the service does not score."""
+    if not project.file.moderation:
+        return
+
+    where = location(project, "moderation")
+    if not pool.is_text:
+        raise InvalidInput(Problem(where, "applies only to models that read one text", remedy="remove it"))
+
+    labels = scored_labels(pool)
+    for label in project.file.moderation:
+        if label not in labels:
+            remedy = did_you_mean(label, labels) or "remove that entry"
+            if label in ("true", "false"):
+                remedy = 'write words such as yes and no in quotes: {"yes": harassment}'
+            raise InvalidInput(Problem(where, f"must name only the served labels {listed(labels)}", label, remedy))
+
+
+def client_settings(project: ProjectFolder, inputs: Inputs, reference: str) -> ClientSettings:
+    """Return the settings for a service whose certificate refers to this model, which it need not deploy."""
+    check_moderation(project, inputs.pool)
+    settings = ClientSettings(moderation=project.file.moderation)
+
+    model = next((member for member in inputs.pool.members if member.name == reference), None)
+    if model is None or model.runner != "transformers":
+        return settings
+
+    hypothesis = model.options.get("hypothesis") or None
+    classes = model.options.get("classes")
+    described = classes if hypothesis and isinstance(classes, dict) else {}
+    return ClientSettings(
+        moderation=settings.moderation,
+        max_length=inputs.max_length(model),
+        hypothesis=hypothesis,
+        descriptions={spelled(label): str(words) for label, words in described.items()},
+    )
+
+
+def client_notes(file: ProjectFile, plan: Plan) -> Iterator[Note]:
+    """Yield the labels that flag a text, and notes on what these clients cannot see."""
+    pool = plan.pool
+    flagging = flagging_labels(pool, file.moderation)
+    if flagging:
+        yield Flags(_flags_line(flagging, pool))
+
+    if file.moderation is None and not all(flagging.values()):
+        yield _missing_map_warning(flagging)
+
+    may_degrade = len(plan.cascade.members) > 1 and "degraded" not in file.service.model_fields_set
+    if may_degrade and (pool.is_text or pool.is_picture):
+        note = (
+            "If a model is down, clients of Hugging Face's and OpenAI's APIs cannot see that an answer is a guess. To "
+            "send them 503 instead, set `service: {degraded: reject}`."
+        )
+        yield note if flagging else Remark(note)
+
+
+def _flags_line(flagging: CategoriesByLabel, pool: Pool) -> str:
+    entries = [f"{label} ({', '.join(own)})" if own else label for label, own in flagging.items()]
+    line = f"/v1/moderations flags: {', '.join(entries)}."
+
+    others = [label for label in scored_labels(pool) if label not in flagging]
+    return f"{line} It ignores: {listed(others)}." if others else line
+
+
+def _missing_map_warning(flagging: CategoriesByLabel) -> str:
+    without_category = [label for label, categories in flagging.items() if not categories]
+    proposed = propose_moderation(flagging) or {without_category[0]: OTHER}
+    example = yaml.safe_dump(proposed, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**9)
+    return (
+        f"Clients that read OpenAI's categories never see {listed(without_category)}. Map the harmful labels, as in "
+        f"`moderation: {example.strip()}`, or turn that route off with `moderation: {{}}`."
+    )
