@@ -42,7 +42,6 @@ class Readiness:
             self._of.setdefault(member, []).append(deployment)
         self._failed: dict[str, tuple[int, float]] = {}
         self._has_answered: set[str] = set()
-        self._loading = list(self._of)
 
     def failed(self, deployment: str) -> None:
         """Record that a call of `deployment` failed."""
@@ -70,19 +69,14 @@ class Readiness:
             rule: The tiers that must be able to answer once all have started.
         """
         down = {*starting, *absent}
-        if loading := self.loading(starting, absent):
+        if loading := self.loading(starting):
             return self.missing(down) or [f"still loading: {', '.join(loading)}"]
         return self.missing(down) if rule == "all_tiers" or self._shortfall(0, down) else []
 
-    def loading(self, starting: Collection[str], absent: Collection[str]) -> list[str]:
-        """Return the models that have never been able to answer. The arguments are those of `blocking`."""
-        self._loading = [member for member in self._loading if self._is_loading(member, starting, absent)]
-        return self._loading
-
-    def _is_loading(self, member: str, starting: Collection[str], absent: Collection[str]) -> bool:
-        deployments = set(self._of[member])
-        has_never_answered = deployments.isdisjoint(self._has_answered)
-        return has_never_answered and not deployments.isdisjoint(starting) and deployments <= {*starting, *absent}
+    def loading(self, starting: Collection[str]) -> list[str]:
+        """Return the models whose deployments are all `starting`, and have never answered."""
+        silent = set(starting) - self._has_answered
+        return [member for member, deployments in self._of.items() if silent.issuperset(deployments)]
 
     def _shortfall(self, tier: int, absent: Collection[str]) -> str:
         """Describe the models that a tier needs and lacks; empty if it can answer."""
@@ -107,11 +101,21 @@ class Starting:
 
     Serve starts a router as soon as its own process is up, while members may still load their weights. It is only queried
     while such deployments are left; once one has run, `Readiness` judges it by its calls.
+
+    Args:
+        deployments: Those that must start.
+        running: Returns the IDs of the running replicas by deployment. May block.
+        standbys: The other deployments of the same models. They are listed too, but not waited for.
     """
 
-    def __init__(self, deployments: Collection[str], running: Callable[[], Mapping[str, Collection[str]]]) -> None:
-        """running: deployment -> ids of its running replicas; may block."""
-        self._left = set(deployments)
+    def __init__(
+        self,
+        deployments: Collection[str],
+        running: Callable[[], Mapping[str, Collection[str]]],
+        standbys: Collection[str] = (),
+    ) -> None:
+        self._required = set(deployments)
+        self._left = {*deployments, *standbys}
         self._running = running
 
     def look(self) -> Collection[str]:
@@ -142,3 +146,5 @@ class Starting:
 
     def _note(self, running: Mapping[str, Collection[str]]) -> None:
         self._left -= {name for name, replicas in running.items() if replicas}
+        if self._left.isdisjoint(self._required):
+            self._left.clear()

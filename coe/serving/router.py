@@ -121,10 +121,12 @@ class BoundRouter:
         self._active = self._new_active_plan(plan, audits)
         self._retire_tasks: set[asyncio.Task[None]] = set()
 
-        required = handles.keys() - deployments_allowed_at_zero(plan, scaling)
-        self._starting = Starting(required, lambda: self._only_callable(self._running_replicas()))
+        self._starting = Starting(
+            handles.keys() - deployments_allowed_at_zero(plan, scaling),
+            lambda: self._only_callable(self._running_replicas()),
+            standbys=_deployments_of_required_models(plan, scaling) & deployments_allowed_at_zero(plan, scaling),
+        )
         self._startup_task: asyncio.Task[None] | None = None
-        self._has_started = False
 
         # The interfaces for clients.
         self._service = Service(
@@ -488,21 +490,15 @@ class BoundRouter:
 
     def _is_starting(self) -> bool:
         """Return whether a model has yet to load for the first time. Every escalation asks, so this does not block."""
-        if not self._has_started:
-            self._has_started = not self._active.readiness.loading(
-                self._starting.deployments, self._absent_deployments()
-            )
-        return not self._has_started
+        starting = self._starting.deployments
+        return bool(starting and self._active.readiness.loading(starting))
 
     def _absent_deployments(self) -> set[str]:
         """Return the deployments that lack a replica. One at zero does not, since only a query can start it."""
         if self._scaling is None:
             return set()
 
-        plan = self._active.plan
-        may_be_zero = deployments_allowed_at_zero(plan, self._scaling)
-        required_models = {p.member for p in plan.placements if p.deployment not in may_be_zero}
-        required = [p.deployment for p in deployed_placements(plan, self._scaling) if p.member in required_models]
+        required = _deployments_of_required_models(self._active.plan, self._scaling)
         return {deployment for deployment in required if not self._has_replica(deployment)}
 
     def check_health(self) -> None:
@@ -599,6 +595,13 @@ def _validate_live_change(
     if reasons:
         rule = f"cannot be applied without a restart: {'; '.join(reasons)}"
         raise InvalidInput(Problem("user_config: plan", rule, remedy="deploy it: coe up"))
+
+
+def _deployments_of_required_models(plan: Plan, scaling: Scaling | None) -> set[str]:
+    """Return all deployments of the models that may not be scaled to zero."""
+    may_be_zero = deployments_allowed_at_zero(plan, scaling)
+    required_models = {p.member for p in plan.placements if p.deployment not in may_be_zero}
+    return {p.deployment for p in deployed_placements(plan, scaling) if p.member in required_models}
 
 
 def _directly_called_deployments(plan: Plan, scaling: Scaling | None) -> list[str]:

@@ -116,6 +116,18 @@ def test_every_model_must_load_once_even_if_a_quorum_does_not_need_it() -> None:
     assert not readiness.blocking(starting={"other@t4"}, absent=())
 
 
+@pytest.mark.parametrize(("first", "left"), [("large@t4", set()), ("large@a100", {"large@t4"})])
+def test_a_standby_counts_only_once_it_runs_and_is_not_waited_for(first: str, left: set[str]) -> None:
+    readiness = Case(quorum=2).readiness
+    running: dict[str, list[str]] = {}
+    starting = Starting(["large@t4"], lambda: running, standbys=["large@a100"])
+    assert readiness.loading(starting.look()) == ["large"]
+
+    running[first] = ["replica"]
+    assert readiness.loading(starting.look()) == []
+    assert starting.deployments == left
+
+
 def test_startup_ends_without_any_probe() -> None:
     listings = [{"a": ["replica"]}, {"a": []}]
     starting = Starting(["a"], dict)
@@ -138,9 +150,7 @@ def test_a_guess_is_withheld_only_until_every_model_has_loaded() -> None:
         return MemberReply(np.eye(3, dtype=np.float32)[answers], 0.0001)
 
     async def run() -> None:
-        active = ActivePlan(
-            plan, None, call, "router", is_starting=lambda: bool(active.readiness.loading(starting, ()))
-        )
+        active = ActivePlan(plan, None, call, "router", is_starting=lambda: bool(active.readiness.loading(starting)))
         answers = await active.predict(items, 20.0)
         assert [isinstance(answer, Unanswered) for answer in answers] == [False, True]
         assert answers.retry_after_s
