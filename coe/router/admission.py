@@ -7,6 +7,9 @@ A queue that stays at that limit would make every answer late. After the first r
 *adaptive limit*, which works like a congestion window: late answers shrink it, and timely ones let it grow. It needs no
 estimate of the models' speed, and ends once it has grown past the ordinary limit.
 
+Bulk requests count toward neither limit. One is admitted, whatever its size, unless other bulk requests would delay it
+by more than the SLO.
+
 This module is pure: the current time is an argument.
 """
 
@@ -74,6 +77,11 @@ class Admission:
         """Return by how much this many queries exceed the limit. The result is at most zero if they fit."""
         adaptive_limit = self._limit_per_replica * self._capacity.saturating_batches
         return queries - min(self._ordinary_limit(), adaptive_limit)
+
+    def bulk_excess(self, work_ahead: float) -> float:
+        """Return by how much the work ahead of a bulk request exceeds its limit. It fits if that is at most zero."""
+        throughput_per_s = self._throughput.per_s(self._capacity.planned_per_s)
+        return work_ahead - max(self._ordinary_limit(), throughput_per_s * self._slo_s)
 
     def on_rejection(self, now_s: float) -> None:
         """Start the adaptive limit, unless it is in effect."""

@@ -4,6 +4,8 @@ Audits are sent in their own batches, one batch at a time. Normally, a batch wai
 and either a replica stays idle or no other batch is in flight. An arriving query can then be delayed only in a tier
 with a single replica, and only by one batch, which is planned to take at most half the latency SLO.
 
+Each batch takes one of the turns that the tier's queue gives to bulk requests. See `coe.router.fair_queue`.
+
 Drift can keep the last tier busy indefinitely, so audits have a floor: those that have waited too long are sent anyway,
 and take at most a tenth of the tier's throughput.
 
@@ -27,8 +29,9 @@ from contextvars import ContextVar
 
 from coe.cost.capacity import AUDIT_WAIT_S
 from coe.router.audits import HALVING_AUDITS, AuditSampler
+from coe.router.batch_limits import BatchBytes
 from coe.router.context import RouterContext
-from coe.router.queries import Query, item_bytes
+from coe.router.queries import Query
 from coe.router.tier import TierQueue
 from coe.router.tightening import GateController, Score
 from coe.types import MISSING_VOTE
@@ -107,6 +110,7 @@ class AuditQueue:
         now_s = self._context.clock()
         audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=early_answer)
         audit.length = query.length
+        audit.decoding_s = query.decoding_s
         audit.early_votes = query.deciding_votes
         self._set_weight(audit, 1)
 
@@ -234,13 +238,23 @@ class AuditQueue:
 
     def _pop_batch(self) -> list[Query]:
         """Remove as many of the oldest audits as fit into one call."""
+        tier = self._last_tier
+        size = BatchBytes(self._context.batch_bytes)
         audits: list[Query] = []
-        total_bytes = 0
+        work = 0.0
+        has_large_items = False
+
         while self._waiting and len(audits) < self._batch_size:
-            total_bytes += item_bytes(self._waiting[0].item)
-            if audits and total_bytes > self._context.batch_bytes:
+            audit = self._waiting[0]
+            work += tier.work.at_most(audit)
+            has_large_items |= tier.work.is_large(audit)
+
+            is_short = tier.fits_audit_batch(len(audits) + 1, work, has_large_items=has_large_items)
+            fits = size.add(audit.item) and is_short
+            if audits and not fits:
                 break
             audits.append(self._waiting.popleft())
+
         return audits
 
     async def _run_batch(self, audits: list[Query]) -> None:

@@ -36,7 +36,7 @@ from coe.types.records import BatchRun
 SLOW_CALL_MARGIN = 0.1
 """The fraction of the latency SLO by which a call may exceed its planned time before its placement counts as slow."""
 LARGE_CALL_SLOS = 4
-"""The multiple of the SLO for which a call with large images may explain the timeouts of other calls."""
+"""The multiple of the SLO for which a call with large items may explain the timeouts of other calls."""
 
 
 @dataclass(slots=True, eq=False)
@@ -121,7 +121,7 @@ class TierCaller:
         self._slow_deployments: set[str] = set()
         """Deployments whose latest call took much longer than planned."""
         self._large_calls: set[_Call] = set()
-        """The calls with large images that have not ended, even if they have timed out."""
+        """The calls with large items that have not ended, even if they have timed out."""
 
     def rebalance(self) -> None:
         """Divide each member's calls among its ready replicas."""
@@ -145,7 +145,9 @@ class TierCaller:
             queries = batch.queries if len(rows) == len(batch.queries) else [batch.queries[row] for row in rows]
             work = sum(work_of(queries, self._placements[member][0]))
             self._context.demand.on_votes_requested(member, len(rows), work)
-        self._dispatch(member, batch, rows, may_retry=not batch.has_large_images)
+
+        has_large_images = batch.has_large_items and self._context.decoding_s is not None
+        self._dispatch(member, batch, rows, may_retry=not has_large_images)
 
     def _dispatch(self, member: str, batch: PendingBatch, rows: IntArray, *, may_retry: bool) -> None:
         """Pick a placement for an attempt, and start it as soon as that has a free slot."""
@@ -248,7 +250,7 @@ class TierCaller:
         task = context.tasks.start(context.call(placement, attempt.items))
         task.add_done_callback(partial(self._on_call_end, call))
         call.task = task
-        if batch.has_large_images:
+        if batch.has_large_items:
             self._large_calls.add(call)
         if attempt.due_s < start_s + self._slo_s:
             call.withdrawal_timer = batch.loop.call_later(attempt.due_s - start_s, context.withdraw, task)
@@ -284,17 +286,18 @@ class TierCaller:
         if call.task is not None:
             self._context.withdraw(call.task)
 
-        # One client's large image must not take a replica out of service for the others.
-        if not self._has_recent_large_call(call.placement):
+        # One client's large item must not take a replica out of service for the others.
+        if not self._is_busy_with_large_call(call.placement):
             breaker = self._pickers[call.attempt.member].breakers[call.placement_index]
             breaker.on_timeout(self._context.clock(), call.start_s)
             self._context.on_call_failure(call.placement.deployment, LateReply("no reply within the latency SLO"))
 
         self._deliver_or_retry(call.attempt, None)
 
-    def _has_recent_large_call(self, placement: Placement) -> bool:
-        since_s = self._context.clock() - LARGE_CALL_SLOS * self._slo_s
-        return any(call.placement is placement and call.start_s > since_s for call in self._large_calls)
+    def _is_busy_with_large_call(self, placement: Placement) -> bool:
+        """Return whether a large call explains a timeout. The oldest counts, so that new ones cannot hide a hang."""
+        starts_s = [call.start_s for call in self._large_calls if call.placement is placement]
+        return bool(starts_s) and min(starts_s) > self._context.clock() - LARGE_CALL_SLOS * self._slo_s
 
     def _on_call_end(self, call: _Call, task: asyncio.Future[MemberReply]) -> None:
         """Bill a finished call, and pass on its votes unless it has timed out."""

@@ -61,6 +61,8 @@ class TierCapacity:
         """The slots for batches in flight."""
         self.saturating_batches = self._batches_to_saturate()
         """The batches in flight that keep all replicas of the member with the fewest busy."""
+        self.parallel_batches = self._batches_in_parallel()
+        """The batches in flight that keep all replicas of every member busy."""
 
     @property
     def has_idle_replica(self) -> bool:
@@ -86,6 +88,7 @@ class TierCapacity:
         self.calls[deployment].resize(self._call_limit(deployment))
         self.batches.resize(self._batch_limit())
         self.saturating_batches = self._batches_to_saturate()
+        self.parallel_batches = self._batches_in_parallel()
         self.planned_per_s = self._planned_throughput_per_s()
 
     def set_router_count(self, routers: int) -> None:
@@ -128,6 +131,10 @@ class TierCapacity:
     def _batches_to_saturate(self) -> int:
         """Return the number of batches in flight that leaves the member with the fewest replicas no idle one."""
         return part_of(min(self._sum_by_member(self._calls_to_saturate)), self._routers)
+
+    def _batches_in_parallel(self) -> int:
+        calls = self._sum_by_member(self._calls_to_saturate)
+        return part_of(batches_in_flight(calls, staged=self._is_staged), self._routers)
 
     def _planned_throughput_per_s(self) -> float:
         return min(self._sum_by_member(self._throughput_per_s)) / self._routers

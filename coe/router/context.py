@@ -93,6 +93,8 @@ class RouterContext:
     """The time limit in seconds of each tier that is exempt from the latency SLO. See `coe.types.Plan.slow_tiers`."""
     backlog_s: Sequence[float] = ()
     """The work that each tier holds in ordinary operation, if a simulation sized the plan. See `coe.types.Plan`."""
+    reach: Sequence[float] = ()
+    """The share of the queries that is planned to reach each tier, if it is known."""
     scales: Sequence[ProbabilityScale] = ()
     """The plan's probability calibration, one per tier."""
     version: str = ""
@@ -112,7 +114,9 @@ class RouterContext:
     free_deployments: Collection[str] = ()
     """Deployments of hosted models that charge no fees. All others may charge even for an interrupted call."""
     item_length: Callable[[Item], int] | None = None
-    """Measures an item for `Placement.work_by_length` and `certified_length`. None if neither needs that."""
+    """Measures an item for `Placement.work_by_length`, `mean_length` and `certified_length`. None if none is set."""
+    mean_length: float | None = None
+    """The mean length of texts or records to assume until queries show it. None for other items."""
     certified_length: int | None = None
     """The length of the longest text that the certificate covers. None if it has no such limit."""
     skips_early_tiers: bool = False

@@ -12,7 +12,7 @@ query falls back on the answer of an earlier tier, marked as degraded. It fails 
 with `withholds_degraded`.
 
 **Overload.** A full tier rejects the queries that reach it, and no others. See `coe.router.admission`, and
-`coe.router.large_images` for queries that take far longer than planned.
+`coe.router.fair_queue` for requests with much work.
 
 **Cold starts.** A query that reaches a tier whose models are scaled to zero is rejected, and has no fallback.
 
@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
@@ -34,7 +34,7 @@ from coe.router.audits import AuditSampler
 from coe.router.circuit_breaker import earliest_retry_s
 from coe.router.cold_start import ColdStart
 from coe.router.context import RouterContext
-from coe.router.queries import Answers, AnswersCallback, Item, Overloaded, Query, Unanswered
+from coe.router.queries import Answers, AnswersCallback, Flow, Item, Overloaded, Query, Request, Unanswered
 from coe.router.shadow import ShadowMode
 from coe.router.tier import TierQueue
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Placement
@@ -137,12 +137,8 @@ class RouterCore:
         create_future = self._loop.create_future
         queries = [Query(query_id, item, now_s, now_s, create_future(), deadline_s) for query_id, item in items.items()]
 
-        if self._context.item_length is not None:
-            for query in queries:
-                query.length = self._context.item_length(query.item)
-        if self._context.decoding_s is not None:
-            self._admit_images(queries, self._context.decoding_s)
-        may_be_rejected_later = self._admit_request(items)
+        self._measure(queries)
+        may_be_rejected_later = self._admit_request(queries)
         if demand is not None:
             demand.on_arrival(len(items))
 
@@ -176,40 +172,52 @@ class RouterCore:
         # Cached, because `get_running_loop` makes a system call each time.
         return asyncio.get_running_loop()
 
-    def _admit_images(self, queries: Sequence[Query], decoding_s: Callable[[Item], float]) -> None:
-        """Record the work of a request's image files, and raise `Overloaded` or `TooMuchWork` if it is too much."""
-        times_s = [decoding_s(query.item) for query in queries]
-        request_s = sum(times_s)
-        for query, time_s in zip(queries, times_s, strict=True):
-            query.decoding_s = time_s
-            query.request_decoding_s = request_s
-            query.request_items = len(queries)
+    def _measure(self, queries: Sequence[Query]) -> None:
+        """Record the sizes of a request and its items. Raises `TooMuchWork` if its images take too long to decode."""
+        request = None
+        if len(queries) > 1:
+            request = Request(len(queries))
+            for query in queries:
+                query.request = request
 
-        try:
-            self.tiers[0].large_images.check_admission(queries, self._context.clock())
-        except Overloaded:
-            self._reject_request([query.query_id for query in queries])
-            raise
+        if self._context.item_length is not None:
+            for query in queries:
+                query.length = self._context.item_length(query.item)
+
+        if self._context.decoding_s is not None:
+            for query in queries:
+                query.decoding_s = self._context.decoding_s(query.item)
+            if request is not None:
+                request.decoding_s = sum(query.decoding_s for query in queries)
+            self.tiers[0].work.check_images(queries)
 
     def _reject_request(self, query_ids: Collection[str]) -> None:
         self._record_rejections(query_ids)
         if self._context.demand is not None:
             self._context.demand.on_rejection(len(query_ids))
 
-    def _admit_request(self, query_ids: Collection[str]) -> bool:
+    def _admit_request(self, queries: Sequence[Query]) -> bool:
         """Admit a request to the first tier, or raise `Overloaded`. Return whether a later tier is short of room."""
-        arriving = len(query_ids)
+        arriving = len(queries)
+        self.tiers[0].queue.classify(queries)
+        flow = queries[0].flow if queries else None
 
         # Fast path: all queues are short.
-        for tier in self.tiers:
-            if len(tier.waiting) + tier.queries_in_flight + arriving > tier.admission.always_admitted:
-                break
-        else:
-            return False
+        if flow is None:
+            for tier in self.tiers:
+                if len(tier.queue.ordinary) + tier.queries_in_flight + arriving > tier.admission.always_admitted:
+                    break
+            else:
+                return False
 
         first_tier, *later_tiers = self.tiers
-        if rejection := self._reject_if_full(first_tier, first_tier.queries_held, arriving):
-            self._reject_request(query_ids)
+        if flow is None:
+            rejection = self._reject_if_full(first_tier, first_tier.queries_held, arriving)
+        else:
+            rejection = self._reject_bulk_if_full(first_tier, flow)
+
+        if rejection is not None:
+            self._reject_request([query.query_id for query in queries])
             raise rejection
 
         return any(tier.admission.is_overloaded or tier.admission.excess(tier.queries_held) > 0 for tier in later_tiers)
@@ -219,16 +227,22 @@ class RouterCore:
 
         The tier takes all or none of a request's escalations, because a partly answered request fails anyway.
         """
+        tier.queue.classify(queries)
+        held = tier.queries_held
+
         admitted: list[Query] = []
         for query in queries:
             rejection = None
             if query.admissions is not None:
                 if tier.number not in query.admissions:
-                    query.admissions[tier.number] = self._reject_if_full(tier, tier.queries_held + len(admitted), 1)
+                    query.admissions[tier.number] = self._reject_if_full(tier, held, 1)
                 rejection = query.admissions[tier.number]
+            if rejection is None and query.flow is not None:
+                rejection = self._reject_bulk_if_full(tier, query.flow)
 
             if rejection is None:
                 admitted.append(query)
+                held += query.flow is None
             else:
                 self._end_without_answer(query, "refused", rejection)
 
@@ -244,6 +258,12 @@ class RouterCore:
 
         tier.admission.on_rejection(self._context.clock())
         return Overloaded(retry_after_s=excess / tier.throughput_per_s)
+
+    def _reject_bulk_if_full(self, tier: TierQueue, flow: Flow) -> Overloaded | None:
+        """Return the error for the queries of a bulk request, or None if it fits. The tier decides once per request."""
+        if flow.excess_work is None:
+            flow.excess_work = tier.admission.bulk_excess(tier.queue.work_ahead_of(flow))
+        return Overloaded(retry_after_s=flow.excess_work / tier.throughput_per_s) if flow.excess_work > 0 else None
 
     def _start_if_cold(self, tier: int, queries: int) -> ColdStart | None:
         """Start a tier that is scaled to zero, and return the error for its queries. Return None if it is running."""
@@ -372,7 +392,9 @@ class RouterCore:
         if self._start_if_cold(last_tier.number, 1) or last_tier.retry_in_s():
             self._finish(query, query.fallback)
             return
-        if not last_tier.has_headroom:
+
+        last_tier.queue.classify([query])
+        if not last_tier.has_headroom or (query.flow is not None and self._reject_bulk_if_full(last_tier, query.flow)):
             if self._context.demand is not None:
                 self._context.demand.on_cold_tier(last_tier.number, 1)
             self._finish(query, query.fallback)

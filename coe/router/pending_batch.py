@@ -41,7 +41,7 @@ class PendingBatch:
         due_s: For each query, the time at which the tier stops waiting for votes.
         clock: The router's clock.
         on_end: Called once when the batch ends, with the router's internal error if there was one.
-        has_large_images: Whether a timeout is due to the queries, and not to the replica.
+        has_large_items: Whether a timeout is due to the queries, and not to the replica.
     """
 
     def __init__(
@@ -56,12 +56,12 @@ class PendingBatch:
         due_s: Sequence[float],
         clock: Callable[[], float],
         on_end: Callable[[PendingBatch, Exception | None], None],
-        has_large_images: bool = False,
+        has_large_items: bool = False,
     ) -> None:
         self.queries = queries
         self.items = items
         self.is_audit = queries[0].audited_answer is not None
-        self.has_large_images = has_large_images
+        self.has_large_items = has_large_items
         self.has_timed_out = False
         """Whether a call got no reply within the latency SLO."""
         self.loop = asyncio.get_running_loop()

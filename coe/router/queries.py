@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -26,11 +26,6 @@ Batch = np.ndarray
 def holds_files(items: Item | Batch) -> bool:
     """Return whether an array holds files. They are `bytes` objects, so that stacking neither copies nor pads them."""
     return items.dtype.hasobject and isinstance(items.flat[0], bytes)
-
-
-def item_bytes(item: Item) -> int:
-    """Return the size of an item's content."""
-    return len(item[0]) if holds_files(item) else item.nbytes
 
 
 # --- Errors -----------------------------------------------------------------------------------------------------------
@@ -205,6 +200,36 @@ class QueryCost:
 
 
 @dataclass(slots=True, eq=False)
+class Flow:
+    """The part of one request that reaches one tier. See `coe.router.fair_queue`."""
+
+    expected_items: float = 0.0
+    """The items that are planned to reach the tier."""
+    min_work: float = 0.0
+    max_work: float = 0.0
+    """The low and the high estimate of the work that has reached it."""
+    is_bulk: bool = False
+    excess_work: float | None = None
+    """By how much the work ahead of it exceeded the tier's limit when it became bulk. If positive, it is rejected."""
+    waiting: deque[Query] = field(default_factory=deque)
+    waiting_work: float = 0.0
+    """The low estimate of the work in `waiting`."""
+    max_decoding_s: float = math.inf
+    """The limit on its images, once one of them has timed out."""
+
+
+@dataclass(slots=True, eq=False)
+class Request:
+    """What the queries of a request with several items share."""
+
+    items: int
+    decoding_s: float = 0.0
+    """The estimated time that one thread needs to decode all its image files."""
+    flows: dict[int, Flow] = field(default_factory=dict)
+    """Its flow in each tier that it has reached."""
+
+
+@dataclass(slots=True, eq=False)
 class Query:
     """One item on its way through the tiers."""
 
@@ -247,10 +272,10 @@ class Query:
     """The item's characters, bytes or pixels, if the router measures them."""
     decoding_s: float = 0.0
     """For an image file, the estimated time that one thread needs to decode it."""
-    request_decoding_s: float = 0.0
-    """The same for all files of its request."""
-    request_items: int = 1
-    """The number of those files."""
+    request: Request | None = None
+    """None if the query is the only one of its request."""
+    flow: Flow | None = None
+    """Set if its request is bulk for its current tier."""
 
 
 def work_of(queries: Sequence[Query], placement: Placement) -> list[float]:

@@ -4,25 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import has_missing_vote
 from coe.cascade.probabilities import preprocess_outputs
-from coe.cost.capacity import MAX_BATCH_WORK, half
+from coe.cost.capacity import half
 from coe.router.admission import Admission
+from coe.router.batch_limits import TurnSize
 from coe.router.calls import TierCaller
 from coe.router.capacity import ArrivalGaps, ThroughputEstimate, TierCapacity
 from coe.router.context import RouterContext
-from coe.router.large_images import LargeImageQueue
+from coe.router.fair_queue import FairQueue
 from coe.router.pending_batch import PendingBatch
-from coe.router.queries import Query, VoteRow, holds_files, item_bytes
+from coe.router.queries import Query, VoteRow
+from coe.router.work import WorkEstimate
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, IntArray, Placement, Probabilities
 from coe.types.label_sets import label_sets
 from coe.types.records import BatchRun
@@ -30,12 +32,15 @@ from coe.types.tables import Decision, ItemDecision, Outputs
 
 VOTE_TIMEOUT_FACTOR = 2.0
 """A query waits for a tier's votes for at most this multiple of the latency SLO, which allows one call and a retry."""
-MAX_PADDING_BYTES = 4 * 2**20
-"""The most padding that a batch of texts may contain."""
 MAX_CACHE_LOOKUPS = 32
 """For more queries than this, calling `decide` is faster than looking up cached decisions."""
 MAX_CACHED_DECISIONS = 5_000
 """A tier stops adding to its decision cache at this size."""
+
+
+class _AuditTurn(NamedTuple):
+    work: float
+    granted: asyncio.Future[None]
 
 
 class TierRouter(Protocol):
@@ -116,19 +121,31 @@ class TierQueue:
 
         # Batching
         self.batch_size = self._capacity.batch_size
-        planned = (placement for own in tier_placements.values() for placement in own if not placement.is_standby)
-        self._work_curves = list({placement.work_by_length for placement in planned if placement.work_by_length})
-        self.waiting: deque[Query] = deque()
+        all_placements = [placement for own in tier_placements.values() for placement in own]
+        self.work = WorkEstimate(all_placements, self._capacity, self.slo_s, context)
+        self._turn_size = TurnSize(self.work, self.batch_size, self.slo_s, len(cascade.tiers))
+        self.queue = FairQueue(
+            number,
+            self._capacity,
+            self.work,
+            self._turn_size,
+            slo_s=self.slo_s,
+            reach=context.reach[number] if context.reach else 0.0,
+            batch_bytes=context.batch_bytes,
+        )
         self.queries_in_flight = 0
-        deployments = [placement.deployment for own in tier_placements.values() for placement in own]
-        threads = max(context.decoding_threads.get(deployment, 1) for deployment in deployments)
-        self.large_images = LargeImageQueue(self._capacity, self.slo_s, threads, takes_bulk=number == 0)
-        """The queries that are limited by their work. `waiting` and `queries_in_flight` do not include them."""
+        """The ordinary queries in flight."""
+        self._turns_in_flight: list[float] = []
+        """The work of each batch in flight that was sent in a bulk turn."""
+        self._waiting_audits: _AuditTurn | None = None
+        """The batch of audits that gets the next bulk turn."""
         self._arrival_gaps = ArrivalGaps(context.wait_s)
         self._running: asyncio.Future[None] | None = None
         """Pending while `run` runs. It receives any error from forming a batch."""
         self._next_check: asyncio.Handle | None = None
         """The scheduled call of `_send_due_batches`."""
+        self._variables = copy_context()
+        """The context variables of that call. It must not inherit those of an audit that schedules it."""
         self._is_check_immediate = False
         """Whether that call comes in the next iteration of the event loop, and not from a timer."""
 
@@ -141,18 +158,18 @@ class TierQueue:
 
     @property
     def queue_length(self) -> int:
-        """The queries that wait, including large images."""
-        return len(self.waiting) + len(self.large_images.waiting)
+        """The queries that wait, including those of bulk requests."""
+        return len(self.queue)
 
     @property
     def queries_held(self) -> int:
         """The ordinary queries that are queued or in flight."""
-        return len(self.waiting) + self.queries_in_flight
+        return len(self.queue.ordinary) + self.queries_in_flight
 
     @property
     def has_spare_capacity(self) -> bool:
         """Whether the queue is empty and the replicas have room for a batch of audits."""
-        return not self.waiting and self._capacity.has_spare_replica
+        return not self.queue.ordinary and not self.queue.has_bulk and self._capacity.has_spare_replica
 
     @property
     def has_headroom(self) -> bool:
@@ -177,18 +194,12 @@ class TierQueue:
     # --- Batching -----------------------------------------------------------------------------------------------------
 
     def put(self, queries: Sequence[Query]) -> None:
-        """Add queries to the queue."""
-        is_tier_empty = not self.waiting and not self.queries_in_flight
-        self._arrival_gaps.record_arrival(self._context.clock(), is_first=is_tier_empty)
+        """Add queries that the queue has classified."""
+        now_s = self._context.clock()
+        is_tier_empty = not self.queue.ordinary and not self.queries_in_flight
+        self._arrival_gaps.record_arrival(now_s, is_first=is_tier_empty)
 
-        if self._context.decoding_s is None:
-            self.waiting.extend(queries)
-        else:
-            for query in queries:
-                if self.large_images.takes(query):
-                    self.large_images.put(query)
-                else:
-                    self.waiting.append(query)
+        self.queue.put(queries, now_s)
         self._schedule_check()
 
     async def run(self) -> None:
@@ -204,7 +215,8 @@ class TierQueue:
     def _schedule_check(self) -> None:
         """Check the queue in the next iteration of the event loop, so that other requests can still join the batch."""
         if self._running is not None and not self._is_check_immediate:
-            self._replace_check(self._running.get_loop().call_soon(self._send_due_batches))
+            loop = self._running.get_loop()
+            self._replace_check(loop.call_soon(self._send_due_batches, context=self._variables.copy()))
             self._is_check_immediate = True
 
     def _replace_check(self, check: asyncio.Handle | None) -> None:
@@ -221,10 +233,15 @@ class TierQueue:
         """
         self._replace_check(None)
         try:
-            if self.large_images.waiting:
-                self._send_large_images()
+            while self._is_bulk_ready() and not self._capacity.batches.is_full:
+                if not self.queue.claim_bulk_turn():
+                    self._send_batch()
+                elif self._has_room_for_bulk(self._capacity.batches.taken):
+                    self._send_bulk_turn()
+                else:
+                    return  # The next idle replica is reserved for the bulk turn.
 
-            while self.waiting and not self._capacity.batches.is_full:
+            while self.queue.ordinary and not self._capacity.batches.is_full:
                 delay_s = 0.0 if wait_is_over else self._batch_delay_s()
                 if delay_s > 0:
                     if delay_s < math.inf:
@@ -240,7 +257,7 @@ class TierQueue:
 
     def _batch_delay_s(self) -> float:
         """Return the time until the next batch is due, or infinity if it has to wait for queries or a replica."""
-        if len(self.waiting) >= self.batch_size:
+        if len(self.queue.ordinary) >= self.batch_size:
             return 0.0
 
         # Do not keep an idle replica waiting for queries that are unlikely to arrive in time.
@@ -248,15 +265,17 @@ class TierQueue:
             return 0.0
 
         # A half-full batch is sent even to a busy replica, so that the replica never idles between two batches.
-        if len(self.waiting) >= half(self.batch_size) or self._capacity.has_idle_replica:
-            return self.waiting[0].queued_s + self._context.wait_s - self._context.clock()
+        if len(self.queue.ordinary) >= half(self.batch_size) or self._capacity.has_idle_replica:
+            return self.queue.ordinary[0].queued_s + self._context.wait_s - self._context.clock()
 
         # A smaller batch would wait just as long at the replica, and here it can still grow.
         return math.inf
 
     def _send_batch(self) -> None:
         """Take a slot and start the next batch, unless all of its queries have expired."""
-        queries = self._pop_batch()
+        queries, expired = self.queue.pop_ordinary(self._context.clock())
+        for query in expired:
+            self._router.on_deadline(query)
         if not queries:
             return
 
@@ -273,74 +292,16 @@ class TierQueue:
 
         self._capacity.batches.take_now()
 
-    def _send_large_images(self) -> None:
-        """Start the batches of large images that are due."""
-        large = self.large_images
-        now_s = self._context.clock()
-
-        while not self._capacity.batches.is_full and large.is_due(now_s, has_competition=self.queries_held > 0):
-            for query in large.pop_expired(now_s):
-                self._router.on_deadline(query)
-
-            if large.waiting:
-                queries = large.pop_batch(now_s, self._context.batch_bytes)
-                self._take_slot(queries)
-                on_end = partial(self._on_large_images_end, now_s)
-                self._start_voting(queries, on_end, has_large_images=any(map(large.is_large, queries)))
-
-    def _on_large_images_end(self, start_s: float, batch: PendingBatch, _error: Exception | None) -> None:
-        """Release the slot of a batch of large images. Its time says nothing about the tier's throughput."""
-        now_s = self._context.clock()
-        self.large_images.on_batch_end(batch.queries, start_s, now_s, has_timed_out=batch.has_timed_out)
-        self._release_slot()
-
-    def _pop_batch(self) -> list[Query]:
-        """Remove as many of the oldest queries as fit into one call. Expired queries are finished and left out."""
-        now_s = self._context.clock()
-        queries: list[Query] = []
-        payload_bytes = 0
-        longest_bytes = 0
-        work = 0.0
-
-        while self.waiting and len(queries) < self.batch_size:
-            query = self.waiting[0]
-            if query.deadline_s <= now_s:
-                self._router.on_deadline(self.waiting.popleft())
-                continue
-
-            # In an array, every text is padded to the longest. A text that adds too much padding starts a new batch.
-            payload_bytes += item_bytes(query.item)
-            longest_bytes = max(longest_bytes, query.item.nbytes)
-            array_bytes = payload_bytes if holds_files(query.item) else (len(queries) + 1) * longest_bytes
-            padding_bytes = array_bytes - payload_bytes
-            if queries and (array_bytes > self._context.batch_bytes or padding_bytes > MAX_PADDING_BYTES):
-                break
-
-            # Short texts must not wait for a document in their own batch.
-            if self._work_curves:
-                work += self._work_of(query)
-                if queries and work > MAX_BATCH_WORK * self.batch_size:
-                    break
-
-            queries.append(self.waiting.popleft())
-
-        return queries
-
-    def _work_of(self, query: Query) -> float:
-        """Return a query's work for the placement that it slows down most."""
-        length = query.length
-        return 1.0 if length is None else max(curve.at(length) for curve in self._work_curves)
-
     def _on_batch_end(self, batch: PendingBatch, error: Exception | None) -> None:
         """Update the throughput estimate and release the slot of a batch that needs no more votes."""
         batch_size = len(batch.queries)
         self.queries_in_flight -= batch_size
 
         # Only a saturated tier reveals its throughput, and time lost on failed members says nothing about it.
-        is_saturated = batch_size == self.batch_size and self._capacity.batches.is_full and bool(self.waiting)
+        is_saturated = batch_size == self.batch_size and self._capacity.batches.is_full and bool(self.queue.ordinary)
         is_valid_sample = is_saturated and error is None and not batch.failed.any()
         now_s = self._context.clock()
-        work = sum(map(self._work_of, batch.queries)) if self._work_curves and is_valid_sample else batch_size
+        work = sum(map(self.work.as_planned, batch.queries)) if self.work.curves and is_valid_sample else batch_size
         self._throughput.on_batch_end(now_s, work, is_full=is_valid_sample)
         self.admission.on_batch_end(now_s, batch_size, latency_s=now_s - batch.queries[0].arrival_s)
         self._release_slot()
@@ -350,22 +311,95 @@ class TierQueue:
         self._schedule_check()
         self._router.on_batch_end()
 
+    # --- Bulk requests and audits -------------------------------------------------------------------------------------
+
+    def _is_bulk_ready(self) -> bool:
+        """Return whether a batch waits for a bulk turn, and the earlier turns leave room for it."""
+        is_waiting = self.queue.has_bulk or self._waiting_audits is not None
+        return is_waiting and self._has_room_for_bulk(len(self._turns_in_flight))
+
+    def _has_room_for_bulk(self, batches_ahead: int) -> bool:
+        """Return whether a bulk batch would find an idle replica, or is short enough to wait at a busy one."""
+        if batches_ahead < self._capacity.parallel_batches:
+            return True
+
+        work = sum(self._turns_in_flight) + self.queue.next_bulk_work()
+        return self._waiting_audits is None and work <= self._capacity.planned_per_s * self._turn_size.turn_s
+
+    def _send_bulk_turn(self) -> None:
+        """Start the waiting batch of audits, or else one of bulk requests, unless all their queries have expired."""
+        if self._waiting_audits is not None:
+            self._grant_audit_turn(self._waiting_audits)
+            return
+
+        now_s = self._context.clock()
+        queries, expired = self.queue.pop_bulk(now_s)
+        for query in expired:
+            self._router.on_deadline(query)
+        if not queries:
+            return
+
+        work = sum(map(self.work.at_most, queries))
+        self._take_slot(queries)
+        self._count_turn(work)
+
+        on_end = partial(self._on_bulk_end, work, now_s)
+        self._start_voting(queries, on_end, has_large_items=any(map(self.work.is_large, queries)))
+
+    def _count_turn(self, work: float) -> None:
+        self._turns_in_flight.append(work)
+        self.queue.end_bulk_turn(work)
+
+    def _on_bulk_end(self, work: float, start_s: float, batch: PendingBatch, _error: Exception | None) -> None:
+        """Release the slot of a bulk batch. Its time says nothing about the throughput of ordinary queries."""
+        duration_s = math.inf if batch.failed.any() else self._context.clock() - start_s
+        self._turn_size.on_batch_end(len(batch.queries), work, duration_s)
+        if batch.has_timed_out:
+            self.queue.on_timeout(batch.queries)
+
+        self._turns_in_flight.remove(work)
+        self._release_slot()
+
+    def fits_audit_batch(self, items: int, work: float, *, has_large_items: bool) -> bool:
+        """Return whether a batch of audits is short enough. Beside bulk requests, or if large, it is a bulk turn."""
+        if has_large_items or self.queue.has_bulk:
+            return self._turn_size.allows(items, work, self._context.clock())
+        return True
+
     async def audit(self, queries: list[Query]) -> None:
-        """Run a batch of audits. It bypasses the queue and does not count toward the load or the throughput."""
-        await self._capacity.batches.take()
-        ended: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        """Run a batch of audits in the next bulk turn. It does not count toward the load or the throughput."""
+        loop = asyncio.get_running_loop()
+        ended: asyncio.Future[Exception | None] = loop.create_future()
 
         def on_end(_batch: PendingBatch, error: Exception | None) -> None:
-            ended.set_result(error)
+            if not ended.done():
+                ended.set_result(error)
+
+        work = sum(map(self.work.at_most, queries))
+        turn = _AuditTurn(work, loop.create_future())
+        self._waiting_audits = turn
+        self._schedule_check()
 
         try:
-            self._start_voting(queries, on_end)
+            await turn.granted
+            self._start_voting(queries, on_end, has_large_items=any(map(self.work.is_large, queries)))
             error = await ended
             if error is not None:
                 raise error
         finally:
-            self._capacity.batches.release()
+            if self._waiting_audits is not turn:
+                self._turns_in_flight.remove(work)
+                self._capacity.batches.release()
+            self._waiting_audits = None
             self._schedule_check()
+
+    def _grant_audit_turn(self, turn: _AuditTurn) -> None:
+        """Take a slot for `audit`, which makes the calls in its own task and releases the slot."""
+        self._waiting_audits = None
+        self._capacity.batches.take_now()
+        self._count_turn(turn.work)
+        if not turn.granted.cancelled():
+            turn.granted.set_result(None)
 
     # --- Voting -------------------------------------------------------------------------------------------------------
 
@@ -374,7 +408,7 @@ class TierQueue:
         queries: list[Query],
         on_end: Callable[[PendingBatch, Exception | None], None],
         *,
-        has_large_images: bool = False,
+        has_large_items: bool = False,
     ) -> None:
         """Create the pending batch and make its first calls."""
         # The remaining tiers share the time until a query's deadline equally.
@@ -395,7 +429,7 @@ class TierQueue:
             due_s=due_s,
             clock=self._context.clock,
             on_end=on_end,
-            has_large_images=has_large_images,
+            has_large_items=has_large_items,
         )
         batch.run_guarded(partial(self.call_next_members, batch))
 

@@ -34,6 +34,7 @@ from coe.router.core import RouterCore
 from coe.router.demand import DemandMeter
 from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, MemberReply, ModelFailed, Unanswered
 from coe.router.scaling import deployed_placements
+from coe.router.work import mean_length
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
 from coe.serving.drift_state import DriftMemory, DriftStore, FolderStore
@@ -203,6 +204,7 @@ class ActivePlan:
         free_deployments = [p.deployment for p in plan.all_placements if p.api is not None and plan.api(p.api).is_free]
         has_work_curves = any(p.work_by_length for p in plan.all_placements)
         max_length = certified_length(plan)
+        planned_length = mean_length(plan)
 
         return RouterContext(
             plan.pool.classes,
@@ -210,6 +212,7 @@ class ActivePlan:
             latency_s=plan.workload.latency_s,
             slow_tiers=plan.slow_tiers,
             backlog_s=plan.backlog_s,
+            reach=plan.stats.reach,
             scales=plan.scales,
             version=plan.short_fingerprint,
             routers=plan.router.replicas,
@@ -218,7 +221,8 @@ class ActivePlan:
             is_starting=self._is_starting,
             batch_bytes=_max_batch_bytes(),
             round_trip_s=plan.round_trip_s,
-            item_length=length_function(plan.pool) if has_work_curves or max_length else None,
+            item_length=length_function(plan.pool) if has_work_curves or max_length or planned_length else None,
+            mean_length=planned_length,
             certified_length=max_length,
             skips_early_tiers=bool(max_length) and skips_early_tiers(plan),
             on_long_texts=lambda count: LONG_TEXTS.update({plan.workload.reference: count}),

@@ -4,7 +4,8 @@ A tier's queue sends a batch when it is full and a slot is free, or when its old
 idle. A batch ends before the query that would take it beyond its limit of work.
 Every member of the tier is called with the batch; when all have answered, its queries end or join the next tier's queue.
 These are the rules of `coe.router`, implemented a second time. `benchmarks.simulator.reference_engine` is a readable
-version; tests compare both it and the router's own code with this one.
+version; tests compare both it and the router's own code with this one. Every request is one item of a planned size, which
+`coe.router.fair_queue` serves in order of arrival.
 
 Replicas of a placement are a heap of the times at which they are free; batches in flight are a heap of the times at which they
 are done. No memory is allocated per query or per batch. Each router has queues of its own and gets every so many-th query; the

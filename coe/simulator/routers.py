@@ -16,6 +16,7 @@ from coe.router.demand import DemandMeter
 from coe.router.queries import MemberReply, Overloaded
 from coe.router.scaling import deployed_placements
 from coe.router.tightening import Debt
+from coe.router.work import mean_length
 from coe.simulator.auditing import Account
 from coe.simulator.inputs import SimulationInputs
 from coe.simulator.journal import Journal
@@ -63,11 +64,13 @@ class SimulatedRouter:
             latency_s=plan.workload.latency_s,
             slow_tiers=plan.slow_tiers,
             backlog_s=plan.backlog_s,
+            reach=plan.stats.reach,
             routers=plan.router.replicas,
             hedge_after=plan.workload.hedge_after,
             rejects_degraded=plan.workload.rejects_degraded,
             round_trip_s=plan.round_trip_s,
             item_length=None if sizes is None else lambda item: int(sizes.lengths[item[0]]),
+            mean_length=mean_length(plan),
             call=self._call,
             clock=clock,
             record=write if account is None else account.record,

@@ -8,7 +8,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.router.large_images import LOWER_LIMIT_S
 from coe.router.queries import MemberReply, Overloaded, TooMuchWork, Unanswered, Withdrawn
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement, Tier
@@ -159,18 +158,15 @@ def test_images_are_dropped_once_they_cannot_meet_their_deadline():
     assert service.worked_s == pytest.approx(0.8)
 
 
-def test_a_timeout_lowers_the_limit_for_a_while_and_does_not_count_against_the_replica():
+def test_a_timeout_ends_only_its_own_request_and_does_not_count_against_the_replica():
     service = OneReplica(slowdown=2)
 
     async def talk():
         async with running(service.core):
             assert (await service.send(0.8, 0.8))[0] == [Unanswered, Unanswered]
             assert (await service.send(SMALL_S))[0] == [Answer]
-            with pytest.raises(Overloaded):
-                await service.send(0.6)
             assert service.worked_s == pytest.approx(1.6, abs=0.01), "no retry, and no second image"
 
-            await asyncio.sleep(LOWER_LIMIT_S)
             assert (await service.send(0.45))[0] == [Answer]
 
     run_virtually(talk())

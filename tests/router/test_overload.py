@@ -9,6 +9,7 @@ import pytest
 
 from coe.router.capacity import ThroughputEstimate
 from coe.router.queries import Overloaded, Unanswered
+from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Tier
 from coe.types.records import Answer
 from tests.core_case import CASCADE, TABLE, Service, fails, hangs, items, placement
@@ -35,14 +36,14 @@ def test_query_that_would_miss_the_slo_is_rejected_before_any_work() -> None:
     service = Service(CASCADE, batch_size=2, latency_s=0.01)
 
     async def before_the_queues_move() -> None:
-        first = asyncio.ensure_future(service.core.predict(items(range(10))))
+        first = asyncio.gather(*(service.core.predict(items([row])) for row in range(4)), return_exceptions=True)
         await asyncio.sleep(0)
         with pytest.raises(Overloaded) as refused:
             await service.core.predict(items([11]))
-        assert refused.value.retry_after_s == pytest.approx(0.007)  # eleven where four may be
+        assert refused.value.retry_after_s == pytest.approx(0.001)  # five where four may be
         first.cancel()
 
-    asyncio.run(before_the_queues_move())
+    run_virtually(asyncio.wait_for(before_the_queues_move(), 1))
     assert [r.status for r in service.records if isinstance(r, Answer)] == ["refused"]
     assert not service.batches
 
@@ -96,9 +97,12 @@ def test_a_full_last_tier_rejects_only_the_hard_items_of_later_requests() -> Non
     service.faults["large"] = service.slow(0.15)
 
     async def talk() -> None:
-        many = {f"bulk{number}": np.array(hard[:1], dtype=np.float32) for number in range(300)}
-        bulk = asyncio.ensure_future(service.core.predict(many))
-        await asyncio.sleep(0.7)
+        many = {f"q{number}": np.array(hard[:1], dtype=np.float32) for number in range(40)}
+        earlier = []
+        for _ in range(6):
+            earlier.append(asyncio.ensure_future(service.core.predict(many)))
+            await asyncio.sleep(0.005)
+        await asyncio.sleep(0.2)
 
         with pytest.raises(Overloaded):
             await service.core.predict(items(hard[:2]))
@@ -106,7 +110,8 @@ def test_a_full_last_tier_rejects_only_the_hard_items_of_later_requests() -> Non
         assert [type(answer) for answer in mixed] == [Answer, Unanswered]
         assert mixed.retry_after_s
 
-        assert all(isinstance(answer, Answer) for answer in await bulk), "an admitted request is never cut short"
+        for request in earlier:
+            assert all(isinstance(answer, Answer) for answer in await request), "an admitted request is never cut short"
 
     service.during(talk())
 

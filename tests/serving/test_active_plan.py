@@ -150,26 +150,26 @@ def test_each_plan_answers_and_bills_its_queries_after_a_live_change(tmp_path: P
 
 
 def test_rejected_queries_violate_the_availability_slo(tmp_path: Path) -> None:
-    """Ten queries are more than the plan answers in time, so the next two are refused."""
+    """Ten queries are more than the plan answers in time, so the next ten are refused."""
 
     async def run() -> ActivePlan:
         service = ActivePlan(case.plan(), str(tmp_path), member, "replica-1", clock=asyncio.get_running_loop().time)
         first = asyncio.ensure_future(service.predict({f"q{n}": np.array([float(n)]) for n in range(10)}, 20.0))
         await asyncio.sleep(0)
         with pytest.raises(Overloaded):
-            await service.predict({"a": np.array([0.0]), "b": np.array([0.0])}, 20.0)
+            await service.predict({name: np.array([0.0]) for name in "abcdefghij"}, 20.0)
         await first
         await service.close()
         return service
 
     service = run_virtually(run())
     everything = service.totals.view().window("all")
-    assert (everything.requests, everything.failed) == (12, 2)
-    assert 'coe_requests_total{router="replica-1",status="failed"} 2.0' in service.totals.metrics().decode()
+    assert (everything.requests, everything.failed) == (20, 10)
+    assert 'coe_requests_total{router="replica-1",status="failed"} 10.0' in service.totals.metrics().decode()
     written = read_ledger(tmp_path).records
-    assert [a.query_id for a in written if isinstance(a, Answer) and a.status == "refused"] == ["a", "b"]
+    assert [a.query_id for a in written if isinstance(a, Answer) and a.status == "refused"] == list("abcdefghij")
     promises = {p.name: (p.kept, p.observed) for p in summarise(case.plan(), written).promises}
-    assert promises["answers"] == (False, "10 of 12")
+    assert promises["answers"] == (False, "10 of 20")
 
 
 def test_model_exception_is_shown_if_its_calls_fail() -> None:
