@@ -237,13 +237,15 @@ class ModelChoices:
         replica_type = ReplicaType((column,))
         capacity_per_s = problem.capacity_per_s(column)
         late_share = self.candidate.late_shares[self.tier]
+        longest_batch_s = self._longest_batch_s(replica_type, late_share)
 
         previous_s = math.inf
         without_gain = 0
         for floor in _FLOORS if can_choose_floor(self.scaling) else (1,):
             replicas = max(floor, self.min_replicas)
             rate_per_s = min(self.peak_per_s, replicas * capacity_per_s)
-            latency_s = estimate_latency(((replica_type, replicas),), rate_per_s, late_share).latency_s
+            estimate = estimate_latency(((replica_type, replicas),), rate_per_s, late_share)
+            latency_s = max(estimate.latency_s, longest_batch_s)
             credited_s = min(latency_s, (1 - _MIN_GAIN) * previous_s)
             without_gain += floor > self.min_replicas and credited_s < latency_s
             if without_gain > _FLOORS_WITHOUT_GAIN:
@@ -251,6 +253,19 @@ class ModelChoices:
 
             yield floor, credited_s
             previous_s = credited_s
+
+    def _longest_batch_s(self, replica_type: ReplicaType, late_share: float) -> float:
+        """Estimate the time of the largest batch at the peak.
+
+        `estimate_latency` assumes the best batch size, but a free replica takes the whole queue, up to its limit.
+        """
+        column = replica_type.largest
+        replicas = max(1, math.ceil(self.peak_per_s / self._problem.capacity_per_s(column)))
+        estimate = estimate_latency(((replica_type, replicas),), self.peak_per_s, late_share)
+
+        queued = max(1, self.peak_per_s * estimate.latency_s)
+        batch_s = max(seconds for size, seconds in replica_type.batch_s.items() if size <= queued)
+        return (column.profile.error_factor or 1.0) * batch_s
 
 
 def _nearest_share(columns: Sequence[Column], share: float) -> Column:

@@ -42,3 +42,8 @@ def test_the_on_demand_floor_holds_below_the_peak():
     replicas = running_replicas(plan, 0.1 * plan.workload.rate_per_s, Scaling())
     on_demand = {p.member for p in plan.placements if replicas[p.deployment] and not p.node_type.endswith("spot")}
     assert on_demand == set(plan.cascade.members)
+
+
+def test_large_batch_limits_do_not_crowd_out_the_layouts_that_meet_a_tight_slo():
+    """The opponent's `placement` costs $944 a month, with a smaller batch size."""
+    assert month_plan(month_project(12094)).month.autoscaled.usd < 1.02 * 944
