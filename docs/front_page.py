@@ -1,8 +1,8 @@
-"""Run the demo, and renew the excerpts and pictures that show it.
+"""Run the demo, and renew the excerpts and the screenshot that show it.
 
     python -m docs.front_page
 
-This writes the output of `make demo` into the README, its report into cost-reports.md, and its plan into cascade.svg.
+This writes the output of `make demo` into its folder's README, and its report into cost-reports.md.
 With Chromium installed, it also takes the screenshot service-page.png. It starts Ray, so run it on an idle machine.
 """
 
@@ -16,15 +16,12 @@ import sys
 import time
 from pathlib import Path
 
-import coe
-from benchmarks.diagram.overview import overview
 from docs.examples import DOCS, run_command, update_output
 
 ROOT = DOCS.parent
 PROJECT = ROOT / "deployments" / "digits"
-README = ROOT / "README.md"
+README = PROJECT / "README.md"
 COST_REPORTS = DOCS / "cost-reports.md"
-PICTURE = DOCS / "cascade.svg"
 SCREENSHOT = DOCS / "service-page.png"
 
 DEMO_COMMAND = "make demo"
@@ -78,9 +75,6 @@ def main() -> None:
 
     with contextlib.chdir(ROOT):
         write_output(COST_REPORTS, REPORT_COMMAND, run_command(REPORT_COMMAND))
-
-    plan = coe.open(PROJECT).plan()
-    PICTURE.write_text(overview(plan, coe.monthly(plan)), encoding="utf-8")
 
     if chromium := shutil.which("chromium"):
         take_screenshot(chromium)

@@ -36,8 +36,26 @@ def test_each_result_is_one_figure_of_the_section_that_it_links_to(row: str) -> 
     assert figure in benchmark_sections()[anchor]
 
 
-def test_the_first_example_is_the_demos_project() -> None:
-    shown = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[0])
+def example(number: int) -> dict:
+    return yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[number])
+
+
+def test_the_first_example_is_the_zero_shot_project() -> None:
+    project = yaml.safe_load((ROOT / "deployments/zero-shot/coe.yaml").read_text(encoding="utf-8"))
+
+    assert example(0) == project
+
+
+def test_the_first_picture_has_the_published_dollars() -> None:
+    picture = (ROOT / "docs/cascade.svg").read_text(encoding="utf-8")
+    cascade, baseline = re.findall(r">(\$[\d,]+) a month", picture)
+
+    assert f"{cascade} a month, instead of {baseline}" in README
+    assert f"{cascade} instead of {baseline}" in benchmark_sections()["the-zero-shot-example"]
+
+
+def test_the_second_example_is_the_demos_project() -> None:
+    shown = example(1)
     project = yaml.safe_load((ROOT / "deployments/digits/coe.yaml").read_text(encoding="utf-8"))
 
     assert shown == {key: value for key, value in project.items() if key not in ("timings", "memory_gib")}

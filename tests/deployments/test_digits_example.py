@@ -71,15 +71,12 @@ def test_the_readme_shows_the_output_of_the_demo(demo: subprocess.CompletedProce
     assert amounts(shown) <= amounts(demo.stdout), RENEW
 
 
-def test_the_readmes_picture_shows_the_demo(demo: subprocess.CompletedProcess[str], project: coe.Project) -> None:
-    def labels(svg: str) -> list[str]:
-        return [re.sub(r"\d+%", "N%", label) for label in re.findall(r">([^<]+)</text>", svg)]
-
+def test_a_plans_picture_has_the_billed_dollars(demo: subprocess.CompletedProcess[str], project: coe.Project) -> None:
     plan = project.plan()
-    shown = front_page.PICTURE.read_text(encoding="utf-8")
+    shown = amounts(overview(plan, coe.monthly(plan)))
 
-    assert labels(shown) == labels(overview(plan, coe.monthly(plan))), RENEW
-    assert amounts(shown) <= amounts(demo.stdout), RENEW
+    assert len(shown) > len(plan.nodes)
+    assert shown <= amounts(demo.stdout)
 
 
 @pytest.mark.usefixtures("project")

@@ -61,7 +61,7 @@ def write_readme_project(folder):
     networks["write_all"]()
 
     folder.mkdir()
-    file = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[0])
+    file = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[1])
     for name in ("conv", "recurrent", "large"):
         file["models"][name] = f"{name}.onnx"
         model = networks[name]()
