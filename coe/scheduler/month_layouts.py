@@ -88,8 +88,9 @@ class MonthLayout:
 
     @cached_property
     def hardware(self) -> Hashable:
-        """The devices of the models."""
-        return tuple((d.column.member, d.column.offer.node_type, d.column.on_vcpus) for d in self.deployments)
+        """The GPU types of the models. Layouts that differ only in markets or in the host of vCPUs perform alike."""
+        columns = (deployment.column for deployment in self.deployments)
+        return tuple((column.member, "" if column.uses_vcpus else column.offer.accelerator) for column in columns)
 
     def place(self) -> PlacedCandidate | None:
         """Return the layout at the peak, or None if it violates a constraint other than the latency SLO."""

@@ -44,6 +44,6 @@ def test_the_on_demand_floor_holds_below_the_peak():
     assert on_demand == set(plan.cascade.members)
 
 
-def test_large_batch_limits_do_not_crowd_out_the_layouts_that_meet_a_tight_slo():
-    """The opponent's `placement` costs $944 a month, with a smaller batch size."""
-    assert month_plan(month_project(12094)).month.autoscaled.usd < 1.02 * 944
+@pytest.mark.parametrize(("seed", "opponent_usd"), [(12094, 944), (13033, 978)], ids=["batch limits", "equal GPUs"])
+def test_similar_layouts_do_not_crowd_out_those_that_meet_a_tight_slo(seed, opponent_usd):
+    assert month_plan(month_project(seed)).month.autoscaled.usd < 1.02 * opponent_usd
