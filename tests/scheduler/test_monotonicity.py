@@ -44,6 +44,7 @@ def test_the_on_demand_floor_holds_below_the_peak():
     assert on_demand == set(plan.cascade.members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "opponent_usd"), [(12094, 944), (13033, 978)], ids=["batch limits", "equal GPUs"])
 def test_similar_layouts_do_not_crowd_out_those_that_meet_a_tight_slo(seed, opponent_usd):
     assert month_plan(month_project(seed)).month.autoscaled.usd < 1.02 * opponent_usd

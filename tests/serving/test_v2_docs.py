@@ -50,7 +50,7 @@ def test_the_commands_print_what_stands_below_them(tmp_path: Path) -> None:
 
 
 def test_the_settings_are_keys_of_a_service() -> None:
-    (text,) = [text for kind, text in BLOCKS if kind == "yaml"]
+    (text,) = [text for kind, text in BLOCKS if kind == "yaml" and text.startswith("service:")]
     settings = ServiceSettings.model_validate(yaml.safe_load(text)["service"])
     assert settings.access == Access(access_log=True)
 
