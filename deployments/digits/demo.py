@@ -126,7 +126,7 @@ def screen(
     right = next(row for row in report.accuracy if row.role == "cascade").accuracy
     verdict = "All requirements were met." if not report.missed else f"Not met: {'; '.join(report.missed)}."
     paragraphs = [
-        f"{report.month.sentence} {report.month.basis} The models' timings and memory sizes are made up.",
+        f"{report.month.sentence} The nodes are simulated, and the models' timings and memory sizes are made up.",
         check.tiers(cards=True),
         rent_by_node_type(check.plan, report),
         check.accuracy(),
