@@ -40,7 +40,7 @@ HERE = Path(__file__).resolve().parent
 CACHE = HERE / ".cache"
 ON_CPUS = CACHE / "on-cpus"
 
-PROJECT_SENTENCES = 1250
+PROJECT_SENTENCES = 1000
 NEW_SENTENCES = 100
 TIMED_SENTENCES = 12
 RATE_PER_S = 2.0
