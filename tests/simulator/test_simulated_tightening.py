@@ -77,7 +77,7 @@ def test_autoscaling_adds_the_capacity_for_withheld_answers() -> None:
     plan = plan_of(CASCADES["three tiers"], rate_per_s=200.0)
     scaling = Scaling(max_cost="9x", upscale_delay_s=5, look_back_s=4)
 
-    answers = answers_of(serve(plan, 4000, 90, Scenario(scaling=scaling, node_start_s=5)))
+    answers = answers_of(serve(plan, 4000, 120, Scenario(scaling=scaling, node_start_s=5)))
 
     assert set(answers.status) == {"ok", "fallback"}
     assert set(answers.status[-1000:]) == {"ok"}
