@@ -220,7 +220,7 @@ class Flow:
 
 @dataclass(slots=True, eq=False)
 class Request:
-    """What the queries of a request with several items share."""
+    """The state shared by the queries of a request with several items."""
 
     items: int
     decoding_s: float = 0.0
