@@ -72,7 +72,7 @@ class VirtualService:
     Args:
         project: A project from `write_project`.
         age_s: How long ago the virtual clock starts.
-        seed: The seed of the audits.
+        seed: The seed of the audits and of the sample of inputs.
         demand: Measures the work for autoscaling.
         speedup: How many times faster than planned the models are.
     """
@@ -110,6 +110,7 @@ class VirtualService:
             sampler=sampler,
             clock=self.now_s,
             demand=demand,
+            sample_seed=seed,
         )
 
     def now_s(self) -> float:

@@ -109,6 +109,7 @@ class ActivePlan:
         drift_store: Keeps the audits' state in the cluster, in addition to the ledger's directory.
         withdraw: Asks a replica to drop a call that is overdue.
         is_starting: Returns whether a model has yet to load for the first time.
+        sample_seed: The seed of the sample of inputs; None draws one.
     """
 
     def __init__(
@@ -133,6 +134,7 @@ class ActivePlan:
         drift_store: DriftStore | None = None,
         withdraw: Callable[[asyncio.Future[MemberReply]], None] = lambda _call: None,
         is_starting: Callable[[], bool] = bool,
+        sample_seed: int | None = None,
     ) -> None:
         self.plan = plan
         self.demand = demand
@@ -171,7 +173,8 @@ class ActivePlan:
         self._inputs = None
         self._sample_expiry = None
         if ledger_dir is not None and limits is not None and limits.input_rows:
-            self._inputs = InputSampler(Path(ledger_dir).expanduser(), plan.pool, limits, clock(), random.Random())
+            rng = random.Random(sample_seed)
+            self._inputs = InputSampler(Path(ledger_dir).expanduser(), plan.pool, limits, clock(), rng)
             self.totals.samples_inputs = True
             self.totals.input_sample_alerts = self._inputs.alerts
         elif ledger_dir is not None:

@@ -267,11 +267,16 @@ def test_positives_alone_give_recall_and_precision_across_plans(tmp_path: Path) 
 
 
 def test_a_small_sample_keeps_the_data_and_the_advised_size_replaces_it(tmp_path: Path) -> None:
-    def recertify_on(count: int, age_s: float, noise: float = 0.2):
+    def payments(count: int) -> np.ndarray:
+        rows = scores(count, spread=0.3) - 2
+        rows[::25] += 5  # Both models find every fraud, so only the number of rows decides.
+        return rows
+
+    def recertify_on(count: int, age_s: float):
         settings = f"service: {{ledger: {{input_rows: {count}}}}}\n"
         guarantee = f"{DIFFERS}, each_class: {{fraud: within 10 points}}"
-        service = VirtualService(write_project(tmp_path, scores(8000) - 2.5, guarantee, settings), age_s, speedup=ROOMY)
-        service.send(scores(count, noise) - 2.5)
+        service = VirtualService(write_project(tmp_path, payments(8000), guarantee, settings), age_s, speedup=ROOMY)
+        service.send(payments(count))
         service.stop()
         return run(tmp_path, "sample", "--recertify")
 
@@ -281,8 +286,7 @@ def test_a_small_sample_keeps_the_data_and_the_advised_size_replaces_it(tmp_path
     assert coe.open(tmp_path).file.data.file == "rows.csv"
     assert len(coe.read(tmp_path / ".coe/looks.yaml").questions) == 1
 
-    # The sample is random, and the advised size only makes a certificate likely. So these queries are easier.
-    assert "Also certified" in recertify_on(int(advice[1].replace(",", "")), 600, noise=0.02).text
+    assert "Also certified" in recertify_on(int(advice[1].replace(",", "")), 600).text
     assert coe.open(tmp_path).file.data.file != "rows.csv"
 
 
