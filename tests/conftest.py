@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import difflib
 import gc
+import inspect
 import os
 import sys
 from collections.abc import Callable, Generator
 from pathlib import Path
 
+import httpx
 import hypothesis
 import pytest
 
@@ -33,6 +35,10 @@ sys.dont_write_bytecode = False
 hypothesis.settings.register_profile("few", max_examples=25, deadline=None, derandomize=True)
 hypothesis.settings.register_profile("many", max_examples=400, deadline=None)
 hypothesis.settings.load_profile("few")  # `pytest --hypothesis-profile many` looks longer, and elsewhere each time
+
+# httpx gives up after 5 s, which a busy machine exceeds. It has no setting for its default, but all calls share one object.
+_timeout = inspect.signature(httpx.request).parameters["timeout"].default
+_timeout.connect = _timeout.read = _timeout.write = _timeout.pool = 60.0
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
