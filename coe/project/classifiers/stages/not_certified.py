@@ -56,7 +56,8 @@ def explain_failure(
     cascade = front.candidates[0].cascade
     answers = route(cascade, sample).answer
     counts = PairedCounts.from_answers(answers, sample, front.reference, front.claim, front.strata_limits)
-    bound = counts.upper_bound(initial_levels(front, certificate.tested_at)[0], front.epsilon)
+    level = initial_levels(front, certificate.tested_at)[0]
+    bound = counts.upper_bound(level, front.epsilon)
     is_too_high = bound > front.epsilon  # otherwise the cascade fails on a class
     bound = _round_up(max(bound, 0.0))
 
@@ -75,7 +76,7 @@ def explain_failure(
             f"{points(front.epsilon)}."
         )
 
-    sentences += _failed_classes(answers, sample, front, certificate.tested_at)[:MAX_CLASSES]
+    sentences += _failed_classes(answers, sample, front, level)[:MAX_CLASSES]
 
     if comparison.few_groups is not None:
         sentences.append(str(comparison.few_groups))
