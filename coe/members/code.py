@@ -252,7 +252,7 @@ _parsing = threading.Lock()
 """In some releases of Python 3.11, `ast.parse` raises `SystemError` when two threads call it at once."""
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=4096)
 def _import_statements(code: bytes) -> tuple[ast.AST, ...]:
     """Return the imports anywhere in a module. Many models may share one, and each needs its fingerprint often."""
     with _parsing:
@@ -261,7 +261,7 @@ def _import_statements(code: bytes) -> tuple[ast.AST, ...]:
 
 
 def _imports(source: Path, folder: Path) -> Iterator[Path]:
-    """Files of the folder that a module imports anywhere in its code."""
+    """Return the folder's files that a module imports anywhere in its code. A checkout of coe counts as installed."""
     try:
         statements = _import_statements(source.read_bytes())
     except (OSError, SyntaxError, ValueError):  # reported when the file is loaded
@@ -275,6 +275,9 @@ def _imports(source: Path, folder: Path) -> Iterator[Path]:
         else:
             continue
         for name in names:
+            if start == folder and name.partition(".")[0] == "coe":
+                continue
+
             place = start
             for part in name.split("."):
                 place = place / part

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from coe.members.base import make_runner
-from coe.members.code import make_importable, unload_modules
+from coe.members.code import make_importable, source_files, unload_modules
 from coe.types import Member, Pool
 
 
@@ -135,3 +135,13 @@ def test_a_function_is_imported_again_after_an_edit(folder, edited):
     assert answer(folder, weights="weights.txt") == pytest.approx(0.7)
     unload_modules(folder)
     assert not {"own_models", "shared_code", "shared_code.constants"} & sys.modules.keys()
+
+
+def test_a_checkout_of_coe_is_not_part_of_a_model(folder):
+    (folder / "coe").mkdir()
+    (folder / "coe/__init__.py").touch()
+    (folder / "features.py").touch()
+    (folder / "own_models.py").write_text("import coe, features\n")
+
+    member = Member(name="m", runner="callable", model="own_models:answer")
+    assert [path.name for path in source_files(member, folder)] == ["own_models.py", "features.py"]
