@@ -1,4 +1,7 @@
-"""A pytest plugin that continues an interrupted run: `--resume=FILE` records outcomes, and leaves out what passed."""
+"""A pytest plugin that continues an interrupted run: `--resume=FILE` records outcomes, and leaves out what passed.
+
+pytest prints failures only at the end of a run, so they are also appended to a file with the suffix `.log`.
+"""
 
 from __future__ import annotations
 
@@ -48,10 +51,16 @@ class _Recorder:
         items[:] = [item for item in items if _name(item) not in self._passed]
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if self._is_worker:
+            return
+
+        if not report.passed:
+            with self._path.with_suffix(".log").open("a", encoding="utf-8") as log:
+                log.write(f"=== {report.outcome}: {_name(report)}\n{report.longreprtext}\n\n")
+
         phases = self._phases[report.nodeid]
         phases.add(report.outcome)
-
-        if report.when == "teardown" and not self._is_worker:
+        if report.when == "teardown":
             worst = next(outcome for outcome in ("failed", "skipped", "passed") if outcome in phases)
             record_outcome(self._path, _name(report), worst)
 

@@ -64,6 +64,7 @@ def test_only_what_has_not_passed_runs_again(run, monkeypatch):
     monkeypatch.setenv("WORKERS", "-p xdist.plugin -n 1 --dist=loadgroup")
     assert run() == (0, "passed 2 passed")
     assert Path("build/runs").read_text() == "x"
+    assert "needs root" in next(Path("build").rglob("test-long.log")).read_text()
 
 
 def test_a_change_must_be_committed_and_tested_again(run):
