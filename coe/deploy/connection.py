@@ -24,6 +24,7 @@ from coe.utils.private_api import (
     GcsNodeInfo,
     ensure_token_if_auth_enabled,
     find_node_ids,
+    forget_serve_client,
     rejects_connection,
     stop_long_polls,
 )
@@ -52,6 +53,8 @@ def connect(address: str, within_s: float = CONNECT_S, *, runtime_env: dict[str,
             _in_time(join, address, within_s, why)
         except AuthenticationError as error:
             raise _refused(address, error) from None
+
+    forget_serve_client()
 
 
 def start_here() -> None:

@@ -46,6 +46,7 @@ PRIVATE_NAMES = {
     "build_app": "ray.serve._private.build_app:build_app",
     "call_app_builder": "ray.serve._private.api:call_user_app_builder_with_args_if_necessary",
     "get_serve_client": "ray.serve.context:_get_global_client",
+    "set_serve_client": "ray.serve.context:_set_global_client",
     "serve_start": "ray.serve._private.api:serve_start",
     "DeploymentConfig": "ray.serve._private.config:DeploymentConfig",
     "deploy_args_to_deployment_info": "ray.serve._private.deploy_utils:deploy_args_to_deployment_info",
@@ -191,6 +192,15 @@ def rejects_connection(address: str, timeout_s: float) -> bool:
 def serve_controller() -> Any:
     """Return the actor handle of Ray Serve's controller on the connected cluster."""
     return __getattr__("get_serve_client")()._controller
+
+
+def forget_serve_client() -> None:
+    """Drop the cached client of Ray Serve's controller. Call it after connecting to a cluster.
+
+    Ray Serve keeps the client while the driver's job ID is the same, but job IDs start from 1 on every cluster.
+    """
+    if "ray.serve" in sys.modules:
+        __getattr__("set_serve_client")(None)
 
 
 def stop_long_polls() -> None:

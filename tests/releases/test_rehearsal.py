@@ -28,10 +28,12 @@ def test_misplaced_and_missing_replicas_fail_their_checks():
 @pytest.mark.long
 @pytest.mark.serving
 def test_the_stored_plan_is_rehearsed_on_real_nodes(command):
-    table = command("rehearse plan.yaml --time-limit 300")
+    # On the second cluster, this process has the same job ID, by which Ray Serve caches its client.
+    for _ in range(2):
+        table = command("rehearse plan.yaml --time-limit 300")
 
-    assert "MISSING" not in table
-    assert "4 by tier 1, 4 by tier 2" in table
+        assert "MISSING" not in table
+        assert "4 by tier 1, 4 by tier 2" in table
 
 
 def test_a_plan_with_too_many_processes_is_refused(command):

@@ -136,6 +136,7 @@ NAME_CHECKS = {
     "build_app": accepts("application", name="shop", route_prefix="/", logging_config=None),
     "call_app_builder": accepts("builder", {}),
     "get_serve_client": accepts(raise_if_no_controller_running=False),
+    "set_serve_client": accepts(None),
     "serve_start": accepts(http_options=None, grpc_options=None, proxy_location=None),
     "DeploymentConfig": check_deployment_config,
     "deploy_args_to_deployment_info": accepts("name", b"deployment", b"replica", "job", app_name="shop"),
