@@ -6,6 +6,7 @@ plan must pass it. The other functions derive a solution's cost, utilization and
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 
 from coe.cost.capacity import expected_batch, service_s
@@ -82,9 +83,13 @@ def expected_batches(problem: PlacementProblem, solution: Solution) -> dict[int,
             mean_batch[c] = 1.0
             continue
 
+        # The member's other devices may be much slower or faster, so they count by the traffic that they take.
+        peers = _replicas_of(problem, solution.replicas, column.member)
+        traffic_per_s = {peer: sum(solution.flows_per_s[peer]) for peer in peers}
+        scale = sum(traffic_per_s.values()) / traffic_per_s[c] if traffic_per_s[c] else math.inf
+        devices = scale * peers[c] * column.share
+
         # Each router forms its own batches, from its part of the load and for its part of the devices.
-        replicas = _replicas_of(problem, solution.replicas, column.member)
-        devices = sum(count * problem.columns[peer].share for peer, count in replicas.items())
         mean_batch[c] = expected_batch(
             column.profile,
             problem.demand_per_s[column.member] / problem.router_replicas,

@@ -68,7 +68,8 @@ class Judge:
         key = _performance_key(placed)
         if key not in self._acceptances:
             plan = build_plan(placed, self._inputs)
-            self._acceptances[key] = self.test(plan, _slowdowns(placed, plan))
+            is_late = _has_late_deployment(placed, plan)
+            self._acceptances[key] = None if is_late else self.test(plan, _slowdowns(placed, plan))
 
         acceptance = self._acceptances[key]
         return None if acceptance is None else replace(placed, acceptance=acceptance)
@@ -131,6 +132,24 @@ class Judge:
             arrival_s = stream(_SEED, "arrivals").exponential(1 / rate_per_s, queries).cumsum()
             self._queries[rate_per_s, queries] = QueryLoad(arrival_s, items_of(sample, queries, None, _SEED), routing)
         return replace(self._queries[rate_per_s, queries], routing=routing)
+
+
+def _has_late_deployment(placed: PlacedCandidate, plan: Plan) -> bool:
+    """Return whether one of a model's deployments exceeds the SLO with the mean batch of its main deployment.
+
+    They take their batches from one queue. A simulation would accept such a deployment if its traffic were below the
+    share of queries that may be late, although it answers almost none of them in time.
+    """
+    problem = placed.problem
+    written = {pin.member for pin in problem.counted}
+    for member, tier in problem.tier_of.items():
+        if tier not in problem.path or member in written:
+            continue
+
+        *others, main = sorted((p for p in plan.placements if p.member == member), key=lambda p: p.traffic)
+        if any(other.batch_s(main.expected_batch) > problem.latency_s for other in others):
+            return True
+    return False
 
 
 def _slowdown_factors(placed: PlacedCandidate) -> list[float]:

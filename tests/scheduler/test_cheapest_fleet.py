@@ -148,3 +148,32 @@ def test_the_result_does_not_depend_on_the_order_of_the_instance_types():
     backward = Prices(offers=project.prices.offers[::-1])
 
     assert cheapest_fleet(replace(project.request, prices=backward)).best.usd_per_hour == project.rent_usd_per_hour()
+
+
+def fast_and_slow(slow_item_s, rate_per_s, latency_s):
+    """A model that needs large batches on the only fast GPU, beside cheap and slow ones."""
+
+    def batched(accelerator, call_s, item_s):
+        seconds = {size: call_s + size * item_s for size in (1, 256)}
+        timings = tuple(BatchTiming(batch_size=n, latency_p50_s=s, latency_p99_s=s) for n, s in seconds.items())
+        return timed("large", 1.0, accelerator, memory_gib=39.0).model_copy(update={"timings": timings})
+
+    profiles = (batched("T4", 0.028, 100 / 256_000), batched("K80", 0.0, slow_item_s))
+    slow = GPU.model_copy(update={"node_type": "slow", "accelerator": "K80", "usd_per_hour": 0.01})
+    project = project_of(LARGE, *profiles, rate_per_s=rate_per_s, latency_s=latency_s, target_utilisation=0.6)
+    return replace(project, prices=Prices(offers=(GPU, slow)))
+
+
+def test_no_replica_gets_only_batches_that_it_answers_late():
+    # One fast GPU carries 1,200/s. The rest is less than the 1% that may be late.
+    plan = fast_and_slow(slow_item_s=0.2, rate_per_s=1202, latency_s=1.0).plan()
+
+    assert {placement.node_type for placement in plan.placements} == {"gpu"}
+
+
+def test_slow_replicas_do_not_make_a_fast_one_busier_than_all_the_time():
+    plan = fast_and_slow(slow_item_s=0.1, rate_per_s=1250, latency_s=100.0).plan()
+
+    assert len(plan.placements) == 2
+    assert all(1250 * p.traffic * p.expected_busy_s <= p.replicas * 1.001 for p in plan.placements)
+    assert plan.cost.usd_per_hour_usage <= plan.cost.usd_per_hour_allocation
