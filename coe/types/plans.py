@@ -319,10 +319,8 @@ def break_even(plan: Plan) -> str:
         first = next(i for i, win in enumerate(wins) if win)
         return f"The cascade is cheaper at {significant(known[first][0], 4)}/s, but not at every higher load; see the table."
     low, high = known[last_loss][0], known[last_loss + 1][0]
-    return (
-        f"Break-even is between {significant(low, 4)}/s and {significant(high, 4)}/s; below that, a single model "
-        "costs no more."
-    )
+    below = "either may be cheaper" if any(wins[:last_loss]) else "a single model costs no more"
+    return f"Break-even is between {significant(low, 4)}/s and {significant(high, 4)}/s; below that, {below}."
 
 
 def _usd(value: float | None) -> str:

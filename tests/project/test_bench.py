@@ -16,8 +16,10 @@ import yaml
 from coe.cli.main import run as run_command
 from coe.data.dataset import DataSet
 from coe.errors import Unavailable
+from coe.project.classifiers.serve.bench import _summary
 from coe.project.classifiers.serve.load_test import drive
 from coe.web.load import open_loop, request_bytes
+from tests import factories
 from tests.project.stub_service import Handler, stub
 
 ROWS = 50
@@ -131,6 +133,17 @@ def test_a_run_without_answers_ends_with_the_reason() -> None:
     refused = "none of the 50 queries were answered: 50 with status 503.*the queues are full"
     with stub(status=503) as service, pytest.raises(Unavailable, match=refused):
         drive(service.url, DATA, rate_per_s=500.0)
+
+
+def test_the_summary_says_why_some_queries_failed() -> None:
+    with stub() as service:
+        run = drive(service.url, DATA, rate_per_s=500.0)
+    assert "Failed" not in _summary(run, factories.workload(), 500.0)
+
+    failed = [run.answers[0].model_copy(update={"http_status": status}) for status in (503, 503, 0)]
+    summary = _summary(run.model_copy(update={"answers": (*run.answers, *failed)}), factories.workload(), 500.0)
+    assert "Failed: 2 with status 503; 1 without a response." in summary
+    assert "lower --load" in summary
 
 
 def test_dropped_connections_count_as_no_response() -> None:

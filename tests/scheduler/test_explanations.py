@@ -50,6 +50,7 @@ def test_load_points_match_the_plans_at_those_loads() -> None:
     ("loads", "expected"),
     [
         ([(1, 2.0, 1.0), (10, 2.0, 3.0)], "Break-even is between 1/s and 10/s"),
+        ([(1, 1.0, 2.0), (5, 2.0, 2.0), (10, 2.0, 3.0)], "and 10/s; below that, either may be cheaper"),
         ([(1, 2.0, 1.0), (10, 3.0, 3.0)], "The cascade is not cheaper than a single model at any of these loads"),
         ([(1, 1.0, 2.0), (10, 2.0, None)], "is cheaper than a single model at all of these loads"),
         ([(1, 1.0, 2.0), (10, 3.0, 2.5)], "cheaper at 1/s, but not at every higher load"),

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 BENCH = "bench.json"
 """The file in `.coe` with the last run of `coe bench`."""
 ESTIMATED = "All models ran on one machine; costs are estimates for the planned instance types."
-NOT_AUTOSCALED = "Nothing is released here, so both sides are priced as fixed fleets."
+NOT_AUTOSCALED = "This machine cannot autoscale, so both sides are priced as fixed fleets."
 ESTIMATED_PRICE = (
     "The price of this machine is an estimate, based on a similar instance type. "
     "State its price with `machines: {here: 0.40}`."

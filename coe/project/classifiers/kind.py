@@ -133,7 +133,12 @@ class Classifiers(ProjectKind):
 
         stages = self.results.stages
         request = stages.plans.request([plan.cascade.unmonitored])
-        return trade_offs(plan, request, stages.cascades.candidate_front(), self.results.predictions())
+
+        step = "pricing other cascades"
+        self.project.progress(step, 0, 1)
+        priced = trade_offs(plan, request, stages.cascades.candidate_front(), self.results.predictions())
+        self.project.progress(step, 1, 1)
+        return priced
 
     def simulate(self, options: SimulateOptions) -> Output:
         from coe.simulator.trial import Simulation

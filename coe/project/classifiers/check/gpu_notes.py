@@ -134,7 +134,7 @@ def float16_saving(
     selection = f", and name {variants} in `cascade`" if is_explicit else ""
     return Tip(
         f"In float16 this cascade would cost about {1 - float16_usd / float32_usd:.0%} less "
-        f"({dollars(float32_usd - float16_usd)} a month saved; estimated, not certified). "
+        f"(a further {dollars(float32_usd - float16_usd)} a month; estimated, not certified). "
         f"To certify it, add `precision: [float32, float16]` to {', '.join(candidates)}{selection}.{rival}",
         float32_usd - float16_usd,
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -9,7 +10,7 @@ import numpy as np
 from coe.data.dataset import DataSet
 from coe.errors import Command, Unavailable
 from coe.project.classifiers.bills import BENCH
-from coe.project.classifiers.serve.load_test import drive
+from coe.project.classifiers.serve.load_test import drive, summarize_failures
 from coe.project.on_cluster import SERVED, collect
 from coe.project.quantities import per_second
 from coe.project.running import running
@@ -84,6 +85,10 @@ def _summary(run: Bench, workload: Workload, rate_per_s: float) -> str:
         f"{len(answered):,} of {len(run.answers):,} queries answered at {rate_per_s:g}/s, {quality}; "
         f"latency p50 {1000 * p50_s:.0f} ms, p99 {1000 * p99_s:.0f} ms"
     )
+    if failures := Counter(answer.http_status for answer in run.answers if answer.http_status != 200):
+        summary += f"\nFailed: {summarize_failures(failures, {})}."
+    if failures.keys() & {503, 504}:
+        summary += " The service is overloaded, or a model is down. Try a lower --load."
     if not run.has_kept_up:
         summary += (
             f"\nThe client could not keep up and sent queries up to {run.late_p99_s:.3f} s late, "

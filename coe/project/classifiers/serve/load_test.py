@@ -99,7 +99,7 @@ def drive(
     # The load starts slightly after `started_s`, so its last answer arrives later than its `done_s`.
     ended_s = time.time() + clock_offset_s
     if not load.statuses.get(200):
-        failures = _failure_summary(load.statuses, first_error_by_status)
+        failures = summarize_failures(load.statuses, first_error_by_status)
         raise Unavailable(f"none of the {count:,} queries were answered: {failures}")
 
     recorded = tuple(answer for answer in answers if answer is not None)
@@ -188,12 +188,13 @@ def _get(url: str, **options: Any) -> httpx.Response:
         return client.get(url, **options)
 
 
-def _failure_summary(counts: Mapping[int, int], reasons: Mapping[int, str]) -> str:
+def summarize_failures(counts: Mapping[int, int], reasons: Mapping[int, str]) -> str:
     """List the failures by HTTP status, most frequent first. Status 0 means that there was no response."""
     failures = []
     for status, count in Counter(counts).most_common():
         if status:
-            failures.append(f"{count:,} with status {status} ({reasons.get(status, '')})")
+            reason = f" ({reasons[status]})" if status in reasons else ""
+            failures.append(f"{count:,} with status {status}{reason}")
         else:
             failures.append(f"{count:,} without a response")
     return "; ".join(failures)
