@@ -55,6 +55,7 @@ timings:
   second: {core: {1: 50 ms, 8: 400 ms}, T4: {1: 2 ms, 32: 5 ms}, L4: {1: 20 ms, 32: 640 ms}}
   third:  {core: {1: 50 ms, 8: 400 ms}, T4: {1: 2 ms, 32: 5 ms}, L4: {1: 20 ms, 32: 640 ms}}
   large:  {core: {1: 200 ms, 8: 1600 ms}, T4: {1: 150 ms, 32: 4800 ms}, L4: {1: 12 ms, 32: 300 ms}}
+placement: {large: {machine: L4, replicas: 1}}
 promise: {accuracy: within 1% of large, p99: 500 ms, load: 100/s}
 service: {host: 0.0.0.0, access: {anyone: true}}
 """
