@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import statistics
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -41,6 +42,7 @@ pytestmark = pytest.mark.serving
 
 MACHINE, NAME = "aws/c7i.xlarge", "failures"
 PATIENCE_S, AFTER_S = 600.0, 5.0
+MAX_PER_S = 2.0
 MAX_UNBILLED_S = 30.0
 """The most by which the bill may differ from the clock: a gateway starts and ends some seconds apart from its servers."""
 
@@ -131,6 +133,12 @@ class Trial:
             self.phases[-1].cheap += reply.headers["x-coe-tier"] == "1"
             self.phases[-1].latencies_s.append(time.monotonic() - began_s)
 
+    def sustainable_per_s(self) -> float:
+        """Return a load that this machine carries. Overloaded servers save nothing, so no route would be certified."""
+        for number in range(8):
+            self.ask(number)
+        return min(MAX_PER_S, 0.5 / statistics.median(self.phases[0].latencies_s))
+
     @contextmanager
     def load(self, per_s: float) -> Iterator[None]:
         """A block in which requests leave at a steady rate."""
@@ -160,7 +168,7 @@ class Trial:
         print(f"| {p.name} | {counts} | {max(p.latencies_s, default=0):.1f} s | {took_s:.0f} s |", flush=True)
 
 
-def run(trial: Trial, per_s: float, usd_per_hour: float) -> None:
+def run(trial: Trial, usd_per_hour: float) -> None:
     """Inject all faults, and check the requests and the bill. `usd_per_hour` is the price of the two nodes."""
     events: list[tuple[Phase, Callable[[], None]]] = [
         (Phase("cheap server, kill -9", True), lambda: trial.server("small").kill()),
@@ -175,7 +183,7 @@ def run(trial: Trial, per_s: float, usd_per_hour: float) -> None:
     print(
         "| | answered | by the cheap tier | failed | streams cut | slowest | recovered after |\n|---|--:|--:|--:|--:|--:|--:|"
     )
-    with trial.load(per_s):
+    with trial.load(trial.sustainable_per_s()):
         trial.report_when(lambda: trial.phases[0].cheap, time.monotonic())
         for phase, cause in events:
             trial.phases.append(phase)
@@ -204,6 +212,6 @@ def test_only_streams_on_a_lost_server_fail_and_all_node_time_is_billed(
         cluster = local_cluster.up(Fleet(name=NAME, nodes=nodes), state)
         with connected(cluster.address):
             trial = Trial(tmp_path, cluster, os.environ["LLM_SERVER"])
-            run(trial, per_s=2.0, usd_per_hour=2 * offer.usd_per_hour)
+            run(trial, usd_per_hour=2 * offer.usd_per_hour)
     finally:
         local_cluster.down(state)
