@@ -52,6 +52,7 @@ def make_importable(base_dir: Path) -> None:
     importlib.invalidate_caches()
     earlier = [f for f in _importable if f != folder]
     own = {path.stem for path in base_dir.iterdir() if path.suffix == ".py" or path.is_dir()} if earlier else set()
+    own.discard("coe")  # A second import of the running package would duplicate its classes.
     for name, module in list(sys.modules.items()):
         file = getattr(module, "__file__", None)
         if file and name.partition(".")[0] in own and _is_in(file, earlier) and not _is_in(file, [folder]):

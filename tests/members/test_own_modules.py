@@ -137,7 +137,10 @@ def test_a_function_is_imported_again_after_an_edit(folder, edited):
     assert not {"own_models", "shared_code", "shared_code.constants"} & sys.modules.keys()
 
 
-def test_a_checkout_of_coe_is_not_part_of_a_model(folder):
+def test_a_checkout_of_coe_is_not_part_of_a_model_and_stays_imported(folder, monkeypatch):
+    running = sys.modules["coe"]
+    monkeypatch.setattr("coe.members.code._importable", [str(Path(running.__file__).parents[1])])
+
     (folder / "coe").mkdir()
     (folder / "coe/__init__.py").touch()
     (folder / "features.py").touch()
@@ -145,3 +148,4 @@ def test_a_checkout_of_coe_is_not_part_of_a_model(folder):
 
     member = Member(name="m", runner="callable", model="own_models:answer")
     assert [path.name for path in source_files(member, folder)] == ["own_models.py", "features.py"]
+    assert sys.modules["coe"] is running
