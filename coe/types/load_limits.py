@@ -55,10 +55,16 @@ def _of_routers(plan: PlanFields) -> Iterator[LoadLimit]:
     if router.utilisation:
         what = "the router is saturated" if router.replicas == 1 else f"the {router.replicas} routers are saturated"
         yield _planned_anew(router.capacity_per_s or rate_per_s / router.utilisation, what)
-    if (most_per_s := proxy_per_s(plan)) is not None and most_per_s >= rate_per_s:
+    if (most_per_s := proxy_per_s(plan)) is not None and not needs_load_balancer(plan):
         yield LoadLimit(
             most_per_s, "a single node's proxy is saturated", "put a load balancer in front of several routers"
         )
+
+
+def needs_load_balancer(plan: PlanFields) -> bool:
+    """Return whether the planned load is more than the proxy on one node can carry."""
+    max_per_s = proxy_per_s(plan)
+    return max_per_s is not None and max_per_s < plan.workload.rate_per_s
 
 
 def proxy_per_s(plan: PlanFields) -> float | None:

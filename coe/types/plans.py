@@ -9,7 +9,7 @@ from coe.types.base import (
     significant,
 )
 from coe.types.hardware import Profiles, provenance
-from coe.types.load_limits import load_limits, proxy_per_s
+from coe.types.load_limits import load_limits, needs_load_balancer, proxy_per_s
 from coe.types.plan_parts import CostLine, PlanFields
 from coe.utils.frames import to_frame
 
@@ -261,7 +261,7 @@ def _router_lines(plan: Plan) -> list[str]:
         return []
     count = "1 router" if router.replicas == 1 else f"{router.replicas} routers, each"
     lines = [f"  {count} {router.utilisation:.0%} busy" + (f", on {router.in_words}" if router.shares_node else "")]
-    if (most_per_s := proxy_per_s(plan)) is not None and most_per_s < plan.workload.rate_per_s:
+    if (most_per_s := proxy_per_s(plan)) is not None and needs_load_balancer(plan):
         most = significant(most_per_s, 2)
         lines.append(
             f"  PROXY OVERLOADED: the proxy on one {router.node_type} handles about {most}/s; each router node has "

@@ -11,6 +11,7 @@ import pytest
 from coe.cost.capacity import RouterTime, routers_needed
 from coe.errors import Infeasible
 from coe.planner.packing import pack_nodes
+from coe.project.classifiers.check.result import Check
 from coe.scheduler.diff import reasons_to_redeploy
 from coe.simulator.compiled_run import run_compiled
 from coe.types import Cascade, Plan, Prices, Profiles, Tier
@@ -63,8 +64,12 @@ def test_first_load_limit_matches_an_overloaded_simulation(arguments: dict[str, 
 @pytest.mark.slow
 def test_plan_warns_if_the_load_saturates_the_proxy() -> None:
     """The proxy takes 0.08 ms of CPU time per query, and has one core on a node with one or two."""
-    assert "PROXY" not in str(make_plan(rate_per_s=10_000.0))
-    assert "the proxy on one cpu-node handles about 12,000/s" in str(make_plan(rate_per_s=40_000.0))
+    below, above = make_plan(rate_per_s=10_000.0), make_plan(rate_per_s=40_000.0)
+
+    assert "PROXY" not in str(below)
+    assert "the proxy on one cpu-node handles about 12,000/s" in str(above)
+    assert "load balancer" not in " ".join(Check("example", below, None)._fleet_lines())
+    assert "clients need a load balancer" in " ".join(Check("example", above, None)._fleet_lines())
 
 
 @pytest.mark.slow

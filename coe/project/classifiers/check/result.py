@@ -39,6 +39,7 @@ from coe.router.audit_sizing import AuditForecast
 from coe.scheduler.owned_fleet import OwnedFleet
 from coe.types import Certificate, Plan
 from coe.types.cascades import ClassFound, points
+from coe.types.load_limits import needs_load_balancer
 from coe.types.loads import LoadCurve
 from coe.types.recall_losses import RecallLoss
 
@@ -290,6 +291,8 @@ class Check:
             yield f"Nodes, autoscaled: {node_ranges(month.autoscaled)}."
         else:
             yield f"Nodes, running 24/7: {node_list(plan)}."
+        if needs_load_balancer(self.plan):
+            yield f"One node's proxy cannot carry this load, so clients need a load balancer. See {Command('plan')}."
         yield from (note.text for note in self.notes if isinstance(note, Ceiling | NoStandby | Flags))
 
         if self.cheaper_types is not None and (tip := self.cheaper_types.tip(plan)) != self.best_tip:
