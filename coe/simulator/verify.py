@@ -34,8 +34,8 @@ class Verdict:
     def __str__(self) -> str:
         outcome = "meets" if self.kept else "MISSES"
         worst = "too many queries get no answer" if math.isinf(self.worst_s) else f"{self.worst_s:.3g} s at worst"
-        is_borrowing = self.kept and round(self.busiest, 2) > 1
-        measure = "of its share of a GPU, whose idle time it borrows" if is_borrowing else "utilization"
+        exceeds_share = self.kept and round(self.busiest, 2) > 1
+        measure = "of its share (on a GPU, it can borrow idle time)" if exceeds_share else "utilization"
         return (
             f"in simulation, the plan {outcome} its latency SLO of {self.promised_s:g} s: {worst}, "
             f"with the busiest deployment at {self.busiest:.0%} {measure}"
