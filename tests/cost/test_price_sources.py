@@ -270,6 +270,9 @@ def test_what_is_imported_can_be_written_and_read_again(kind: str, name: str, as
         ("skypilot", "skypilot_lambda_vms.csv", "A6000,1.0", "A60OO,1.0", "'A60OO'; did you mean A6000"),
         ("skypilot", "skypilot_lambda_vms.csv", "0.2,us-east-1,,", "0.2,us-east-1,", "must have 9 cells"),
         ("gpuhunt", "gpuhunt_lambdalabs.csv", "i1,us,0.5", "i1,us,", "price: is missing"),
+        ("gpuhunt", "gpuhunt_lambdalabs.csv", "i1,us", ",us", "instance_name: is missing"),
+        ("gpuhunt", "gpuhunt_lambdalabs.csv", ",1,A10,", ",1,A1O,", "gpu_name: "),
+        ("gpuhunt", "gpuhunt_lambdalabs.csv", ",1,A10,", ",1.5,A10,", "gpu_count: must be an integer, got 1.5"),
         (
             "gpuhunt",
             "gpuhunt_lambdalabs.csv",

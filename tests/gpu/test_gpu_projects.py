@@ -103,7 +103,7 @@ def test_float16_is_suggested_and_then_certified_against_float32(
     (tip,) = (note for note in before.notes if "In float16" in str(note))
     headline_usd = coe.monthly(before.plan).usd
     assert tip.saved_usd == pytest.approx(headline_usd - coe.monthly(plan).usd)
-    assert f"about {tip.saved_usd / headline_usd:.0%} less" in str(tip)
+    assert f"about {tip.saved_usd / headline_usd:.0%} less (a further ${tip.saved_usd:,.0f} a month" in str(tip)
 
 
 def test_float16_advice_names_a_reference_model_that_would_beat_the_cascade(tmp_path, monkeypatch):

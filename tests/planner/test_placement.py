@@ -249,6 +249,23 @@ def test_cheaper_cascade_is_chosen_within_a_shared_delta() -> None:
         make_plan(cascades=[full, ensemble], table=table)
 
 
+@pytest.mark.parametrize(
+    ("guarantee", "rule"),
+    [
+        ({"reference": "middle"}, "must be certified against middle, got large"),
+        ({"max_accuracy_loss": 0.03}, "a loss of at most 3.00%, got 4.00%"),
+        ({"max_accuracy_loss": -0.01}, "a gain of at least 1.00%"),
+        ({"max_class_loss": {"class-0": 0.1}}, "recall loss of at most 10.00% .* no limit for this class"),
+    ],
+)
+def test_certificate_weaker_than_the_guarantee_is_rejected(guarantee, rule) -> None:
+    table = factories.table(n=4000)
+    cascade = calibrate(factories.cascade(), table, "large", 0.04, 0.05)
+
+    with pytest.raises(InvalidInput, match=rule):
+        make_plan(cascades=[cascade], table=table, workload=factories.workload(**guarantee))
+
+
 def test_uncertified_or_stale_cascade_is_rejected() -> None:
     with pytest.raises(InvalidInput, match="has no certificate"):
         make_plan(cascades=[factories.cascade()])

@@ -13,9 +13,11 @@ import coe
 from coe.cascade.evaluate import recall_by_class
 from coe.ledger import LedgerReader
 from coe.project.classifiers.stages import multi_label
+from coe.report.findings.by_class import classes_served
+from coe.report.sums.queries import AnswerColumns, CompactQueries, rows_of
 from coe.serving.http.protocol import class_index
 from coe.types.label_sets import OTHER_SET, checksum_classes, label_sets
-from coe.types.records import Audit
+from coe.types.records import Answer, Audit
 from tests.journeys.commands import run
 from tests.project.test_multi_label_service import start
 
@@ -156,3 +158,19 @@ def test_a_project_of_an_earlier_release_keeps_its_classes_until_told_otherwise(
 
 def test_the_best_model_can_be_the_reference(tmp_path):
     assert project(tmp_path, "accuracy: within 10% of best").pool.classes == checksum_classes(LABELS)
+
+
+@pytest.mark.parametrize("is_compact", [False, True])
+def test_a_report_counts_the_recall_of_each_label_in_large_sets(tmp_path, is_compact):
+    opened = project(tmp_path, "accuracy: within 10% of large", f"{AGREE}compact_sets: {is_compact}\n")
+    table = opened.predictions()
+    ledger = AnswerColumns(tiers=2, rows=rows_of(table))
+    for row in reversed(range(600)):
+        ledger.add(Answer(table.items[row], 0.0, 0.1, tier=0, answer=table.answers[row, 0], score=1.0, degraded=False))
+
+    served = classes_served(opened.plan(), CompactQueries.of_ledger(ledger, table), table, audits=None)
+
+    small, _, large, truth = (indicators(tags) for tags in np.hsplit(tagged(1000)[:600], 4))
+    expected = np.stack([truth, truth & small, truth & large], axis=2).sum(axis=0)
+    counts = {entry.name: [entry.queries, entry.found, entry.by_reference] for entry in served}
+    assert counts == dict(zip(LABELS, expected.tolist(), strict=True))

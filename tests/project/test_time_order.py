@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from dataclasses import replace
 
@@ -12,7 +13,7 @@ from scipy import stats
 
 import coe
 from coe.cascade.certificates import verify_certificate
-from coe.cascade.counts import PairedCounts
+from coe.cascade.counts import PairedCounts, required_labels
 from coe.cascade.time_blocks import block_upper_bound
 from coe.errors import InvalidInput
 from coe.project.classifiers.stages.distillation import training_mask
@@ -92,6 +93,19 @@ def test_a_gain_from_two_blocks_alone_is_not_certified():
     assert by_rows.passes(-0.01, 0.05)
     assert replace(by_rows, blocks=((500, -20),) * 10).passes(-0.01, 0.05)
     assert not replace(by_rows, blocks=((500, -100),) * 2 + ((500, 0),) * 8).passes(-0.01, 0.05)
+
+
+def test_losses_in_few_blocks_need_a_longer_period_which_then_passes():
+    def counts(periods):
+        blocks = ((500, 20),) * 2 + ((500, 0),) * 8
+        return PairedCounts("loss", losses=40 * periods, gains=0, items=5000 * periods, blocks=blocks * periods)
+
+    periods = math.ceil(required_labels(counts(1), 0.012, 0.05) / 5000)
+
+    assert required_labels(replace(counts(1), blocks=()), 0.012, 0.05) < 5000
+    assert counts(periods).passes(0.012, 0.05)
+    assert not counts(periods // 2).passes(0.012, 0.05)
+    assert required_labels(counts(1), 0.0085, 0.05) is None
 
 
 @pytest.mark.slow

@@ -1,15 +1,16 @@
 """The one function that finds fleets: an independent opponent, ties, proofs and GPU memory."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from benchmarks.planning import opponent
 from benchmarks.planning.small_projects import TABLE, SmallProject, contested_project, small_project
-from coe.errors import Infeasible
+from coe.errors import Infeasible, Unavailable
 from coe.planner.packing import pack_nodes
 from coe.router.scaling import node_bounds
-from coe.scheduler import acceptance
+from coe.scheduler import acceptance, fleet
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import single_model_cascade
 from coe.scheduler.schedule import schedule
@@ -61,6 +62,23 @@ def test_a_plan_is_proved_only_if_no_cheaper_fleet_has_the_throughput():
 
     assert (loose.solver.status, loose.solver.usd_per_hour) == ("proved", 1.0)
     assert (queued.solver.status, queued.solver.bound_usd_per_hour) == ("gap", pytest.approx(1.0))
+
+
+def test_a_time_limit_in_the_fleet_search_keeps_the_solvers_plan(monkeypatch):
+    project = project_of(LARGE, timed("large", 0.1), rate_per_s=5.5, latency_s=0.3)
+    search_fleets = fleet._Search.search_fleets
+    out_of_time = Mock(side_effect=Unavailable("the time limit ran out"))
+
+    def search_too_late(search, entry):
+        with monkeypatch.context() as patch:
+            patch.setattr(fleet, "solve", out_of_time)
+            search_fleets(search, entry)
+
+    monkeypatch.setattr(fleet._Search, "search_fleets", search_too_late)
+    plan = project.plan()
+
+    assert out_of_time.called
+    assert (plan.solver.status, plan.solver.usd_per_hour) == ("gap", 2.0)
 
 
 def test_equal_rent_buys_the_most_accurate_cascade_within_the_target_utilization():

@@ -7,7 +7,7 @@ import pytest
 
 import coe
 from coe.report.money import monthly, side_by_side, single_usd_per_hour_at
-from coe.report.views.month import month_lines
+from coe.report.views.month import load_warnings, month_lines
 from coe.router.scaling import work_per_query_s
 from coe.scheduler.headroom import choose_headroom
 from coe.scheduler.month import with_month
@@ -16,7 +16,7 @@ from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
 from coe.simulator.month import price_month, replay_load
 from coe.types import CostLine, Prices, Scaling, Scenario
-from coe.types.loads import LoadCurve
+from coe.types.loads import Headroom, LoadCurve
 from tests import factories, hosted_case
 from tests.fleet_case import aws_plan
 from tests.plan_case import planned, request_for
@@ -171,6 +171,24 @@ def month_plan(cascade, load, scaling, offers):
     peak_plan = coe.plan(cascade, TABLE, factories.pool(), factories.profiles(), offers, workload, uncertified=True)
     request = request_for(peak_plan, TABLE, factories.profiles(), offers, load=load, scaling=scaling)
     return peak_plan, with_month(peak_plan, request)
+
+
+@pytest.mark.slow
+def test_a_target_that_falls_short_is_a_warning_with_a_remedy():
+    _, plan = month_plan(LARGE, LoadCurve.daily(100.0, 300.0), Scaling(), prices())
+
+    def warning(**changes):
+        headroom = Headroom(**{"utilization": 0.6, "is_met": True, "late": 0.0, "above_capacity": 0.0} | changes)
+        month = plan.month.model_copy(update={"headroom": headroom})
+        return " ".join(load_warnings(plan.model_copy(update={"month": month}), None))
+
+    lower_target = "write `service: {scaling: {target_utilization: 0.4}}`."
+    assert warning() == ""
+    assert warning(late=0.02, advised=0.4).endswith(f"MISSES the SLO: {lower_target}")
+    assert warning(late=0.005, advised=0.4).endswith(f"To shed fewer: {lower_target}")
+    assert "a lower target does not help: raise `min_replicas`" in warning(late=0.02)
+    assert "faster than nodes start: raise `min_replicas`" in warning(is_met=False)
+    assert "target was lowered, because 3" in warning(first_choice_late=0.03, advised=0.4)
 
 
 @pytest.mark.slow
