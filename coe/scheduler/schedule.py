@@ -8,6 +8,7 @@ from coe.planner.plan_builder import build_plan
 from coe.scheduler.baseline import choose_baselines
 from coe.scheduler.budget import affordable_cascade
 from coe.scheduler.fleet import FleetResult, cheapest_fleet
+from coe.scheduler.headroom import TARGETS
 from coe.scheduler.infeasibility import explain_no_fleet
 from coe.scheduler.monitoring import with_monitoring
 from coe.scheduler.month import with_month
@@ -66,7 +67,7 @@ def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, Fle
     utilization = request.workload.target_utilisation
     requests = [request]
     if any(pin.replicas for pin in request.pins):
-        requests += [request.with_workload(target_utilisation=u) for u in PINNED_UTILIZATIONS if u > utilization]
+        requests += [request.with_workload(target_utilisation=u) for u in _pinned_targets(request) if u > utilization]
 
     for widened in requests:
         fleet = cheapest_fleet(widened, frees_gpus=True)
@@ -79,6 +80,16 @@ def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, Fle
         if rented.best is not None and rented.best.problem.router_replicas > request.max_router_nodes:
             return extended, rented.best, rented
     raise explain_no_fleet(widened, fleet)
+
+
+def _pinned_targets(request: PlanRequest) -> list[float]:
+    """Return the target utilizations to try for fixed numbers of replicas, lowest first.
+
+    The first that fits may become the autoscaler's target. It must not exceed the one that a trace chose for the same
+    replicas, or pasting a plan into coe.yaml would change its month.
+    """
+    scales_with_trace = request.scaling is not None and request.load is not None and request.load.kind == "trace"
+    return sorted({*PINNED_UTILIZATIONS, *(TARGETS if scales_with_trace else ())})
 
 
 def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) -> Plan:
