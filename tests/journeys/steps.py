@@ -51,8 +51,12 @@ def check_costs(project: JourneyProject) -> None:
     assert figures["certified"]
     assert_mentions_dollars(printed, figures["usd_per_month"])
     if is_placed_baseline(project):
-        cheapest_usd = float(re.search(r"Cheapest: \$([\d,.]*\d)", printed.text)[1].replace(",", ""))
-        assert cheapest_usd <= math.ceil(figures["baseline_usd_per_month"])
+        # A fixed placement is compared with the cheapest fixed one, although the baseline autoscales.
+        month = check.plan.month
+        is_fixed = month is not None and not month.is_autoscaled
+        baseline_usd = month.single_fixed.usd if is_fixed else figures["baseline_usd_per_month"]
+        *_, cheapest = re.findall(r"(?:Your placement|Cheapest): \$([\d,.]*\d)", printed.text)
+        assert float(cheapest.replace(",", "")) <= math.ceil(baseline_usd)
     elif has_baseline_in_headline(project):
         assert_mentions_dollars(printed, figures["baseline_usd_per_month"])
     ElementTree.parse(project.folder / "../front.svg")
