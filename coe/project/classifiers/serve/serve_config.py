@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from coe.deploy.build import serve_config
 from coe.deploy.deployment_packages import file_references as file_references
-from coe.deploy.node_groups import ALL_ADDRESSES, listens_on
+from coe.deploy.node_groups import ALL_ADDRESSES, hosted, listens_on
 from coe.deploy.package import IN_IMAGE, left_out
 from coe.deploy.package_reuse import content_digests
 from coe.errors import InvalidInput, Problem
@@ -119,6 +119,10 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
     """Write the files that launch the plan's nodes and serve it, and return notes for the user."""
     refuse_own_folder(project, folder)
     plan = project.plan()
+
+    # No setting of the service helps such a plan, so reject it before proposing one or uploading the code.
+    if problems := list(hosted(plan)):
+        raise InvalidInput(problems)
 
     # A single router that shares its node with models stays on the head.
     router = plan.router
