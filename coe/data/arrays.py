@@ -31,13 +31,14 @@ def read_arrays(
     *,
     has_sets: bool = False,
     keeps_integers: bool = False,
+    ignores_labels: bool = False,
 ) -> Rows:
     """An NPZ file with x and y, and optionally items, splits, classes, and the array of the groups.
 
     With `has_sets`, y may have lists as texts, or an indicator column for each label, which `classes` names.
     """
     arrays = read_npz(path)
-    is_labelled = is_data and (needs_labels or "y" in arrays)
+    is_labelled = is_data and not ignores_labels and (needs_labels or "y" in arrays)
     lacking = [name for name in (("x", "y") if is_labelled else ("x",)) if name not in arrays]
     if lacking:
         there = ", ".join(sorted(arrays)) or "none"

@@ -229,7 +229,7 @@ def _list_images(folder: Path) -> Table:
 
 
 def _read_arrays(path: Path) -> Table:
-    arrays = read_arrays(path, True, None, needs_labels=False)
+    arrays = read_arrays(path, True, None, needs_labels=False, ignores_labels=True)
     is_text = arrays.x.dtype.kind == "U"
     columns: dict[str, Cells] = {"x": arrays.x[:, 0].tolist() if is_text else arrays.x}
     if arrays.items is not None:

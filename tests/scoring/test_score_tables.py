@@ -181,6 +181,14 @@ def test_a_project_whose_data_is_not_a_table_finishes_its_first_job():
     assert coe.score("t.npz", "scored/", differs="2% from large").job.is_finished
 
 
+@pytest.mark.parametrize("label", [[1, 1], -1, np.nan], ids=["set", "unlabeled", "missing"])
+def test_the_labels_of_an_npz_file_are_ignored(label):
+    case.write_project(Path())
+    np.savez("t.npz", x=ROWS.drop_columns("review_id").to_pandas().to_numpy(), y=[label] * len(ROWS))
+
+    assert score("t.npz")["answer"] == ANSWERS
+
+
 def test_integers_that_become_fractions_outside_the_sample_are_scored(monkeypatch):
     monkeypatch.setattr(table_sample, "MAX_SAMPLE_ROWS", 5)
     Path("t.csv").write_text("city,size\n" + "Rome,1\nOslo,3\n" * 300 + "Rome,2.5\n")
