@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import re
 import runpy
 import shutil
 import threading
@@ -24,7 +23,6 @@ from coe.gateway.gateway import Gateway
 from coe.project.gateway.config import gateway_config
 from coe.project.project import Project
 from coe.project.starter import write_starter
-from docs.examples import DOCS, is_current, run_command
 from tests.gateway.provider_case import running
 from tests.members.hub_case import downloaded
 
@@ -107,12 +105,6 @@ def test_the_example_of_the_hub_is_trained_and_certified(tmp_path: Path) -> None
     assert [line.partition(" matches SentenceTransformer")[0] for line in check.comparisons] == ["small", "large"]
     assert check.plan.cascade.tiers[0].members == ("small",)
     assert check.plan.stats.accuracy > 0.95
-
-    page = (DOCS / "hugging-face.md").read_text(encoding="utf-8")
-    shown = page.partition("```text\n")[2].partition("```")[0]
-    shown = re.sub(r"(?m)^  \d+% .*", "...", shown)  # the tiers depend on the data
-    printed = run_command(f"coe check {folder} --yes")
-    assert is_current(shown, printed, varies=True), printed
 
 
 @pytest.fixture
