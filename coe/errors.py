@@ -207,6 +207,9 @@ class Infeasible(CoeError):
             )
         super().__init__(text)
 
+    def __reduce__(self) -> tuple[type[Infeasible], tuple[tuple[str, ...], tuple[str, ...]]]:
+        return type(self), (self.conflict, self.nearest)
+
 
 class GateExceeded(CoeError):
     """The command ran, but an SLO or limit was violated; `missed` lists each violation.
@@ -220,6 +223,9 @@ class GateExceeded(CoeError):
     def __init__(self, missed: Iterable[str]) -> None:
         self.missed = tuple(missed)
         super().__init__("requirements not met:\n" + "\n".join(f"  - {m}" for m in self.missed))
+
+    def __reduce__(self) -> tuple[type[GateExceeded], tuple[tuple[str, ...]]]:
+        return type(self), (self.missed,)
 
 
 class CannotCertify(CoeError):

@@ -12,6 +12,7 @@ from scipy.special import stdtrit
 from coe.cost.model import usd_per_busy_s
 from coe.simulator.auditing import SimulatedAudits
 from coe.types import BoolArray, FloatArray, IntArray, Placement, Plan
+from coe.types.base import ExtendedDataclass
 
 CONFIDENCE = 0.95
 
@@ -63,7 +64,7 @@ class TierTimes:
 
 
 @dataclass(frozen=True)
-class Simulated:
+class Simulated(ExtendedDataclass):
     """Figures of one run, without the queries of the warm-up. `utilisation`: deployment -> busy share of its replicas' time.
 
     latency_promise_s: the promised quantile of latencies; a query without an answer takes for ever.    goodput: share of all

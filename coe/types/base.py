@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
 import json
 from typing import Annotated, Any, ClassVar
@@ -46,6 +47,22 @@ class FrozenModel(BaseModel):
         text = json.dumps(self.model_dump(mode="json", by_alias=True), sort_keys=True, separators=(",", ":"))
         return hashlib.sha256(text.encode()).hexdigest()
 
+    def __setstate__(self, state: dict[Any, Any]) -> None:
+        """Unpickle a value. The fields that were added since it was pickled get their defaults."""
+        stored = state["__dict__"]
+        values = {}
+        for name, field in type(self).model_fields.items():
+            if name in stored:
+                values[name] = stored[name]
+            elif not field.is_required():
+                values[name] = field.get_default(call_default_factory=True, validated_data=values)
+
+        private = {name: attribute.get_default() for name, attribute in self.__private_attributes__.items()}
+        private |= state.get("__pydantic_private__") or {}
+
+        # The order of the fields is that of the JSON.
+        super().__setstate__({**state, "__dict__": values | stored, "__pydantic_private__": private or None})
+
 
 class ExtendedModel(FrozenModel):
     """A model with fields that were added in a later release.
@@ -75,6 +92,21 @@ class ExtendedModel(FrozenModel):
             return {**part, "schema": plain(part["schema"])} if "schema" in part else part
 
         return handler(plain(schema))
+
+
+class ExtendedDataclass:
+    """The base of a public dataclass that has gained a field with a `default_factory`, which older pickles lack.
+
+    A plain default needs no help, because it is an attribute of the class.
+    """
+
+    __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        for field in dataclasses.fields(self):
+            if field.name not in state and field.default_factory is not dataclasses.MISSING:
+                vars(self)[field.name] = field.default_factory()
+        vars(self).update(state)
 
 
 def significant(value: float, digits: int = 3) -> str:

@@ -1,0 +1,55 @@
+"""Pickles of an earlier release lack the fields that were added since. `make test-upgrade` loads real ones."""
+
+import copy
+import dataclasses
+import pickle
+
+import pytest
+from pydantic import BaseModel
+
+import coe
+from coe.simulator.figures import Simulated
+from tests.fleet_case import aws_plan
+
+
+def models_in(value):
+    """Yield every pydantic model in a value, the innermost first."""
+    if isinstance(value, tuple):
+        for entry in value:
+            yield from models_in(entry)
+    elif isinstance(value, BaseModel):
+        yield from models_in(tuple(vars(value).values()))
+        yield value
+
+
+def test_missing_fields_get_their_defaults_and_keep_the_fingerprint():
+    plan = aws_plan()
+    earlier = copy.deepcopy(plan)
+    for model in models_in(earlier):
+        for name in type(model).model_fields.keys() - model.model_fields_set:
+            vars(model).pop(name, None)
+    assert not hasattr(earlier.cascade, "has_audit_tier")
+
+    loaded = pickle.loads(pickle.dumps(earlier))
+
+    assert loaded == plan
+    assert loaded.model_dump_json() == plan.model_dump_json()
+    assert loaded.fingerprint() == plan.fingerprint()
+    assert str(loaded) == str(plan)
+
+
+def test_a_dataclass_gets_the_defaults_of_its_factories():
+    names = [field.name for field in dataclasses.fields(Simulated) if field.name != "node_hours"]
+    earlier = object.__new__(Simulated)
+    vars(earlier).update(dict.fromkeys(names, 1))
+
+    loaded = pickle.loads(pickle.dumps(earlier))
+
+    assert vars(loaded) == vars(earlier) | {"node_hours": {}}
+
+
+@pytest.mark.parametrize("error", [coe.Infeasible(["p99"], ["2 s"]), coe.GateExceeded(["p99"])], ids=["plan", "gate"])
+def test_an_error_keeps_its_message(error):
+    loaded = pickle.loads(pickle.dumps(error))
+
+    assert (str(loaded), vars(loaded)) == (str(error), vars(error))
