@@ -96,7 +96,8 @@ def test_only_managed_node_groups_need_their_label():
 
 
 def fits_node(pod, labels):
-    """Return whether a pod's selector and affinity accept a node with these labels."""
+    """Return whether a pod's selector and affinity accept a node with these labels, and the kubelet's own."""
+    labels = labels | {"kubernetes.io/os": "linux"}
 
     def holds(rule):
         return (labels.get(rule["key"]) in rule["values"]) == (rule["operator"] == "In")
@@ -121,6 +122,14 @@ def test_azure_spot_pods_tolerate_the_taint_and_drain_within_the_notice(instance
     assert not any(fits_node(pod, labels) for labels in (size, market, {"coe.dev/node-type": "NC4as-T4-v3"}))
     assert "kubernetes.azure.com/scalesetpriority" in {entry["key"] for entry in pod["tolerations"]}
     assert pod["terminationGracePeriodSeconds"] < 30
+
+
+@pytest.mark.parametrize("node_type", ["g4dn.xlarge", "g2-standard-4", "NC4as-T4-v3"])
+def test_every_pod_has_a_node_selector_to_which_an_overlay_can_add_labels(node_type):
+    offer = snapshot(node_type)
+    others = [changed(offer, node_type=name) for name in ("second", "third")]
+
+    assert all(pod["spec"]["nodeSelector"] for pod in templates(generate(small_plan(offer, *others)).service))
 
 
 @pytest.mark.parametrize("setup", [SETUP, replace(SETUP, image="mine:1"), replace(SETUP, built_image="mine")])

@@ -8,6 +8,8 @@ from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.types import Offer
 
 INSTANCE_LABEL = "node.kubernetes.io/instance-type"
+OS_LABEL = "kubernetes.io/os"
+"""The kubelet sets it on every node."""
 GKE_ACCELERATOR_LABEL = "cloud.google.com/gke-accelerator"
 NODE_GROUP_LABEL = "eks.amazonaws.com/capacityType"
 """The market of an EKS managed node group. EKS Auto Mode reserves the domain, and ignores pods that require it."""
@@ -51,12 +53,13 @@ def tolerations(offer: Offer) -> list[Fields]:
     return [{**taint, "effect": "NoSchedule"} for taint in taints]
 
 
-def _selector(offer: Offer) -> dict[str, str] | None:
+def _selector(offer: Offer) -> dict[str, str]:
     machine = provider_names.instance(offer)
     if machine is None:
         return {NODE_TYPE_LABEL: offer.part_of or offer.node_type}
     if provider_names.provider(offer) == provider_names.AZURE:
-        return None  # A selector cannot accept either of two labels, so the affinity has them.
+        # A selector cannot accept either of two labels, so the affinity has them. Overlays add to this field.
+        return {OS_LABEL: "linux"}
 
     selector = {INSTANCE_LABEL: machine}
     google = provider_names.google_accelerator(offer)
