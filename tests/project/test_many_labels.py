@@ -137,6 +137,15 @@ def test_a_scored_table_has_the_sets_of_the_answering_models(tmp_path):
     assert list(pd.read_csv(tmp_path / "scored.csv").answer) == names(expected)
 
 
+@pytest.mark.parametrize("is_compact", [False, True])
+def test_predict_names_the_sets_of_the_answering_models(tmp_path, is_compact):
+    opened = project(tmp_path, "accuracy: within 10% of large", f"{AGREE}compact_sets: {is_compact}\n")
+    tags = tagged(300, seed=1)
+
+    expected = np.where(are_equal(tags, 0, 1)[:, None], tags[:, :3], tags[:, 6:9])
+    assert opened.predict(tags[:, :9]).tolist() == names(expected)
+
+
 def test_a_project_of_an_earlier_release_keeps_its_classes_until_told_otherwise(tmp_path, monkeypatch):
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(multi_label, "needs_checksums", lambda _count: False)

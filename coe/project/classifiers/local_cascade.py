@@ -21,6 +21,7 @@ from coe.router.certified_length import certified_length, skips_early_tiers
 from coe.serving.http.handle_api import list_entries, parse_entries
 from coe.serving.http.truncation import reject_long_texts
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Plan
+from coe.types.label_sets import label_sets, set_name
 from coe.types.tables import Outputs
 
 
@@ -44,9 +45,7 @@ class LocalCascade:
         rows = self._parse(items)
         batches = (np.stack(rows[start : start + BATCH_SIZE]) for start in range(0, len(rows), BATCH_SIZE))
 
-        classes = self.plan.pool.classes
-        names = [classes[answer] if answer >= 0 else None for batch in batches for answer in self._answer(batch)]
-        return np.array(names, dtype=object)
+        return np.array([name for batch in batches for name in self._answer(batch)], dtype=object)
 
     def _parse(self, items: Any) -> list[Batch]:
         """Validate the items as the service does."""
@@ -71,31 +70,32 @@ class LocalCascade:
             raise InvalidInput(Problem("items", f"must have the columns {', '.join(missing)}", ", ".join(columns)))
         return np.column_stack([frame[columns[name]].to_numpy() for name in self._features or columns])
 
-    def _answer(self, batch: Batch) -> IntArray:
+    def _answer(self, batch: Batch) -> NDArray[Any]:
         """Answer a batch. As in the service, texts beyond the certified length go straight to the last tier."""
         max_length = certified_length(self.plan)
         if max_length is None or not skips_early_tiers(self.plan):
             return self._run_tiers(batch)
 
         is_long = np.array([len(text) > max_length for text in batch[:, 0]])
-        answers = np.empty(len(batch), dtype=np.int64)
+        answers = np.empty(len(batch), dtype=object)
         for rows, run in ((is_long, self._run_last_tier), (~is_long, self._run_tiers)):
             if rows.any():
                 answers[rows] = run(batch[rows])
         return answers
 
-    def _run_last_tier(self, batch: Batch) -> IntArray:
+    def _run_last_tier(self, batch: Batch) -> NDArray[Any]:
         cascade = self.plan.cascade
-        votes = _Votes(len(batch), cascade.members, len(self.plan.pool.classes))
+        votes = _Votes(len(batch), cascade.members, self.plan.pool.classes)
 
         for name in cascade.tiers[-1].members:
             votes.record(name, np.arange(len(batch)), self._runner(name), batch)
-        return decide(cascade.tiers[-1], tier_outputs(cascade, len(cascade.tiers) - 1, votes)).answer
+        decision = decide(cascade.tiers[-1], tier_outputs(cascade, len(cascade.tiers) - 1, votes))
+        return votes.names_of(decision.answer)
 
-    def _run_tiers(self, batch: Batch) -> IntArray:
+    def _run_tiers(self, batch: Batch) -> NDArray[Any]:
         """Run each tier on the items that the routing so far sends to it."""
         cascade = self.plan.cascade
-        votes = _Votes(len(batch), cascade.members, len(self.plan.pool.classes))
+        votes = _Votes(len(batch), cascade.members, self.plan.pool.classes)
 
         pending = np.arange(len(batch))
         for index, tier in enumerate(cascade.tiers):
@@ -106,7 +106,7 @@ class LocalCascade:
             pending = np.flatnonzero(routing.tier > index)
             if not len(pending):
                 break
-        return routing.answer
+        return votes.names_of(routing.answer)
 
     def _runner(self, name: str) -> Checked:
         if name not in self._runners:
@@ -119,10 +119,12 @@ class LocalCascade:
 class _Votes:
     """The models' outputs for a batch. A model abstains on the items that it was not called for."""
 
-    def __init__(self, items: int, members: Sequence[str], classes: int) -> None:
+    def __init__(self, items: int, members: Sequence[str], classes: tuple[str, ...]) -> None:
         self._members = members
+        self._classes = classes
+        self._sets = label_sets(classes)
         self._answers = np.full((items, len(members)), ABSTAINED, dtype=np.int64)
-        self._probs = np.zeros((items, len(members), classes), dtype=np.float32)
+        self._probs = np.zeros((items, len(members), len(classes)), dtype=np.float32)
 
     def __len__(self) -> int:
         return len(self._answers)
@@ -136,6 +138,17 @@ class _Votes:
         column = self._members.index(name)
         self._answers[rows, column] = answers
         self._probs[rows, column] = reply.probs
+        if self._sets is not None:
+            self._sets.separate(self._answers, self._probs)
+
+    def names_of(self, answers: IntArray) -> NDArray[Any]:
+        """Return each answer's name, or None if it is missing. A set is its JSON list, even if it has no class."""
+        if self._sets is None:
+            names = [self._classes[answer] for answer in np.maximum(answers, 0)]
+        else:
+            indicators = self._sets.indicators(answers, self._answers, self._probs)
+            names = [set_name(itertools.compress(self._sets.labels, row)) for row in indicators]
+        return np.where(answers >= 0, np.array(names, dtype=object), np.array(None))
 
     def outputs(self, members: Sequence[str]) -> Outputs:
         columns = [self._members.index(name) for name in members]
