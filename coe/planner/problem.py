@@ -280,9 +280,6 @@ def build_problem(
     self_hosted = [member for member in tier_of if member not in hosted]
     _validate_profiles(self_hosted, profiles, offers)
 
-    # A tier counts toward the SLO only if enough queries reach it to affect the percentile.
-    path = tuple(tier for tier, reach in enumerate(stats.reach) if tier == 0 or reach > 1 - workload.latency_quantile)
-
     model_offers = [offer for offer in offers if not offer.for_routers]
     columns = _all_columns(cascade, demand_per_s, profiles, offers, workload, routers[0], hosted, pins)
     return PlacementProblem(
@@ -291,7 +288,7 @@ def build_problem(
         offers=offers,
         demand_per_s=demand_per_s,
         tier_of=tier_of,
-        path=path,
+        path=latency_path(stats, workload),
         latency_s=workload.latency_s,
         min_replicas=workload.min_replicas,
         quota={offer.node_type: offer.quota for offer in offers},
@@ -463,3 +460,8 @@ def _offer_columns(
     if cpu_profile is not None and not cpu_profile.token_rates:
         for column in columns_of(cpu_profile, on_vcpus=True):
             yield column if profile is None else replace(column, is_fallback=True)
+
+
+def latency_path(stats: CascadeStats, workload: Workload) -> tuple[int, ...]:
+    """Return the tiers that the latency SLO depends on: those that more queries reach than may be late."""
+    return tuple(tier for tier, reach in enumerate(stats.reach) if tier == 0 or reach > 1 - workload.latency_quantile)

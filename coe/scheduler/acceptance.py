@@ -11,7 +11,7 @@ the processes on each GPU take turns, which shows whether small replicas crowd o
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -19,13 +19,15 @@ import numpy as np
 from coe.cascade.evaluate import Routing, route
 from coe.planner.candidates import Acceptance, PlacedCandidate, PlanningInputs
 from coe.planner.check import latency_faults
+from coe.planner.pins import Pins
 from coe.planner.plan_builder import build_plan
+from coe.planner.problem import latency_path
 from coe.simulator import compiled_engine, verify
 from coe.simulator.arrivals import stream
 from coe.simulator.compiled_run import service_jitter
 from coe.simulator.figures import placements_of
 from coe.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of, profile_of
-from coe.types import Plan, Tier
+from coe.types import Placement, Plan, Tier
 
 Slowdowns = Mapping[str, float]
 """By deployment, the factor by which its batches may take longer than planned. Empty if no margin is needed."""
@@ -41,12 +43,19 @@ _SEED = verify.RUNS
 class Judge:
     """Simulates plans with Poisson arrivals that replay the rows of the sample.
 
+    Args:
+        inputs: The inputs of the plans.
+        allows_late: Whether a placement may have `late_deployments`.
+
     Attributes:
         lowest_miss_s: The lowest latency of a placement that failed the full simulation; None if none did.
+        has_rejected_late: Whether a placement was rejected for its `late_deployments`, without a simulation.
     """
 
-    def __init__(self, inputs: PlanningInputs) -> None:
+    def __init__(self, inputs: PlanningInputs, *, allows_late: bool = False) -> None:
         self._inputs = inputs
+        self._allows_late = allows_late
+        self.has_rejected_late = False
         self._routings: dict[tuple[Tier, ...], Routing] = {}
         self._queries: dict[tuple[float, int], QueryLoad] = {}
         self._screened_s: dict[Hashable, float] = {}
@@ -68,11 +77,21 @@ class Judge:
         key = _performance_key(placed)
         if key not in self._acceptances:
             plan = build_plan(placed, self._inputs)
-            is_late = _has_late_deployment(placed, plan)
-            self._acceptances[key] = None if is_late else self.test(plan, _slowdowns(placed, plan))
+            self._acceptances[key] = self._acceptance(placed, plan)
 
         acceptance = self._acceptances[key]
         return None if acceptance is None else replace(placed, acceptance=acceptance)
+
+    def _acceptance(self, placed: PlacedCandidate, plan: Plan) -> Acceptance | None:
+        late = late_deployments(plan, placed.problem.counted)
+        if late and not self._allows_late:
+            self.has_rejected_late = True
+            return None
+
+        acceptance = self.test(plan, _slowdowns(placed, plan))
+        if acceptance is None or not late:
+            return acceptance
+        return acceptance._replace(summary=f"{acceptance.summary}; {describe_late(late)}")
 
     # --- Plans ---
 
@@ -134,22 +153,28 @@ class Judge:
         return replace(self._queries[rate_per_s, queries], routing=routing)
 
 
-def _has_late_deployment(placed: PlacedCandidate, plan: Plan) -> bool:
-    """Return whether one of a model's deployments exceeds the SLO with the mean batch of its main deployment.
+def late_deployments(plan: Plan, pins: Pins) -> list[Placement]:
+    """Return the deployments that exceed the SLO with the mean batch of their model's main deployment.
 
-    They take their batches from one queue. A simulation would accept such a deployment if its traffic were below the
-    share of queries that may be late, although it answers almost none of them in time.
+    They take their batches from one queue. A simulation accepts such a deployment if its traffic is below the share of
+    queries that may be late, although it answers almost none of them in time. Models whose replicas the user has fixed
+    are left out, and so are tiers that the SLO does not depend on.
     """
-    problem = placed.problem
-    written = {pin.member for pin in problem.counted}
-    for member, tier in problem.tier_of.items():
-        if tier not in problem.path or member in written:
-            continue
+    written = {pin.member for pin in pins if pin.replicas}
+    on_path = [plan.cascade.tiers[tier] for tier in latency_path(plan.stats, plan.workload)]
+    members = [member for tier in on_path for member in tier.members if member not in written]
 
-        *others, main = sorted((p for p in plan.placements if p.member == member), key=lambda p: p.traffic)
-        if any(other.batch_s(main.expected_batch) > problem.latency_s for other in others):
-            return True
-    return False
+    late = []
+    for member in members:
+        by_traffic = sorted((p for p in plan.placements if p.member == member), key=lambda p: p.traffic)
+        late += [p for p in by_traffic[:-1] if p.batch_s(by_traffic[-1].expected_batch) > plan.workload.latency_s]
+    return late
+
+
+def describe_late(late: Sequence[Placement]) -> str:
+    """Return the warning for a plan's `late_deployments`."""
+    names = ", ".join(placement.deployment for placement in late)
+    return f"no plan was found without {names}, most of whose answers will be late"
 
 
 def _slowdown_factors(placed: PlacedCandidate) -> list[float]:

@@ -7,6 +7,7 @@ placement so far. Two passes go over the candidates:
 2. `FleetSearch` tries the fleets whose price is between the lower bound and the best so far.
 
 A placement counts only if `Judge` accepts it. It is proved optimal only if it costs no more than every lower bound.
+If there is none, the search is repeated with deployments that are late for less traffic than the SLO allows.
 
 A plan that will be served also takes the fewest GPUs: the same search runs on its nodes, with a limit on their GPUs.
 """
@@ -54,6 +55,7 @@ class FleetResult:
         solver: The claim about its optimality.
         rejected: The first few reasons why other cascades were not chosen.
         lowest_miss_s: The lowest latency of a placement that failed the full simulation; None if none did.
+        is_late: Whether the placement may have late deployments, because there is none without.
     """
 
     best: PlacedCandidate | None
@@ -61,6 +63,7 @@ class FleetResult:
     solver: SolverReport | None = None
     rejected: tuple[str, ...] = ()
     lowest_miss_s: float | None = None
+    is_late: bool = False
 
 
 @dataclass(eq=False)
@@ -107,7 +110,17 @@ def cheapest_fleet(request: PlanRequest, *, frees_gpus: bool = False) -> FleetRe
     if request.effort.is_short:
         request = replace(request, remaining=request.work.metered(request.remaining))
 
-    search = _Search(request, list(_entries(request)), Judge(request))
+    judge = Judge(request)
+    fleet = _search_with(judge, request, frees_gpus=frees_gpus)
+    if fleet.best is not None or not judge.has_rejected_late:
+        return fleet
+
+    late = _search_with(Judge(request, allows_late=True), request, frees_gpus=frees_gpus)
+    return fleet if late.best is None else replace(late, is_late=True)
+
+
+def _search_with(judge: Judge, request: PlanRequest, *, frees_gpus: bool) -> FleetResult:
+    search = _Search(request, list(_entries(request)), judge)
     search.run()
     if frees_gpus:
         search.free_gpus()

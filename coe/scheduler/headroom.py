@@ -191,13 +191,17 @@ def evaluate_headroom(
 
 def can_choose_headroom(plan: Plan, load: LoadCurve, scaling: Scaling, profiles: Profiles) -> bool:
     """Return whether the target utilization is open, and the trace and the simulator can determine it."""
+    return can_trace_choose_target(load, scaling) and not verify.beyond_compiled(plan, profiles)
+
+
+def can_trace_choose_target(load: LoadCurve, scaling: Scaling) -> bool:
+    """Return whether the target utilization is open, and the load is a trace that is long enough to determine it."""
     if scaling.policy != "reach" or scaling.target_utilization is not None:
         return False
     if load.kind != "trace" or len(load.rate_per_s) < MIN_BINS or load.duration_s < MIN_DURATION_S:
         return False
 
-    has_requests = all(half.any() for half in np.array_split(load.rate_per_s, 2))
-    return has_requests and not verify.beyond_compiled(plan, profiles)
+    return all(half.any() for half in np.array_split(load.rate_per_s, 2))
 
 
 def simulate_late_shares(

@@ -23,7 +23,7 @@ from coe.planner.plan_builder import build_plan
 from coe.planner.problem import can_run
 from coe.report.money import SAME
 from coe.router.scaling import node_bounds, paid_nodes, replica_bounds
-from coe.scheduler.acceptance import Judge
+from coe.scheduler.acceptance import Judge, late_deployments
 from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import UTILIZATION_STEP, cheapest_fleet
 from coe.scheduler.fleet_search import can_search_fleets
@@ -93,15 +93,20 @@ class MonthSearch:
         load: The load over time.
         scaling: The autoscaling settings.
         priced: The options that meet the SLO at the peak.
+        allows_late: Whether layouts may have late deployments, because the peak has no plan without them.
     """
 
     request: PlanRequest
     load: LoadCurve
     scaling: Scaling
     priced: list[Option] = field(default_factory=list)
+    allows_late: bool = False
 
     def best_option(self, peak_plan: Plan) -> Option:
         """Return the option with the cheapest month, given the cheapest plan at the peak."""
+        if not self.allows_late and self.request.is_simulated and late_deployments(peak_plan, self.request.pins):
+            return replace(self, allows_late=True).best_option(peak_plan)
+
         peak = self._peak_option(peak_plan)
         overrides_floor = bool(peak.plan.backlog_s) and not can_choose_floor(self.scaling)
         if self.load.kind == "constant" and not overrides_floor:
@@ -118,7 +123,7 @@ class MonthSearch:
 
     @cached_property
     def _judge(self) -> Judge:
-        return Judge(self.request)
+        return Judge(self.request, allows_late=self.allows_late)
 
     @cached_property
     def _levels(self) -> LoadLevels:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from coe.cascade.class_probabilities import scales_for_workload
 from coe.planner.candidates import PlacedCandidate
 from coe.planner.plan_builder import build_plan
 from coe.scheduler.baseline import choose_baselines
 from coe.scheduler.budget import affordable_cascade
 from coe.scheduler.fleet import FleetResult, cheapest_fleet
-from coe.scheduler.headroom import TARGETS
+from coe.scheduler.headroom import TARGETS, can_trace_choose_target
 from coe.scheduler.infeasibility import explain_no_fleet
 from coe.scheduler.monitoring import with_monitoring
 from coe.scheduler.month import with_month
@@ -16,6 +18,7 @@ from coe.scheduler.request import PlanRequest
 from coe.scheduler.saving_steps import saving_steps
 from coe.scheduler.sensitivity import cost_at_other_loads, sensitivities
 from coe.scheduler.standbys import with_standbys
+from coe.simulator.verify import beyond_compiled
 from coe.types import Plan
 
 PINNED_UTILIZATIONS = (0.8, 0.95)
@@ -62,34 +65,64 @@ def _unmonitored_plan(request: PlanRequest) -> Plan:
 def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, FleetResult]:
     """Return the cheapest fleet at the peak load, with the request that it satisfies.
 
-    If there is none, the request is widened as far as its user allows.
+    If there is none, the request is widened as far as its user allows. A late deployment is the last resort.
     """
-    utilization = request.workload.target_utilisation
-    requests = [request]
-    if any(pin.replicas for pin in request.pins):
-        requests += [request.with_workload(target_utilisation=u) for u in _pinned_targets(request) if u > utilization]
+    late = None
+    failed = request, FleetResult(None)
+    for widened, fleet in _widened_fleets(request):
+        if fleet.best is None:
+            failed = widened, fleet
+        elif fleet.is_late:
+            late = late or (widened, fleet.best, fleet)
+        else:
+            return widened, fleet.best, fleet
+
+    if late is None:
+        raise explain_no_fleet(*failed)
+    return late
+
+
+def _widened_fleets(request: PlanRequest) -> Iterator[tuple[PlanRequest, FleetResult]]:
+    """Yield the request and its wider forms in order of preference, each with its cheapest fleet."""
+    requests = [request, *(request.with_workload(target_utilisation=target) for target in _pinned_targets(request))]
 
     for widened in requests:
         fleet = cheapest_fleet(widened, frees_gpus=True)
-        if fleet.best is not None:
-            return widened, fleet.best, fleet
+        if widened is request or not _has_untunable_target(widened, fleet):
+            yield widened, fleet
 
-    # An unlisted type is the last resort, for routers that outnumber the listed nodes and find no room on them.
+    # An unlisted type is only for routers that outnumber the listed nodes and find no room on them.
     for extended in filter(None, map(PlanRequest.with_router_type, requests)):
         rented = cheapest_fleet(extended, frees_gpus=True)
         if rented.best is not None and rented.best.problem.router_replicas > request.max_router_nodes:
-            return extended, rented.best, rented
-    raise explain_no_fleet(widened, fleet)
+            yield extended, rented
 
 
 def _pinned_targets(request: PlanRequest) -> list[float]:
-    """Return the target utilizations to try for fixed numbers of replicas, lowest first.
+    """Return the higher target utilizations to try for fixed numbers of replicas, lowest first.
 
     The first that fits may become the autoscaler's target. It must not exceed the one that a trace chose for the same
-    replicas, or pasting a plan into coe.yaml would change its month.
+    replicas, or pasting a plan into coe.yaml would change its month. If no trace can choose one, a finer step would
+    only keep more replicas running.
     """
-    scales_with_trace = request.scaling is not None and request.load is not None and request.load.kind == "trace"
-    return sorted({*PINNED_UTILIZATIONS, *(TARGETS if scales_with_trace else ())})
+    if not any(pin.replicas for pin in request.pins):
+        return []
+
+    targets = set(PINNED_UTILIZATIONS)
+    if (
+        request.load is not None
+        and request.scaling is not None
+        and can_trace_choose_target(request.load, request.scaling)
+    ):
+        targets.update(TARGETS)
+    return sorted(target for target in targets if target > request.workload.target_utilisation)
+
+
+def _has_untunable_target(request: PlanRequest, fleet: FleetResult) -> bool:
+    """Return whether a fleet has one of a trace's targets, although the simulator cannot choose a target for it."""
+    if fleet.best is None or request.workload.target_utilisation in PINNED_UTILIZATIONS:
+        return False
+    return bool(beyond_compiled(build_plan(fleet.best, request), request.profiles))
 
 
 def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) -> Plan:

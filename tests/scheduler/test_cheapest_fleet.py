@@ -3,19 +3,23 @@
 from dataclasses import replace
 from unittest.mock import Mock
 
+import numpy as np
 import pytest
 
 from benchmarks.planning import opponent
 from benchmarks.planning.small_projects import TABLE, SmallProject, contested_project, small_project
 from coe.errors import Infeasible, Unavailable
 from coe.planner.packing import pack_nodes
+from coe.planner.pins import Pin
+from coe.project.classifiers.check.fleet_notes import late_replica_notes
 from coe.router.scaling import node_bounds
 from coe.scheduler import acceptance, fleet
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import single_model_cascade
-from coe.scheduler.schedule import schedule
+from coe.scheduler.schedule import peak_plan, schedule
 from coe.simulator.verify import Verdict, judged
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Scaling, Tier
+from coe.types.loads import LoadCurve
 from tests import factories
 
 pytestmark = pytest.mark.slow
@@ -187,6 +191,39 @@ def test_no_replica_gets_only_batches_that_it_answers_late():
     plan = fast_and_slow(slow_item_s=0.2, rate_per_s=1202, latency_s=1.0).plan()
 
     assert {placement.node_type for placement in plan.placements} == {"gpu"}
+
+
+def test_a_late_replica_is_the_last_resort_under_a_quota_and_gets_a_warning():
+    project = fast_and_slow(slow_item_s=0.2, rate_per_s=1202, latency_s=1.0)
+    fast, slow = project.prices.offers
+    offers = (fast.model_copy(update={"quota": 1}), slow.model_copy(update={"quota": 2}))
+    limited = replace(project, prices=Prices(offers=offers))
+    plan = schedule(replace(limited.request, is_price_only=False))
+
+    assert {placement.node_type for placement in plan.placements} == {"gpu", "slow"}
+    assert judged(plan, project.profiles, project.request.sample).kept
+    assert plan.baseline.cost == plan.cost
+    assert "without large@slow" in plan.simulated
+    assert "without large@slow" in next(late_replica_notes(plan, limited.request))
+    assert not list(late_replica_notes(project.plan(), project.request))
+
+
+@pytest.mark.parametrize(
+    ("bins", "scaling", "target"),
+    [
+        pytest.param(12, Scaling(), 0.8, id="short-trace"),
+        pytest.param(48, Scaling(policy="ongoing"), 0.8, id="policy-without-a-choice"),
+        pytest.param(48, Scaling(), 0.65, id="long-trace"),
+    ],
+)
+def test_fixed_replicas_get_a_finer_target_only_if_the_trace_can_choose_one(bins, scaling, target):
+    project = project_of(LARGE, timed("large", 0.02), rate_per_s=160, latency_s=2.0, target_utilisation=0.6)
+    pins = (Pin("large", frozenset({"gpu"}), replicas=5, share=1.0),)
+    load = LoadCurve(np.linspace(20, 160, bins), 300.0)
+
+    plan = peak_plan(replace(project.request, pins=pins, load=load, scaling=scaling))
+
+    assert plan.workload.target_utilisation == target
 
 
 def test_slow_replicas_do_not_make_a_fast_one_busier_than_all_the_time():

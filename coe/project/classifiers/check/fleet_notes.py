@@ -1,4 +1,4 @@
-"""Notes on an autoscaled fleet's reserves: its cost ceiling, the error that it can absorb, and its standbys."""
+"""Notes on a fleet's reserves: its slow replicas, its cost ceiling, the error that it can absorb, and its standbys."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from coe.router.scaling import (
     uses_standbys,
     work_per_query_s,
 )
+from coe.scheduler.acceptance import describe_late, late_deployments
+from coe.scheduler.request import PlanRequest
 from coe.scheduler.standbys import needs_standby
 from coe.types import SURVIVING_UTILISATION, Placement, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID
@@ -25,6 +27,15 @@ from coe.utils.bisection import bisect
 
 MAX_FACTOR = 10.0
 """The largest slowdown that is worth stating."""
+
+
+def late_replica_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
+    """Yield a warning if a plan meets its SLO only because its slowest replicas get so little traffic."""
+    if late := late_deployments(plan, request.pins):
+        yield (
+            f"The plan meets the latency SLO in simulation, but {describe_late(late)}. "
+            "To avoid that, allow more of the faster nodes under `machines`."
+        )
 
 
 def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
