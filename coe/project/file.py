@@ -393,6 +393,16 @@ class ProjectFile(FrozenModel):
         return self.monitoring is not None
 
     @property
+    def allows_free_audits(self) -> bool:
+        """Whether a plan of one cheap model may add the reference model for the default audits, if that costs nothing.
+
+        A written cascade has only its own models, unless `placement` names the reference, as `coe plan --yaml` does.
+        """
+        if not self.is_label_free or "audits" in self.service.model_fields_set:
+            return False
+        return not self.cascade or self.reference in self.placement
+
+    @property
     def trains_students(self) -> bool:
         """True where cheap models are trained on the reference's answers."""
         return self.is_label_free and len(self.models) == 1 if self.students is None else bool(self.students)

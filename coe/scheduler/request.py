@@ -36,6 +36,7 @@ class PlanRequest(PlanningInputs):
         load: The load over time, whose peak is the workload's rate. None is a constant load.
         scaling: The autoscaling settings, or None for a fixed fleet.
         has_audits: Whether a cascade of one tier gets the reference model beside it, for audits.
+        has_free_audits: Whether it gets the reference model for the default audits, if that costs nothing.
         is_shadow: Whether the reference model answers every query, while the cascade is only compared with it.
         may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have no room for the routers.
         effort: How thoroughly fleets are searched and tested.
@@ -56,6 +57,7 @@ class PlanRequest(PlanningInputs):
     load: LoadCurve | None = None
     scaling: Scaling | None = None
     has_audits: bool = False
+    has_free_audits: bool = False
     is_shadow: bool = False
     may_add_router_nodes: bool = False
 

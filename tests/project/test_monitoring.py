@@ -93,6 +93,49 @@ def test_one_cheap_model_is_audited_only_on_request_and_at_the_stated_price(tmp_
     assert summarise(plan, records).audits.verdict == "drift"
 
 
+def open_without_labels(folder: Path, settings: str = "") -> coe.Project:
+    """Return a project whose small model always agrees with the large one, so that the search chooses it alone."""
+    open_project(folder, "")
+    (folder / "monitored_models.py").write_text(MODELS + "\ndef same(x):\n    return large(x)\n")
+    (folder / "coe.yaml").write_text(
+        'models: {small: "monitored_models:same", large: "monitored_models:large"}\n'
+        "data: rows.csv\nmachines: [aws/c7i.large]\n"
+        "timings: {small: {core: {1: 0.2 ms}}, large: {core: {1: 50 ms}}}\n"
+        f"promise: {{differs: at most 2% from large, p99: 5 s, load: 100/s}}\n{settings}"
+    )
+    return coe.open(folder)
+
+
+def test_one_cheap_model_keeps_the_default_audits_if_they_cost_nothing(tmp_path: Path) -> None:
+    unaudited = open_without_labels(tmp_path, "service: {audits: null}\n").plan()
+    assert unaudited.cascade.members == ("small",)
+
+    project = open_without_labels(tmp_path)
+    plan = project.plan()
+    assert plan.cascade.unmonitored == unaudited.cascade
+    assert plan.nodes == unaudited.nodes
+    assert "Audits: large rechecks" in str(project.check())
+    assert summarise(plan, serve(project, 6000).records).audits.verdict == "drift"
+
+    pasted = open_without_labels(tmp_path, run_command(tmp_path, "plan", "--yaml").stdout)
+    assert pasted.audits() == project.audits()
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        pytest.param("placement: {large: {machine: aws/c7i.large, replicas: 4, share: 1}}\n", id="further-nodes"),
+        pytest.param("service: {scaling: {min_replicas: 0}}\n", id="scales-to-zero"),
+        pytest.param(ONE_MODEL, id="written"),
+    ],
+)
+def test_one_cheap_model_gets_no_default_audits_otherwise(tmp_path: Path, settings: str) -> None:
+    project = open_without_labels(tmp_path, settings)
+
+    assert project.plan().cascade.members == ("small",)
+    assert project.audits() is None
+
+
 @pytest.mark.parametrize("cascade", [ONE_MODEL, GATED], ids=["one-model", "gated"])
 def test_shadow_mode_has_the_capacity_and_reports_the_changed_answers(tmp_path: Path, cascade: str) -> None:
     live = open_project(tmp_path, f"{cascade}monitoring: audits\n").plan()
