@@ -48,10 +48,11 @@ def _with_audit_tier(plan: Plan, request: PlanRequest, plan_for: Planner) -> Pla
 
 def _may_audit_for_free(plan: Plan, request: PlanRequest) -> bool:
     """Return whether an audit tier would give a plan the default audits, without fees or a model that was never run."""
-    if not request.has_free_audits or request.is_price_only or not audits_can_refute(plan.cascade):
-        return False
-
     reference = request.workload.reference
+    if not request.has_free_audits or request.is_price_only:
+        return False
+    if not audits_can_refute(plan.cascade.audited_by(reference)):
+        return False
     if reference in hosted_model_names(request.pool, request.prices) or request.pool.member(reference).logged:
         return False
 
