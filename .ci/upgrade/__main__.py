@@ -1,7 +1,8 @@
-"""List what an upgrade changes: exit codes, JSON fields, HTTP statuses, and the files that leave the machine.
+"""List what an upgrade changes: exit codes, prices, JSON fields, HTTP statuses, pickles, and the files for a cluster.
 
 The old release runs its own examples and journeys. The new one repeats each command in the same folder, on the files
-that the old one had before it. The exit code is 1 if a difference is not recorded in `releases.toml`.
+that the old one had before it. Both also plan randomly drawn projects, and load the old one's pickles. The exit code is
+1 if a difference is not recorded in `releases.toml`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from pathlib import Path
 from typing import Any
 
 from comparison import Comparison
+from drawn import drawn_scenarios
 from kept_layout import layout_scenarios
+from pickles import compare_pickles
 from released import Scenario, example_scenarios, journey_scenarios
 from service import compare_service
 from worker import Worker
@@ -48,6 +51,8 @@ def main() -> int:
                 *example_scenarios(comparison, work / "home"),
                 *journey_scenarios(comparison, work, is_complete=arguments.all),
                 *layout_scenarios(comparison, work),
+                *drawn_scenarios(comparison, work),
+                ("pickles", partial(compare_pickles, comparison, work / "pickles")),
                 ("service", partial(compare_service, comparison, work / "service")),
             ]
             selected = [(name, run) for name, run in scenarios if re.search(arguments.only, name)]

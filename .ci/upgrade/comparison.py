@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from facts import Facts, differences
@@ -58,6 +58,10 @@ class Comparison:
 
     def add(self, place: str, old: Facts, new: Facts) -> None:
         """Record the differences between two results."""
+        self.add_lines(place, differences(old, new))
+
+    def add_lines(self, place: str, lines: Iterable[str]) -> None:
+        """Record the differences of one command."""
         self.commands += 1
-        for line in differences(old, new):
+        for line in lines:
             self.places.setdefault(line, []).append(place)
