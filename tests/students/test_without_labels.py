@@ -171,12 +171,15 @@ def test_audits_are_on_by_default_and_can_be_turned_off(folder):
     assert audits(changed(folder, "timings:", "service: {audits: null}\ntimings:")) is None
 
 
-def test_a_student_alone_is_audited_on_request(folder):
+def test_a_student_alone_is_audited_unless_that_is_turned_off(folder):
     alone = coe.open(folder).check()
-    assert alone.plan.cascade.members == ("student-mlp",)
-    assert "To detect drift, add `monitoring: audits`" in str(alone)
+    assert alone.plan.cascade.unmonitored.members == ("student-mlp",)
+    assert "Audits: large rechecks" in str(alone)
 
-    assert "Audits: large rechecks" in str(changed(folder, "timings:", "monitoring: audits\ntimings:").check())
+    unaudited = changed(folder, "timings:", "service: {audits: null}\ntimings:").check()
+    assert unaudited.plan.cascade.members == ("student-mlp",)
+    assert unaudited.plan.nodes == alone.plan.nodes
+    assert "To detect drift, remove `service.audits`, and add `monitoring: audits`" in str(unaudited)
 
 
 def test_only_the_students_of_the_plan_are_uploaded_and_its_keys_can_be_written(folder, tmp_path):
