@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 from coe.ledger.sums_file import replace_file
+from coe.storage.versioned import VERSION, read_fields
 
 EVERY_S = 300.0
 """Seconds between copies: the most that a store lacks of a machine that is lost with its disk."""
@@ -31,7 +32,7 @@ class Progress:
         self._files: dict[str, list[int]] = {}
         """Name -> records, and the size and time at which that was the whole file."""
         with contextlib.suppress(FileNotFoundError, ValueError):
-            noted, present = json.loads(self._path.read_bytes()).get(place, {}), set(os.listdir(folder))
+            noted, present = read_fields(self._path).get(place, {}), set(os.listdir(folder))
             self._files = {name: entry for name, entry in noted.items() if name in present}
 
     def records(self, path: Path) -> int:
@@ -49,7 +50,7 @@ class Progress:
     def note(self, path: Path, records: int, whole: os.stat_result | None = None) -> None:
         """Record a step. whole: the file as it was before it was read to its end."""
         self._files[path.name] = [records, *(() if whole is None else (whole.st_size, whole.st_mtime_ns))]
-        replace_file(self._path, json.dumps({self._place: self._files}).encode())
+        replace_file(self._path, json.dumps({"version": VERSION, self._place: self._files}).encode())
 
 
 class Archiver:

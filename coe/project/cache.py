@@ -1,7 +1,8 @@
 """The `.coe` folder, which caches a project's results together with the fingerprints of their inputs.
 
 The manifest, `made.json`, records each file's own hash and the fingerprints of its inputs. A file that was edited,
-truncated or copied from elsewhere does not match its entry, so it is recomputed instead of being trusted.
+truncated or copied from elsewhere does not match its entry, so it is recomputed instead of being trusted. Each entry
+has a version, which also covers a small result that has none of its own.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from coe.errors import CoeError, InvalidInput, Problem
+from coe.errors import CoeError, InvalidInput, Problem, check_version
 from coe.storage import files
 from coe.storage.permissions import PRIVATE, private_folder
+from coe.storage.versioned import VERSION
 from coe.utils.release import release_id
 
 FOLDER = PRIVATE
@@ -126,6 +128,8 @@ class ProjectCache:
         path = self.path(name)
         if not isinstance(entry, dict) or not path.is_file() or entry.get("sha256") != file_digest(path):
             return {}
+
+        check_version(str(path), entry.get("version"), VERSION)
         return dict(entry.get("inputs") or {})
 
     def store(self, name: str, inputs: Fingerprints, write: Callable[[Path], object]) -> None:
@@ -137,7 +141,7 @@ class ProjectCache:
 
         # The manifest comes second, so that an interrupted run leaves no file that looks valid.
         manifest = self._read_manifest()
-        manifest[name] = {"inputs": {**inputs, "coe": release_id()}, "sha256": file_digest(path)}
+        manifest[name] = {"version": VERSION, "inputs": {**inputs, "coe": release_id()}, "sha256": file_digest(path)}
         files.write_text(self.path(MANIFEST), json.dumps(manifest, indent=1) + "\n")
 
     def store_text(self, name: str, inputs: Fingerprints, text: str) -> None:

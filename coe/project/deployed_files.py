@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 from pathlib import Path
 
@@ -13,8 +12,8 @@ from coe.errors import Command
 from coe.project.cache import digest
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
-from coe.storage import files
 from coe.storage.permissions import private_folder
+from coe.storage.versioned import read_fields, write_fields
 from coe.types import Plan
 
 RECORDS = "deployed"
@@ -37,13 +36,13 @@ def record_files(project: ProjectFolder, plan: Plan) -> None:
 
     project.cache.make_folder()
     private_folder(project.cache.path(RECORDS))
-    files.write_text(_record_path(project, plan), json.dumps({"settings": _settings_digest(project), "files": states}))
+    write_fields(_record_path(project, plan), {"settings": _settings_digest(project), "files": states})
 
 
 def changed_files(project: ProjectFolder, plan: Plan) -> list[str]:
     """Return the names of the files that differ from their record, or an empty list if the plan has no record."""
     try:
-        record = json.loads(_record_path(project, plan).read_text(encoding="utf-8"))
+        record = read_fields(_record_path(project, plan))
     except (OSError, ValueError):
         return []
 

@@ -13,7 +13,7 @@ from coe.gateway.routes.money import NOBODY, OTHERS, month_of
 from coe.gateway.routes.rent import OPERATOR, Payer, RentPart
 from coe.gateway.service import GatewayService
 from coe.ledger import Ledger
-from coe.storage import files
+from coe.storage.versioned import read_number, write_number
 from coe.types.records import NodeSpan
 from coe.types.servers import ServerPlan
 from coe.types.sums import HOUR_S
@@ -39,7 +39,7 @@ class RentMeter:
             path = ledger_path(self._folder / "ledger", at_s)
             self._ledger = Ledger(path, plan.fingerprint(), at_s, service.config.ledger)
             with suppress(OSError, ValueError):
-                self._earlier_until_s = float((self._folder / READING).read_text(encoding="utf-8"))
+                self._earlier_until_s = read_number(self._folder / READING)
 
     def catch_up(self, running_since_s: float, machines: Mapping[str, int]) -> None:
         """Bill the time before this gateway in which a server ran, and which no earlier gateway has billed."""
@@ -55,7 +55,7 @@ class RentMeter:
             self._service.pools.servers.shares.clear()
         if self._folder is not None:
             try:
-                files.write_text(self._folder / READING, repr(at_s))
+                write_number(self._folder / READING, at_s)
             except (OSError, CoeError) as error:
                 log.error("cannot store the metered server cost: %s", error)
 

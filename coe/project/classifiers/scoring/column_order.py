@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 
 from coe.data.records import column_name
+from coe.errors import check_version
 from coe.project.folder import ProjectFolder
 from coe.storage import files
+from coe.storage.versioned import VERSION, write_fields
 
 ORDER_FILE = "column-order.json"
 
@@ -15,14 +16,19 @@ ORDER_FILE = "column-order.json"
 def saved_orders(project: ProjectFolder) -> list[list[str]]:
     """Return the columns of the project's finished jobs, with the latest order of each set of columns."""
     path = project.cache.path(ORDER_FILE)
-    return list(files.parsed(path)["orders"]) if path.exists() else []
+    if not path.exists():
+        return []
+
+    fields = files.parsed(path)
+    check_version(str(path), fields.get("version"), VERSION)
+    return list(fields["orders"])
 
 
 def save_order(project: ProjectFolder, names: Sequence[str]) -> None:
     """Record the order in which a job has passed these columns to its models."""
     others = [order for order in saved_orders(project) if set(order) != set(names)]
     project.cache.make_folder()
-    files.write_text(project.cache.path(ORDER_FILE), json.dumps({"orders": [*others, list(names)]}))
+    write_fields(project.cache.path(ORDER_FILE), {"orders": [*others, list(names)]})
 
 
 def sort_like(names: Sequence[str], orders: Sequence[Sequence[str]]) -> list[str]:

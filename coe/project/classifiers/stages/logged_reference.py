@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import asdict, dataclass
@@ -25,7 +24,7 @@ from coe.members.threshold import threshold_of
 from coe.project.cache import Fingerprints, digest
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.folder import ProjectFolder, location
-from coe.storage import files
+from coe.storage.versioned import read_fields, write_fields
 from coe.types import Member, Pool, Probabilities
 from coe.types.tables import PredictionTable
 
@@ -85,8 +84,8 @@ class LoggedReference:
             COMPARISON_FILE,
             self._cache_inputs,
             compute=self._compare_here,
-            read=lambda path: LogComparison(**json.loads(files.read_text(path))),
-            write=lambda path, comparison: files.write_text(path, json.dumps(asdict(comparison))),
+            read=lambda path: LogComparison(**read_fields(path)),
+            write=lambda path, comparison: write_fields(path, asdict(comparison)),
             survives_upgrade=True,
         )
         self._require_match(comparison)
@@ -95,7 +94,9 @@ class LoggedReference:
     def compare_deployed(self, predict: Callable[[Batch], Probabilities]) -> None:
         """Compare the served model with the log, store the result, and raise `InvalidInput` if it differs."""
         comparison = self._compare(predict, batch_rows=1)  # a single row always fits in a replica's memory
-        self.project.cache.store_text(COMPARISON_FILE, self._cache_inputs, json.dumps(asdict(comparison)))
+        self.project.cache.store(
+            COMPARISON_FILE, self._cache_inputs, lambda path: write_fields(path, asdict(comparison))
+        )
         self._require_match(comparison)
 
     def describe(self) -> str:
@@ -105,9 +106,13 @@ class LoggedReference:
         if comparison.rows:
             matching = comparison.rows - comparison.differing
             return f"The answers of {name} come from the log, which it repeats on {matching} of {comparison.rows} rows."
+
+        next_step = f"`{Command('up')}` compares them if the plan serves {name}."
+        if reason := self.project.list_data().withheld_reason:
+            next_step = f"`{Command('up')}` sends no rows to a cluster to compare them, because {reason}."
         return (
             f"The certificate rests on the log: {name} is too large to run here, so nothing shows yet that it gives "
-            f"the logged answers. `{Command('up')}` compares them if the plan serves {name}."
+            f"the logged answers. {next_step}"
         )
 
     # --- Comparing ----------------------------------------------------------------------------------------------------

@@ -1,0 +1,46 @@
+"""Small JSON files that have a `version` but no `kind`, because only the code that writes them reads them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from coe.errors import check_version
+from coe.storage.atomic import write_text
+
+VERSION = 1
+"""Up to release 0.8.0, these files had no version. They are read as version 1."""
+
+
+def write_fields(path: Path, fields: Mapping[str, Any]) -> None:
+    """Write a mapping with the version."""
+    write_text(path, json.dumps({"version": VERSION, **fields}) + "\n")
+
+
+def read_fields(path: Path) -> dict[str, Any]:
+    """Read the mapping of `write_fields`.
+
+    Raises:
+        NewerVersion: A newer release wrote the file.
+        OSError: The file cannot be read.
+        ValueError: The file is damaged.
+    """
+    fields = json.loads(path.read_bytes())
+    if not isinstance(fields, dict):
+        raise ValueError(f"{path} must hold a JSON object")
+
+    check_version(str(path), fields.pop("version", VERSION), VERSION)
+    return fields
+
+
+def write_number(path: Path, number: float) -> None:
+    """Write a number with the version."""
+    write_fields(path, {"value": number})
+
+
+def read_number(path: Path) -> float:
+    """Read the number of `write_number`, or a file that holds only a number. It raises what `read_fields` raises."""
+    text = path.read_text(encoding="utf-8")
+    return float(read_fields(path)["value"] if text.startswith("{") else text)
