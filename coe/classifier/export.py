@@ -13,9 +13,11 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from coe.errors import CoeError, InvalidInput, Problem
+from coe.members.shorthand import member_from
 from coe.project.cache import ProjectCache
+from coe.project.captured_data import warn_of_captures
 from coe.project.classifiers.objects.examples import Examples
-from coe.project.classifiers.objects.models import Estimator
+from coe.project.classifiers.objects.models import Entry, Estimator
 from coe.project.classifiers.objects.verification import verify_models
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE
 from coe.project.file import FILE, ProjectFile, read_project
@@ -108,7 +110,9 @@ def save_project(
         staging = Path(temporary)
         (staging / data["file"]).write_bytes(content)
         models = {name: estimator.write(staging, name, x) for name, estimator in objects.items()}
+        outdated = _rewrite_named_files(folder, staging, objects, models, x)
         written = sorted(staging.iterdir())
+        warn_of_captures(staging, written, stacklevel=3)
 
         write_project_file(staging, models, data, guarantee)
         try:
@@ -119,7 +123,7 @@ def save_project(
             warnings.warn(f"The project in {folder} does not reproduce this classifier. {error}", stacklevel=3)
 
         if (folder / FILE).exists():
-            _warn_of_kept_settings(folder, read_project(staging), guarantee)
+            _warn_of_kept_settings(folder, read_project(staging), guarantee, outdated)
 
         folder.mkdir(parents=True, exist_ok=True)
         for path in written:
@@ -129,17 +133,41 @@ def save_project(
     write_project_file(folder, models, data, guarantee)
 
 
-def _warn_of_kept_settings(folder: Path, new: ProjectFile, guarantee: Guarantee) -> None:
-    """Warn if the existing coe.yaml has another guarantee, or names other files, than the classifier needs."""
+def _rewrite_named_files(
+    folder: Path, staging: Path, objects: Mapping[str, Estimator], entries: Mapping[str, Entry], x: Any
+) -> dict[str, Entry]:
+    """Also stage the estimators in the files that an existing coe.yaml names, so that none of those stays stale.
+
+    Returns:
+        The new entries of the estimators that the existing entries still cannot load.
+    """
+    if not (folder / FILE).exists():
+        return {}
+
+    outdated = {}
+    for name, kept_entry in read_project(folder).models.items():
+        entry = entries[name]
+        file_name = entry if isinstance(entry, str) else next(iter(entry.values()))
+        if file_name in str(kept_entry):
+            continue
+
+        try:
+            kept = member_from(name, kept_entry, folder)
+        except InvalidInput:  # such as a file that was deleted
+            kept = None
+        if kept is None or not objects[name].rewrite(staging, name, x, kept):
+            outdated[name] = entry
+    return outdated
+
+
+def _warn_of_kept_settings(folder: Path, new: ProjectFile, guarantee: Guarantee, outdated: Mapping[str, Entry]) -> None:
+    """Warn if the existing coe.yaml has another guarantee than the classifier, or cannot load its estimators."""
     kept = read_project(folder)
 
     lines = []
     if _limits(kept) != _limits(new):
         lines += guarantee.yaml_lines()
-    for name, entry in new.models.items():
-        file_name = entry if isinstance(entry, str) else next(iter(entry.values()))
-        if file_name not in str(kept.models[name]):
-            lines.append(f"{name}: {flow_yaml(entry)}")
+    lines += [f"{name}: {flow_yaml(entry)}" for name, entry in outdated.items()]
 
     if lines:
         message = f"{folder / FILE} is kept, but differs from this classifier. To match it, write: {'; '.join(lines)}"

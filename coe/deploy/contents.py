@@ -6,6 +6,7 @@ What the plan names travels: weights, modules, and the modules that these import
 - nor do Python files that nothing imports: where models run, the folder comes before installed packages, so that a
   `pandas.py` would take the place of pandas;
 - tables, logs and notebooks only travel where the models' code or settings speak of such files;
+- the weights of models outside the plan only travel where its models' code or settings speak of them;
 - the project's data follows `coe.project.project_data`;
 - the rest travels, since a model may read a vocabulary or a list of labels, and is named to the user.
 
@@ -51,6 +52,8 @@ _RECORD = re.compile(
 """Tables, logs and notebooks."""
 _CODE = {".py", ".pyc", ".pyd", ".so"}
 _SETTINGS = {".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".txt"}
+_VOCABULARY = re.compile(r"tokenizer|vocab|merges")
+_ONNX_DATA = (".data", "_data")
 _WORDS = re.compile(r"[\w.*/-]+")
 _MAX_TEXT = 2**20
 """Files above so many bytes are not searched."""
@@ -107,6 +110,7 @@ def contents(
     named: object,
     without: Collection[Path] = (),
     data_rule: Callable[[Path], DataRule | None] = lambda _: None,
+    models: Collection[object] = (),
 ) -> Contents:
     """Sort the files of a folder by whether they are uploaded.
 
@@ -115,18 +119,22 @@ def contents(
         named: Lists and mappings whose texts name files and modules.
         without: Files and folders to skip.
         data_rule: Returns the rule for a file that is data, and None for any other.
+        models: The entries of all models in `coe.yaml`, including those that `named` does not use.
     """
     there = [path.relative_to(folder) for path in files_below(folder, {path.resolve() for path in without})]
     needed, words = _needed(folder, there, set(_texts(named)))
     ignore_file = IgnoreFile(folder)
     named_parts = {part for word in words for part in word.split("/")}
 
+    unused = _unused_weights(folder, there, needed, models)
+    has_code = any(path.suffix == ".py" for path in needed)
+
     def is_uploaded(path: Path, override: bool | None) -> bool:
         if override is not None:
             return override
 
         rule = data_rule(folder / path)
-        if rule == "never" or (rule == "if named" and named_parts.isdisjoint(path.parts)):
+        if path in unused or rule == "never" or (rule == "if named" and named_parts.isdisjoint(path.parts)):
             return False
         return _is_uploaded_by_default(folder, path, words)
 
@@ -136,13 +144,47 @@ def contents(
     for path in (path for path in there if path not in needed):
         override = ignore_file.includes(path)
         is_included = is_uploaded(path, override)
-        (others if is_included else left_out).append(path)
+        if is_included:
+            others.append(path)
+        elif has_code or path not in unused:  # only code could miss another model's weights
+            left_out.append(path)
 
         old_override = ignore_file.included_until_0_4(path)
         if old_override != override and is_uploaded(path, old_override) != is_included:
             changed.append(path)
 
     return Contents(tuple(sorted(needed)), tuple(others), tuple(left_out), tuple(changed))
+
+
+def _unused_weights(folder: Path, there: Collection[Path], needed: set[Path], models: Collection[object]) -> set[Path]:
+    """Return the files of other models, unless the needed code or some settings refer to them."""
+    places = {Path(os.path.normpath(text)) for text in _entry_values(list(models))} - {Path()}
+    places |= {place.with_name(place.name + ending) for place in places if place.name for ending in _ONNX_DATA}
+    weights = {path for path in there if path not in needed and not places.isdisjoint((path, *path.parents))}
+    if not weights:
+        return set()
+
+    # Code may read any settings file, while a model's own settings can name another model, such as an adapter's base.
+    modules = [path for path in needed if path.suffix == ".py"]
+    literals = {text for path in modules for text in _read_module(path, _text(folder / path))[1]}
+    readable = set(there) - weights if modules else needed
+    settings = [path for path in readable if path.suffix in _SETTINGS and not _VOCABULARY.match(path.name)]
+    named = {_relative(word) for path in settings for word in _WORDS.findall(_text(folder / path))} - {Path()}
+    return {path for path in weights if named.isdisjoint((path, *path.parents)) and not _is_spoken_of(path, literals)}
+
+
+def _entry_values(entry: object) -> Iterator[str]:
+    """Yield the texts of a model's entry, without its keys."""
+    if isinstance(entry, str):
+        yield entry
+    elif isinstance(entry, dict | list | tuple):
+        for inner in entry.values() if isinstance(entry, dict) else entry:
+            yield from _entry_values(inner)
+
+
+def _relative(text: str) -> Path:
+    """Return the path that a text may name, as seen from the project's folder or from one inside it."""
+    return Path(*(part for part in PurePath(os.path.normpath(text)).parts if part != ".."))
 
 
 def _is_uploaded_by_default(folder: Path, path: Path, words: Collection[str]) -> bool:

@@ -1,53 +1,147 @@
 """Pickles that contain their own code, for classes and functions that another process could not import.
 
-Such code is defined in a notebook, in the main script, or in a module that is not installed. This module can be the
-`pickle_module` of `torch.save`.
+Such code is defined in a notebook, in the main script, or in a module that is not installed. Of such a module, a pickle
+holds only the attributes that its code reads. It begins with a header, which has the version of this format and lists
+the captures (`coe.members.captures`). This module can be the `pickle_module` of `torch.save`.
 """
 
 from __future__ import annotations
 
 import io
+import json
 import marshal
+import os
+import re
 import site
 import sys
 import sysconfig
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
 from pathlib import PurePath
-from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any, TypeVar
 
 import cloudpickle
 
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, check_version
+from coe.members.captures import Capture, KnownRows, Survey, survey
+from coe.members.code_reads import AttributePath, attribute_names, attribute_paths, computes_attribute_names
 
+VERSION = 1
+"""The pickles of release 0.8.0 have no header, and are read as version 1."""
 PYTHON = sysconfig.get_python_version()
 _INSTALL_FOLDERS = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
 _MARSHAL_VERSION = 2
 """The last version whose output does not depend on reference counts."""
 _TRACKING_ID = -2
 """The position of the class ID among the arguments of cloudpickle's constructors, which its stored files fix."""
+_HEADER_START = re.compile(rb'\{"kind": "saved_model", ')
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class _Reads:
+    """What a pickle's code may read from a namespace that it passes around as a value.
+
+    Attributes:
+        attributes: The names of the attributes of modules, or None for all of them.
+        variables: The names of the variables in `os.environ`.
+    """
+
+    attributes: frozenset[str] | None = frozenset()
+    variables: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, content: Survey) -> _Reads:
+        attributes = frozenset[str]().union(*map(attribute_names, content.code))
+        is_open = any(map(computes_attribute_names, content.code))
+        return cls(None if is_open else attributes, frozenset(content.variable_names))
+
+
+@dataclass(frozen=True)
+class SavedModel:
+    """A value that is ready to be pickled. The pickle loads as the value itself."""
+
+    value: Any
+    captures: tuple[Capture, ...]
+    reads: _Reads
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        header = {"kind": "saved_model", "version": VERSION, "captures": list(map(asdict, self.captures))}
+        return last, (_Call(check_header, json.dumps(header)), self.value)
+
+
+class _Call:
+    """An object that loads as the result of a call."""
+
+    def __init__(self, function: Any, *arguments: Any) -> None:
+        self._call = function, arguments
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._call
+
+
+@dataclass(frozen=True)
+class _ModulePart:
+    """Stands for a module in a function that reads only these attributes of it."""
+
+    module: ModuleType
+    paths: Collection[AttributePath]
+
+    @property
+    def variable_name(self) -> str:
+        return self.module.__name__
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """A cloudpickle pickler that also includes the code of modules that are not installed."""
 
     def dump(self, value: Any) -> None:
+        saved = value if isinstance(value, SavedModel) else prepare(value)
+        with self.reading(saved.reads):
+            super().dump(saved)
+
+    @contextmanager
+    def reading(self, reads: _Reads) -> Iterator[None]:
+        """Enclose the calls that reduce the objects of one pickle."""
+        self._reads = reads
         self._registered: list[ModuleType] = []
+        self._empty_modules: dict[int, _Call] = {}
         try:
-            super().dump(value)
+            yield
         finally:
             for module in self._registered:
                 cloudpickle.unregister_pickle_by_value(module)
 
+    def reduce(self, value: Any) -> Any:
+        """Return what `dump` writes for an object that is not a built-in container."""
+        reduced = self.reducer_override(value)
+        if reduced is not NotImplemented or isinstance(value, type | FunctionType):
+            return reduced
+
+        reducer = self.dispatch_table.get(type(value))
+        return value.__reduce_ex__(self.proto) if reducer is None else reducer(value)
+
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, CodeType):
             return load_code, (PYTHON, marshal.dumps(_without_folders(value), _MARSHAL_VERSION))
-        if isinstance(value, ModuleType):
-            self._include(value.__name__)
-        elif isinstance(value, type | FunctionType):
+        if value is os.environ:
+            return dict, ({name: value[name] for name in sorted(self._reads.variables)},)
+        if isinstance(value, _ModulePart):
+            return self._reduce_module(value.module, _attributes_on(value.paths, value.module))
+        if _is_saved_module(value):
+            return self._reduce_module(value, _attributes_named(self._reads.attributes, value))
+        if isinstance(value, type | FunctionType):
             self._include(value.__module__)
 
         reduced = super().reducer_override(value)
-        if reduced is NotImplemented or not reduced[0].__name__.startswith("_make_skeleton"):
+        if reduced is NotImplemented:
+            return reduced
+        if isinstance(value, FunctionType):
+            return _with_module_parts(value, reduced)
+        if not reduced[0].__name__.startswith("_make_skeleton"):
             return reduced
 
         # With its random ID, a class would have another fingerprint in every session, and loading it here would
@@ -56,17 +150,56 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         arguments[_TRACKING_ID] = None
         return (reduced[0], tuple(arguments), *reduced[2:])
 
+    def _reduce_module(self, module: ModuleType, attributes: dict[str, Any]) -> tuple[Any, ...]:
+        """All parts of a module load into one object. They are added after it exists, since they may refer to it."""
+        empty = self._empty_modules.setdefault(id(module), _Call(ModuleType, module.__name__))
+        return last, (empty,), attributes, None, None, fill_module
+
     def _include(self, name: str) -> None:
         if name in sys.modules and is_local_module(name) and name not in cloudpickle.list_registry_pickle_by_value():
             cloudpickle.register_pickle_by_value(sys.modules[name])
             self._registered.append(sys.modules[name])
 
 
+def prepare(value: Any, x: Any = None) -> SavedModel:
+    """Find out what the pickle of a value must hold, and what it captures. `x` is the project's inputs."""
+    rows = KnownRows(x)
+    reads = _Reads()
+
+    # An attribute of a module may be a function that reads further attributes.
+    while True:
+        pickler = Pickler(io.BytesIO())
+        with pickler.reading(reads):
+            content = survey(value, pickler.reduce, rows)
+
+        previous, reads = reads, _Reads.of(content)
+        if reads == previous or not content.has_namespaces:
+            return SavedModel(value, tuple(content.captures), previous)
+
+
 def dumps(value: Any) -> bytes:
-    """Return the pickle of a value, with the code that is not installed."""
+    """Return the pickle of a value or of a `SavedModel`, with the code that is not installed."""
     file = io.BytesIO()
     Pickler(file).dump(value)
     return file.getvalue()
+
+
+def stored_captures(content: bytes, where: str) -> list[Capture] | None:
+    """Return the captures in a pickle's header without loading it, or None if it has no header."""
+    start = _HEADER_START.search(content)
+    if start is None:
+        return None
+
+    # The header is ASCII, and the pickle's next opcode is not.
+    text = re.compile(rb"[ -~]*").match(content, start.start())
+    assert text is not None
+    try:
+        header, _ = json.JSONDecoder().raw_decode(text[0].decode())
+    except ValueError:
+        raise InvalidInput(Problem(where, "has a damaged header", remedy="save the project again")) from None
+
+    check_version(where, header["version"], VERSION)
+    return [Capture(**fields) for fields in header["captures"]]
 
 
 def is_local_module(name: str) -> bool:
@@ -80,17 +213,86 @@ def is_local_module(name: str) -> bool:
     return "site-packages" not in path.parts and not any(map(path.is_relative_to, _INSTALL_FOLDERS))
 
 
+def _without_folders(code: CodeType) -> CodeType:
+    """Keep only the name of the source file. The folder of a notebook's cell changes with every kernel."""
+    constants = tuple(_without_folders(value) if isinstance(value, CodeType) else value for value in code.co_consts)
+    return code.replace(co_filename=PurePath(code.co_filename).name, co_consts=constants)
+
+
+# --- Parts of modules -------------------------------------------------------------------------------------------------
+
+
+def _is_saved_module(value: Any) -> bool:
+    """Return whether a value is a module that another process could not import."""
+    return type(value) is ModuleType and (value.__name__ not in sys.modules or is_local_module(value.__name__))
+
+
+def _with_module_parts(function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Replace the modules among a function's variables by the parts that it reads."""
+    paths = attribute_paths(function.__code__)
+    _, (_, shared_globals, *_), (_, slots), *_ = reduced
+
+    def part_in_cell(name: str, cell: CellType) -> CellType:
+        with suppress(ValueError):  # not assigned yet
+            if _is_saved_module(cell.cell_contents):
+                return CellType(_part_of(cell.cell_contents, paths[name]))
+        return cell
+
+    slots["__globals__"] = {name: _part_of(value, paths[name]) for name, value in slots["__globals__"].items()}
+    slots["_cloudpickle_submodules"] = [m for m in slots["_cloudpickle_submodules"] if not _is_saved_module(m)]
+    if function.__closure__:
+        slots["__closure__"] = tuple(map(part_in_cell, function.__code__.co_freevars, function.__closure__))
+
+    # If the code reads these paths of the user's machine, they are among its variables.
+    for name in ("__file__", "__path__"):
+        shared_globals.pop(name, None)
+    return reduced
+
+
+def _part_of(value: Any, paths: Collection[AttributePath]) -> Any:
+    """Return what stands for a value that code uses only through these paths."""
+    is_by_name = _is_saved_module(value) and all(path and path[0] != "__dict__" for path in paths)
+    return _ModulePart(value, paths) if is_by_name else value
+
+
+def _attributes_on(paths: Collection[AttributePath], module: ModuleType) -> dict[str, Any]:
+    attributes = _attributes_named({path[0] for path in paths}, module)
+    return {
+        name: _part_of(value, [path[1:] for path in paths if path[0] == name]) for name, value in attributes.items()
+    }
+
+
+def _attributes_named(names: Collection[str] | None, module: ModuleType) -> dict[str, Any]:
+    """Return some attributes of a module, or for None all of them. Its own `__getattr__` may provide others."""
+    namespace = vars(module)
+    if names is None:
+        names = [name for name in namespace if not name.startswith("__") or name in ("__all__", "__version__")]
+    return {name: namespace[name] for name in sorted({*names, "__getattr__"}) if name in namespace}
+
+
+# --- Loading. Users' files name these functions, so they must stay. ---------------------------------------------------
+
+
+def check_header(header: str) -> None:
+    """Raise `InvalidInput` if a newer release wrote the pickle that is being loaded."""
+    check_version("pickle", json.loads(header)["version"], VERSION)
+
+
+def last(*values: T) -> T:
+    """Return the last argument."""
+    return values[-1]
+
+
+def fill_module(module: ModuleType, attributes: Mapping[str, Any]) -> None:
+    """Add attributes to a module."""
+    vars(module).update(attributes)
+
+
 def load_code(python: str, content: bytes) -> CodeType:
-    """Load bytecode, which could crash another version of Python. Users' files name this function, so it must stay."""
+    """Load bytecode, which could crash another version of Python."""
     if python != PYTHON:
         remedy = f"use Python {python}, or save the project again with Python {PYTHON}"
         raise InvalidInput(Problem("pickle", f"contains code for Python {python}", remedy=remedy))
 
     code: CodeType = marshal.loads(content)
     return code
-
-
-def _without_folders(code: CodeType) -> CodeType:
-    """Keep only the name of the source file. The folder of a notebook's cell changes with every kernel."""
-    constants = tuple(_without_folders(value) if isinstance(value, CodeType) else value for value in code.co_consts)
-    return code.replace(co_filename=PurePath(code.co_filename).name, co_consts=constants)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,8 @@ from coe.deploy.node_groups import TOKENS_THERE
 from coe.deploy.package import add_files, publish, stage
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
-from coe.project.folder import ProjectFolder
+from coe.project.captured_data import check_captures
+from coe.project.folder import ProjectFolder, announce
 from coe.project.rollout import STAGED, travelling
 from coe.storage import files
 from coe.types import BearerTokens, Plan
@@ -49,6 +51,8 @@ def write_files(
     tokens = settings.access.tokens
     beside = None if tokens is None or Path(tokens).expanduser().is_absolute() else project.folder / tokens
     contents = travelling(project, named, folder.resolve(), tokens or "")
+    check_captures(project, contents.travelling, partial(announce, project))
+
     staged = stage(project.folder, project.cache.path(STAGED), contents, most_bytes=None)
     add_files(staged, samples.texts, is_private=samples.are_private)
     code = PROJECT_URI if settings.code is None else publish(staged, settings.code)

@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -21,8 +22,9 @@ from coe.deploy.http_proxy import proxy_of, running_proxy
 from coe.deploy.package import IN_IMAGE, add_files, publish, stage, upload
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
+from coe.project.captured_data import check_captures
 from coe.project.file import FILE
-from coe.project.folder import Notify, ProjectFolder
+from coe.project.folder import Notify, ProjectFolder, announce
 from coe.project.load.settings import LEDGER
 from coe.project.running import STATE, RunningService, Where, running
 from coe.project.shutdown import down
@@ -160,11 +162,17 @@ def packages(
     named: Mapping[str, list[Any]],
     notify: Notify,
     samples: Samples = NO_SAMPLES,
+    *,
+    warn: Notify | None = None,
+    is_local: bool = False,
 ) -> dict[str, str]:
     """Deployment -> the URI from which the connected cluster's nodes get its code and weights. named: texts that name these.
 
     They are put into the place that `service.code` names. Without one, a cluster on this machine reads them from `.coe`, and
     another one gets them through Ray. The self-check's `samples` are added to them.
+
+    warn: receives the names of data inside the model files; by default, the project's progress does.
+    is_local: whether the cluster is only this machine, although the files go through Ray.
     """
     place, staged, own = project.file.service.code, project.cache.path(STAGED), project.cache.path(CODE).resolve()
     if place is not None and place.startswith(IN_IMAGE):
@@ -173,11 +181,16 @@ def packages(
     found = travelling(project, [*named.values()], *([] if where == "cluster" or tokens is None else [tokens]))
     for note in found.notes():
         notify(note)
+    by_deployment = shares(project.folder, found, named)
+    if place is not None or (where == "cluster" and not is_local):
+        uploads = sorted({path for share in by_deployment.values() for path in share.travelling})
+        check_captures(project, uploads, warn or partial(announce, project))
+
     through_ray = place is None and where == "cluster"
     if through_ray:
         stage(project.folder, staged, found)  # refuses more than Ray keeps
     uris = {}
-    for name, share in shares(project.folder, found, named).items():
+    for name, share in by_deployment.items():
         texts = samples.by_deployment.get(name, {})
         if not share.travelling and not texts:
             continue
@@ -199,7 +212,8 @@ def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) ->
     used = set(re.findall(rf"{STUDENTS}/([\w.-]+)", str(named)))
     unused = (path for path in project.folder.glob(f"{STUDENTS}/*") if path.name not in used)
     skipped = [*not_served(project), *unused, *(project.folder / name for name in others if name)]
-    return contents(project.folder, named, skipped, project.list_data().upload_rule)
+    models = [] if project.file.routes else list(project.file.models.values())
+    return contents(project.folder, named, skipped, project.list_data().upload_rule, models)
 
 
 def not_served(project: ProjectFolder) -> list[Path]:

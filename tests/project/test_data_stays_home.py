@@ -4,8 +4,11 @@ import base64
 import gzip
 import io
 import json
+import os
 import random
 import shutil
+import subprocess
+import sys
 import time
 import zipfile
 
@@ -14,6 +17,7 @@ import numpy as np
 import pytest
 import yaml
 from PIL import Image
+from sklearn.neighbors import KNeighborsClassifier
 
 import coe
 from coe.deploy.local_cluster import free_port
@@ -24,7 +28,7 @@ from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import file_references, project_serve_config
 from coe.scoring.source import TableSource
 from coe.serving.http.protocol import record_schema
-from tests.journeys.commands import run
+from tests.journeys.commands import attempt, run
 from tests.journeys.measurements import fixed_measurements
 
 pytestmark = pytest.mark.slow
@@ -198,6 +202,157 @@ def test_the_search_finds_rows_until_they_are_ignored(tmp_path, monkeypatch):
     (folder / ".coeignore").write_text("rows.csv")
     run(folder, "plan", "--write", outside / "cluster")
     assert marked_files(outside / "cluster") == {}
+
+
+FEATURES = f"""
+import os
+import pandas as pd
+
+TRAIN = pd.DataFrame({{"email": [f"{STORED}{{n}}@example.com" for n in range(700)], "a": range(700)}})
+PASSWORD = os.environ["DB_PASSWORD"]
+
+def scale(rows):
+    return rows / 3
+
+class Scaler:
+    def __init__(self, table):
+        self.table = table
+
+    def apply(self, rows):
+        return rows / self.table.a.std()
+"""
+NOTEBOOK = """
+import os, numpy as np, torch, coe, features
+
+def closure(module):
+    return lambda rows: module.scale(rows)
+
+class Net(torch.nn.Linear):
+    def forward(self, rows):
+        return super().forward(features.scale(rows))
+
+class Unused(torch.nn.Linear):
+    table = features.TRAIN
+
+def trained(net):
+    net.load_state_dict({"weight": torch.tensor([[-1.0, 0, 0], [1, 0, 0]]), "bias": torch.zeros(2)})
+    return net
+
+df, token = features.TRAIN, "Bearer " + os.environ["DB_PASSWORD"]
+x = np.random.default_rng(0).normal(size=(300, 3)).astype("f")
+for name, preprocess in {
+    "module": lambda rows: features.scale(rows),
+    "closure": closure(features),
+    "variable": lambda rows: rows / df.a.std(),
+    "method": features.Scaler(df).apply,
+    "environment": lambda rows: rows * bool(token),
+}.items():
+    coe.Project.create(
+        name, models={"large": trained(Net(3, 2)), "unused": trained(Unused(3, 2))}, data=(x, (x[:, 0] > 0) * 1),
+        preprocess={"large": preprocess}, cascade=["large"], machines=["aws/c7i.large"],
+        promise={"accuracy": "within 5% of large", "p99": "2 s", "load": "5/s"},
+        timings={"large": {"core": {1: "1 ms"}}, "unused": {"core": {1: "9 ms"}}},
+    )
+"""
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    """The folder in which a script has created one project per way to reach a variable, and the script's warnings."""
+    pytest.importorskip("torch", reason="needs torch")
+    folder = tmp_path_factory.mktemp("notebook")
+    (folder / "features.py").write_text(FEATURES)
+    (folder / "cells.py").write_text(NOTEBOOK)
+
+    environment = os.environ | {"DB_PASSWORD": f"{STORED}-password"}
+    script = subprocess.run([sys.executable, "cells.py"], cwd=folder, env=environment, capture_output=True, text=True)
+    assert script.returncode == 0, script.stderr
+    return folder, script.stderr
+
+
+@pytest.mark.parametrize("name", ["module", "closure"])
+def test_saved_code_leaves_unread_variables_and_unplanned_models_at_home(notebook, tmp_path, monkeypatch, name):
+    folder = notebook[0] / name
+    (folder / ".coeignore").write_text("saved-data/")
+
+    publish_everything(folder, tmp_path, monkeypatch)
+
+    assert marked_files(tmp_path) == {}
+    assert marked_files(folder / "saved-models") == {"unused.pt": {STORED}}
+    assert sorted(os.listdir(tmp_path / "cluster/project/saved-models")) == ["large.preprocess.pkl", "large.pt"]
+
+
+@pytest.mark.parametrize(
+    ("name", "capture"),
+    [
+        ("variable", "`df` (a table of 700 rows x 2 columns)"),
+        ("method", "`Scaler.table` (a table of 700 rows x 2 columns)"),
+        ("environment", "`token` (the value of $DB_PASSWORD, 25 characters)"),
+    ],
+)
+def test_captured_data_is_named_and_obeys_the_ignore_file(notebook, tmp_path, monkeypatch, name, capture):
+    folder, pickle = notebook[0] / name, "saved-models/large.preprocess.pkl"
+    assert f"{pickle} holds {capture}" in notebook[1]
+
+    (folder / ".coeignore").write_text("saved-data/\n")
+    refusal = attempt(folder, "plan", "--write", tmp_path / "cluster")
+    monkeypatch.setattr(rollout, "upload", pytest.fail)
+    project = coe.open(folder)
+    with pytest.raises(coe.InvalidInput, match="may not be deployed"):
+        rollout.packages(project, "cluster", file_references(project.plan()), print)
+
+    assert (refusal.exit_code, os.listdir(tmp_path)) == (2, [])
+    assert capture in " ".join(refusal.error.split())
+    assert f"`!{pickle}`" in refusal.error
+    assert STORED not in refusal.stderr + notebook[1]
+    assert rollout.packages(project, "local", file_references(project.plan()), print)
+
+    for patterns in (f"saved-data/\n!{pickle}", ""):
+        (folder / ".coeignore").write_text(patterns)
+        written = run(folder, "plan", "--write", tmp_path / "cluster")
+        assert f"{pickle} is deployed with {capture}" in " ".join(written.stderr.split())
+        assert "no rows" not in written.stdout + written.stderr
+        assert marked_files(tmp_path / "cluster") == {f"project/{pickle}": {STORED}}
+
+
+def test_rows_inside_a_file_without_a_header_are_named(tmp_path):
+    x = np.random.default_rng(0).normal(size=(300, 3))
+    coe.Project.create(
+        tmp_path,
+        models={"large": KNeighborsClassifier().fit(x[:100], x[:100, 0] > 0)},
+        data=(x[100:], x[100:, 0] > 0),
+        machines=["aws/c7i.large"],
+        promise={"p99": "2 s", "load": "5/s"},
+    )
+
+    written = run(tmp_path, "plan", "--write", "cluster")
+
+    assert "large.skops is deployed with the training rows of a nearest-neighbor" in " ".join(written.stderr.split())
+
+
+@pytest.mark.parametrize(
+    ("files", "uploaded"),
+    [
+        ({}, set()),
+        ({"models.py": "BASE = 'other.onnx'"}, {"other.onnx"}),
+        ({"models.py": "", "settings.yaml": "base: ./base"}, {"base/config.json"}),
+        ({"adapter/adapter_config.json": '{"base_model_name_or_path": "../base"}'}, {"base/config.json"}),
+        ({"adapter/vocab.txt": "base"}, set()),
+        ({".coeignore": "!other.onnx*"}, {"other.onnx", "other.onnx.data"}),
+    ],
+    ids=["by-default", "read-by-code", "named-in-settings", "base-of-an-adapter", "word-of-a-vocabulary", "included"],
+)
+def test_a_model_outside_the_plan_is_uploaded_only_on_request(tmp_path, files, uploaded):
+    others = {"other.onnx", "other.onnx.data", "base/config.json"}
+    for name, text in (dict.fromkeys([*others, "adapter/weights.bin"], "") | files).items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    models = {"small": {"transformers": "adapter"}, "base": {"transformers": "base"}, "other": "other.onnx"}
+    (tmp_path / "coe.yaml").write_text(yaml.safe_dump({"models": models}))
+
+    contents = rollout.travelling(coe.open(tmp_path), ["adapter", "models:small"])
+
+    assert others & {path.as_posix() for path in contents.travelling} == uploaded
 
 
 @pytest.mark.serving

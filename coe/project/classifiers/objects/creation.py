@@ -13,6 +13,7 @@ from typing import Any
 from coe.errors import InvalidInput, Problem
 from coe.project import consent
 from coe.project.cache import digest
+from coe.project.captured_data import warn_of_captures
 from coe.project.classifiers.objects.examples import Examples, collect_examples, write_examples
 from coe.project.classifiers.objects.models import Estimator, ModelObject, Preprocess, is_torch_module, model_object
 from coe.project.classifiers.objects.verification import naming_model, verify_models
@@ -50,6 +51,7 @@ def write_project(
         text = files.to_yaml({"models": entries, "data": data_entry, **keys})
         files.write_text(staging / FILE, _header(text) + text)
         _verify(staging, folder, objects, examples)
+        warn_of_captures(staging, sorted((staging / MODELS).iterdir()), stacklevel=3)
 
         for name in (MODELS, DATA):
             shutil.rmtree(folder / name, ignore_errors=True)

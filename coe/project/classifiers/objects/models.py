@@ -19,7 +19,7 @@ from coe.members import code_pickles
 from coe.members.base import Batch, Checked
 from coe.members.predict import answered
 from coe.members.runners.function_runner import CallableRunner
-from coe.types import BoolArray, Pool
+from coe.types import BoolArray, Member, Pool
 
 Entry = str | dict[str, Any]
 """A model's entry in `coe.yaml`."""
@@ -81,18 +81,18 @@ class TorchModule:
     def write(self, project: Path, stem: str, x: Any) -> Entry:
         import torch
 
-        del x
         module = self._copy().cpu()
         if isinstance(module, torch.jit.ScriptModule):
             module.save(project / f"{stem}.pt")
         else:
-            torch.save(module, project / f"{stem}.pt", pickle_module=code_pickles, pickle_protocol=4)
+            saved = code_pickles.prepare(module, x)
+            torch.save(saved, project / f"{stem}.pt", pickle_module=code_pickles, pickle_protocol=4)
 
         entry: dict[str, Any] = {"pickle": f"{stem}.pt"}
         if (precision := str(self._first_weight().dtype).removeprefix("torch.")) != "float32":
             entry["precision"] = "float32" if precision == "float64" else precision
         if self.preprocess is not None:
-            entry["preprocess"] = _write_pickle(self.preprocess, project, f"{stem}.preprocess")
+            entry["preprocess"] = _write_pickle(self.preprocess, project, f"{stem}.preprocess", x)
         return entry
 
     def agrees_with(self, runner: Checked, pool: Pool, batch: Batch, x: Any) -> BoolArray:
@@ -155,8 +155,25 @@ class Estimator:
         custom_code = save_estimator(self.estimator, project / file_name)
         if any(map(self._must_include, custom_code)):
             (project / file_name).unlink()
-            return {"joblib": _write_pickle(self.estimator, project, stem)}
+            return {"joblib": _write_pickle(self.estimator, project, stem, x)}
         return {"sklearn": file_name, "trusted": custom_code} if custom_code else file_name
+
+    def rewrite(self, project: Path, stem: str, x: Any, earlier: Member) -> bool:
+        """Write the file that an earlier `write` chose, if its format can hold the estimator.
+
+        Returns:
+            Whether the earlier entry then loads this estimator.
+        """
+        from coe.members.runners.sklearn_runner import save_estimator, saving_with_categories
+
+        if earlier.weights == f"{stem}.pkl":
+            _write_pickle(self.estimator, project, stem, x)
+            return True
+        if earlier.weights != f"{stem}.skops" or saving_with_categories(self.estimator):
+            return False
+
+        custom_code = save_estimator(self.estimator, project / earlier.weights)
+        return set(custom_code) <= set(earlier.options.get("trusted", ()))
 
     def agrees_with(self, runner: Checked, pool: Pool, batch: Batch, x: Any) -> BoolArray:
         from coe.members.runners.one_answer import places_in
@@ -183,8 +200,7 @@ class Function:
     compared_rows: int = 32
 
     def write(self, project: Path, stem: str, x: Any) -> Entry:
-        del x
-        return {"function": _write_pickle(self.function, project, stem), "pickle": True}
+        return {"function": _write_pickle(self.function, project, stem, x), "pickle": True}
 
     def agrees_with(self, runner: Checked, pool: Pool, batch: Batch, x: Any) -> BoolArray:
         assert isinstance(runner.inner, CallableRunner)
@@ -238,8 +254,8 @@ def _rows_are_close(loaded: NDArray[Any], expected: NDArray[Any]) -> BoolArray:
     return np.asarray(is_close.reshape(len(loaded), -1).all(axis=1))
 
 
-def _write_pickle(value: Any, project: Path, stem: str) -> str:
-    (project / f"{stem}.pkl").write_bytes(code_pickles.dumps(value))
+def _write_pickle(value: Any, project: Path, stem: str, x: Any) -> str:
+    (project / f"{stem}.pkl").write_bytes(code_pickles.dumps(code_pickles.prepare(value, x)))
     return f"{stem}.pkl"
 
 
