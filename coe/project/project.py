@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from coe.errors import InvalidInput, Problem
 from coe.members.devices.assignment import restoring_threads
+from coe.project.classifiers.planned_project import deployable
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.file import FILE, ProjectFile
@@ -69,6 +70,11 @@ class Project(ClassifierProject):
         self._stages: Stages | None = None
         self._local_cascade: LocalCascade | None = None
         super().__init__(folder, progress, go_on)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Unpickle a project. One of an earlier release lacks some attributes, and has `file` instead of `_file`."""
+        vars(self).update(_reloads=False, _stages=None, _local_cascade=None, _file=state.get("file"))
+        vars(self).update(state)
 
     @classmethod
     def create(
@@ -191,13 +197,16 @@ class Project(ClassifierProject):
             CannotCertify: The cascade in `coe.yaml` fails certification.
             InvalidInput: The project is a gateway without self-hosted models, which has no nodes to plan.
         """
+        if load is None and not what_if and not self.file.routes:
+            return self.certified_plan()
         return kind_of(self).find_plan(load, what_if)
 
     @restoring_threads()
     def predict(self, items: Any) -> NDArray[Any]:
         """Classify items with the certified cascade, in this process and without Ray.
 
-        The answers are those of the service. Nothing is audited or billed.
+        The answers are those of the service. Nothing is audited or billed. If the data is absent, the plan is the one
+        that the last `check` or `plan` stored in `.coe`.
 
         Args:
             items: A list, array, tensor or DataFrame with one input per item.
@@ -211,7 +220,8 @@ class Project(ClassifierProject):
         """
         from coe.project.classifiers.local_cascade import LocalCascade
 
-        plan = self.stages.plans.plan()
+        project = deployable(self)
+        plan = project.certified_plan()
         if self._local_cascade is None or self._local_cascade.plan != plan:
             hosted = ", ".join(placement.member for placement in plan.placements if placement.api is not None)
             if hosted and not (
@@ -219,7 +229,7 @@ class Project(ClassifierProject):
             ):
                 remedy = "approve them: coe.open(folder, go_on=lambda question: True)"
                 raise InvalidInput(Problem("predict", f"would send paid requests to {hosted}", remedy=remedy))
-            self._local_cascade = LocalCascade(plan, self.folder, self.data.features)
+            self._local_cascade = LocalCascade(plan, self.folder, project.features)
 
         return self._local_cascade.predict(items)
 
@@ -228,7 +238,8 @@ class Project(ClassifierProject):
         """Return the cascade as an argument for your own deployment's `bind`. This starts no cluster.
 
         Your deployment receives a handle, and calls ``await handle.predict.remote(items)``. The cascade has its
-        placement, audits and ledger as under `up`, but no HTTP routes. An application can bind one project.
+        placement, audits and ledger as under `up`, but no HTTP routes. An application can bind one project. Like
+        `predict`, this needs no data after a `check`.
 
         Args:
             local: Whether to run every model on this machine. By default, they run here unless there is a cluster:

@@ -33,11 +33,13 @@ class ProjectData:
         folder: The project folder.
         sources: The files and folders under `data`, and the table of a scoring job.
         rows: The rows that the project is certified on, if it has any.
+        missing: A source that does not exist, if the project is deployed without its data.
     """
 
     folder: Path
     sources: tuple[Path, ...] = ()
     rows: DataSet | None = None
+    missing: str = ""
 
     @cached_property
     def row_files(self) -> list[Path]:
@@ -54,7 +56,8 @@ class ProjectData:
         if any(source.resolve().is_relative_to(exports) for source in self.sources):
             return "the data is a sample of live queries"
 
-        ignored = next(filter(self.is_ignored, self.row_files), None) if (self.folder / IGNORE).is_file() else None
+        paths = [self.folder / self.missing] if self.missing else self.row_files
+        ignored = next(filter(self.is_ignored, paths), None) if (self.folder / IGNORE).is_file() else None
         return "" if ignored is None else f"{IGNORE} excludes {os.path.relpath(ignored, self.folder)}"
 
     @cached_property

@@ -104,6 +104,7 @@ LAZY_KINDS = {
     "cluster": "coe.deploy.local_cluster:ClusterState",
     "drift_state": "coe.serving.drift_state:DriftState",
     "job": "coe.types.jobs:Job",
+    "deployment": "coe.project.classifiers.deployment_record:DeploymentRecord",
     "student": "coe.students.training:StudentRecord",
 }
 """Further kinds, whose classes are imported only when `read_any` meets such a file."""

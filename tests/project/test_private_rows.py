@@ -92,7 +92,7 @@ def test_ignoring_the_data_replaces_deployed_rows_and_keeps_the_check(tmp_path, 
     (tmp_path / ".coeignore").write_text("*.csv\n")
     notes, sample = write_cluster(tmp_path)
 
-    assert "synthetic inputs and no rows of the data, because .coeignore excludes rows.csv" in notes
+    assert "synthetic inputs, because .coeignore excludes rows.csv" in notes
     assert not has_data(tmp_path, sample)
     assert package_digests(plan, deployed) != digests, "running replicas would keep the rows"
 

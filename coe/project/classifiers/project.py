@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 
 from coe.data.dataset import DataSet
-from coe.errors import InvalidInput, Unavailable
+from coe.errors import CannotCertify, CoeError, InvalidInput, Unavailable
 from coe.project.classifiers.check.result import Check
 from coe.project.classifiers.check.verdict import check_project
+from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord, settings_digests
+from coe.project.classifiers.keys.clients import client_settings
 from coe.project.classifiers.keys.monitoring import audits_of
 from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.project.project_data import ProjectData
+from coe.router.audits import with_alert_threshold
+from coe.storage import files
 from coe.types import Audits, Cascade, Front, IntArray, Plan, Pool, Prices, Profiles, Workload
+from coe.types.clients import ClientSettings
 from coe.types.tables import PredictionTable
 
 
 class ClassifierProject(ProjectFolder):
     """A project of classifiers, with the results that commands and users need from its stages."""
+
+    has_data = True
+    _recorded: tuple[Plan, ProjectFile] | None = None
 
     @cached_property
     def stages(self) -> Stages:
@@ -35,6 +45,11 @@ class ClassifierProject(ProjectFolder):
     def pool(self) -> Pool:
         """The models, including students, with the data's classes and input format."""
         return self.stages.students.pool
+
+    @property
+    def features(self) -> tuple[str, ...]:
+        """The names of the numeric columns in the models' order, if the data has names."""
+        return tuple(self.data.features)
 
     @property
     def prices(self) -> Prices:
@@ -112,12 +127,69 @@ class ClassifierProject(ProjectFolder):
 
     def plan(self, *, load: Load = None, what_if: WhatIf = None) -> Plan:
         """Return the cheapest plan; see `coe.Project.plan`."""
-        return self.stages.plans.plan(load=load, what_if=what_if)
+        if load is not None or what_if:
+            return self.stages.plans.plan(load=load, what_if=what_if)
+        return self.certified_plan()
+
+    def certified_plan(self) -> Plan:
+        """Return the plan to deploy, and record it for deployments that lack the data."""
+        try:
+            plan = self.stages.plans.plan()
+        except CannotCertify:
+            self._forget_plan()
+            raise
+
+        self._record_plan(plan)
+        return plan
 
     def estimate(self, *, load: Load = None, what_if: WhatIf = None) -> Check:
         """Return the monthly cost and the savings over the baseline; see `coe.Project.check`."""
-        return check_project(self, self.stages, load, what_if)
+        check = check_project(self, self.stages, load, what_if)
+
+        if check.refusal:
+            self._forget_plan()
+        elif load is None and not what_if:
+            self._record_plan(self.stages.plans.plan())
+        return check
 
     def audits(self) -> Audits | None:
         """Return the plan's audits, from `monitoring` and `service.audits`. None means that there are none."""
         return audits_of(self.file, self.plan(), self.predictions())
+
+    def served_audits(self) -> Audits | None:
+        """Return `audits` with the alert thresholds that follow from the certification rows."""
+        plan = self.plan()
+        audits = audits_of(self.file, plan, self.predictions())
+        return None if audits is None else with_alert_threshold(audits, plan, self.predictions())
+
+    def client_settings(self) -> ClientSettings:
+        """Return the service's settings for clients of OpenAI's and Hugging Face's APIs."""
+        return client_settings(self, self.stages.inputs, self.stages.requirements.workload().reference)
+
+    def _record_plan(self, plan: Plan) -> None:
+        """Store what a deployment without the data needs. Invalid settings are reported by whatever uses them."""
+        if self._recorded is not None and self._recorded[0] is plan and self._recorded[1] is self.file:
+            return
+        self._recorded = plan, self.file  # first, since the audits ask for the plan again
+
+        try:
+            record = DeploymentRecord(
+                settings=settings_digests(self.file),
+                plan=plan,
+                prices=self.prices,
+                audits=self.served_audits(),
+                clients=self.client_settings(),
+                features=self.features,
+                is_withheld=bool(plan.pool.columns and self.list_data().withheld_reason),
+            )
+            files.write(self.cache.path(RECORD_FILE), record)
+        except (CoeError, OSError):  # also a read-only folder
+            self._delete_record()
+
+    def _forget_plan(self) -> None:
+        self._recorded = None
+        self._delete_record()
+
+    def _delete_record(self) -> None:
+        with suppress(OSError):
+            self.cache.path(RECORD_FILE).unlink()

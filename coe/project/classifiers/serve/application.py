@@ -8,9 +8,14 @@ from coe.deploy import service
 from coe.deploy.blueprint import Blueprint
 from coe.errors import InvalidInput, Problem
 from coe.members.code import unload_modules
-from coe.project.classifiers.check.scaling_notes import deployment_notes
+from coe.project.classifiers.planned_project import deployable
 from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.serve.serve_config import file_references, project_digests, project_serve_config
+from coe.project.classifiers.serve.serve_config import (
+    file_references,
+    fleet_notes,
+    project_digests,
+    project_serve_config,
+)
 from coe.project.classifiers.serve.target_nodes import Target, choose_target
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.file import FILE
@@ -35,6 +40,7 @@ def build_application(project: ClassifierProject, *, is_local: bool, needs_nodes
     unload_modules(project.folder)  # after `serve run --reload`, this process may have the previous version
 
     check_builder_support(project)
+    project = deployable(project)
     target = choose_target(project, is_local=is_local, needs_nodes=needs_nodes, notify=notify)
 
     # Upload through Ray even for a single node, whose other processes cannot import from the project's folder.
@@ -54,13 +60,14 @@ def blueprint_for(
         has_http: Whether the router takes HTTP requests itself.
     """
     settings = project.file.service
-    for note in deployment_notes(target.plan, settings.scaling, project.stages.requirements.load):
+    for note in fleet_notes(project, target.plan):
         notify(note)
 
     samples = sample_files(project, target.plan, notify)
 
     with upgrade_notes(project, target.plan, notify):
-        code = packages(project, code_place, file_references(target.plan, settings.access.tokens), notify, samples)
+        references = file_references(target.plan, settings.access.tokens)
+        code = packages(project, code_place, references, notify, samples, warn=notify, is_local=target.is_local)
 
     is_apart = target.may_be_apart and service.has_direct_ingress()
     where: Where = "local" if target.is_local else "cluster"

@@ -10,6 +10,7 @@ from coe.deploy.connection import connected, is_autoscaled
 from coe.deploy.user_application import Application, config_placeholder, is_own_ray, target_address
 from coe.errors import Unavailable
 from coe.members.devices import local_hardware
+from coe.project.classifiers.planned_project import deployable
 from coe.project.classifiers.serve.application import blueprint_for, check_builder_support
 from coe.project.classifiers.serve.target_nodes import Target, choose_target
 from coe.project.classifiers.serve.this_machine import plan_for_new_nodes
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
 def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool) -> Application:
     """Build the cascade for the cluster that `serve.run` will use. See `Project.bind` for the arguments."""
     check_builder_support(project)
-    project.stages.plans.plan()  # so that `serve build` fails if the project cannot be deployed
+    project = deployable(project)
+    project.certified_plan()  # so that `serve build` fails if the project cannot be deployed
 
     if (placeholder := config_placeholder()) is not None:
         return placeholder

@@ -56,7 +56,7 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samp
     texts = {name: _cached_sample(project, plan.pool, name, origin) for p in placements for name in p.members}
 
     if origin == "synthetic":
-        notify(f"self-check: uses synthetic inputs and no rows of the data, because {reason}")
+        notify(f"self-check: uses synthetic inputs, because {reason}")
     elif any(texts.values()):
         notify(
             f"self-check: up to {MAX_ROWS} rows of the data are deployed with the models; "
@@ -80,14 +80,10 @@ def _cached_sample(project: ClassifierProject, pool: Pool, name: str, origin: Or
         sample = _synthetic_sample(project, pool, member) if origin == "synthetic" else _data_sample(project, member)
         return "" if sample is None else replace(sample, origin=origin).to_json()
 
-    inputs = {
-        "model": member.sha256 or "",
-        "data": project.stages.students.data_fingerprint,
-        "outputs": project.predictions().fingerprint([member.name]),
-        "origin": origin,
-        "rows": "by class",
-        "examples": digest(pool.columns),
-    }
+    inputs = {"model": member.sha256 or "", "origin": origin, "rows": "by class", "examples": digest(pool.columns)}
+    if project.has_data:
+        inputs["data"] = project.stages.students.data_fingerprint
+        inputs["outputs"] = project.predictions().fingerprint([member.name])
     return project.cache.get(
         sample_file(member.name),
         inputs,
@@ -106,7 +102,7 @@ def _synthetic_sample(project: ClassifierProject, pool: Pool, member: Member) ->
     rows = synthetic_rows(pool, min(MAX_ROWS, max(1, MAX_BYTES // row_bytes)))
 
     try:
-        return _run_twice(project, member, rows)
+        return _run_twice(project, project.pool if project.has_data else pool, member, rows)
     except _ModelError:
         return None
 
@@ -118,7 +114,7 @@ def _data_sample(project: ClassifierProject, member: Member) -> CheckSample | No
         return certified
 
     try:
-        alone = _run_twice(project, member, certified.rows)
+        alone = _run_twice(project, project.pool, member, certified.rows)
     except _ModelError:  # a model that fails on a single row fails in service too, and its replicas report that
         return certified
     if alone is None:
@@ -141,9 +137,9 @@ class _ModelError(Exception):
     """A loaded model raised an error."""
 
 
-def _run_twice(project: ClassifierProject, member: Member, rows: Batch) -> CheckSample | None:
+def _run_twice(project: ClassifierProject, pool: Pool, member: Member, rows: Batch) -> CheckSample | None:
     """Return the model's outputs for each row alone, or None if a second run gives others."""
-    with closing(make_runner(member, project.pool, project.folder)) as runner:
+    with closing(make_runner(member, pool, project.folder)) as runner:
         runner.load()
         try:
             probs, answers = zip(*predict_each(runner.ask, rows), strict=True)

@@ -19,10 +19,17 @@ from coe.deploy.package_reuse import reuse_packages, running_envs
 from coe.deploy.smoke_check import faults, self_check_alerts, with_served_model
 from coe.errors import Command, InvalidInput, Unavailable
 from coe.members.base import make_runner
+from coe.members.checks.self_check import Samples, sample_file
+from coe.members.checks.synthetic_rows import synthetic_rows
 from coe.project.classifiers.check.plan_text import plan_summary
-from coe.project.classifiers.check.scaling_notes import deployment_notes
+from coe.project.classifiers.planned_project import deployable
 from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.serve.serve_config import file_references, project_digests, project_serve_config
+from coe.project.classifiers.serve.serve_config import (
+    file_references,
+    fleet_notes,
+    project_digests,
+    project_serve_config,
+)
 from coe.project.classifiers.serve.target_nodes import match_cluster, replanning_advice
 from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
@@ -73,6 +80,8 @@ def up(
     Raises:
         Unavailable: There is no cluster, or it lacks nodes that the plan needs.
     """
+    project = deployable(project)
+
     is_simulated = project.file.machines == (machines.LAPTOP,)
     if local or is_simulated or machines.is_here(project.file.machines):
         return _deploy_here(project, "simulated" if is_simulated else "local", replace=replace, notify=notify)
@@ -127,14 +136,15 @@ def _deploy(
         name = find_place(project, address, plan, running(project), replace=replace, log=notify)
         samples = sample_files(project, plan, notify)
         with upgrade_notes(project, plan, notify):
-            code = packages(project, where, file_references(plan, project.file.service.access.tokens), notify, samples)
+            references = file_references(plan, project.file.service.access.tokens)
+            code = packages(project, where, references, notify, samples, warn=notify)
         previous_plan = _served_plan(project, address)
         is_apart = service.routers_may_be_apart(matching)
         config = project_serve_config(project, plan, where, code, name=name, is_apart=is_apart)
         config["applications"][0]["runtime_env"] = environment()
         join_serve(project, config, address, replace=replace, notify=notify)
         notify(plan_summary(plan, previous_plan))
-        for note in deployment_notes(plan, project.file.service.scaling, project.stages.requirements.load):
+        for note in fleet_notes(project, plan):
             notify(note)
 
         # Unchanged deployments keep the packages that they are running from.
@@ -163,8 +173,12 @@ def _deploy(
 
         forget_packages(project, code)
         record_files(project, plan)
-        _run_smoke_test(project, plan, name)
-        _compare_with_log(project, plan, name, notify)
+        if reason := _reason_to_send_no_rows(project, where):
+            _run_synthetic_smoke_test(plan, name, samples)
+            _note_uncompared_log(project, plan, reason, notify)
+        else:
+            _run_smoke_test(project, plan, name)
+            _compare_with_log(project, plan, name, notify)
         for alert in self_check_alerts(name, plan) if samples.texts else ():
             notify(alert)
     return state
@@ -195,14 +209,41 @@ def _is_ready(state: RunningService) -> bool:
     return status == 200
 
 
+def _reason_to_send_no_rows(project: ClassifierProject, where: Where) -> str:
+    """Return why the deployed models may get no row of the data, or an empty string."""
+    data = project.list_data()
+    if data.missing:
+        return f"{data.missing} is not on this machine"
+    return data.withheld_reason if where == "cluster" else ""
+
+
 def _run_smoke_test(project: ClassifierProject, plan: Plan, application_name: str) -> None:
     """Send a row to the deployed models, and raise `Unavailable` if any of them fails."""
-    errors = faults(application_name, plan, project.data.x[:1], project.predictions())
+    _raise_faults(faults(application_name, plan, project.data.x[:1], project.predictions()), "a row of the data")
+
+
+def _run_synthetic_smoke_test(plan: Plan, application_name: str, samples: Samples) -> None:
+    """Raise `Unavailable` if a deployed model fails on a synthetic input that it accepted on this machine."""
+    if samples.texts:
+        errors = faults(application_name, plan, synthetic_rows(plan.pool, 1))
+        _raise_faults({m: error for m, error in errors.items() if sample_file(m) in samples.texts}, "a synthetic input")
+
+
+def _raise_faults(errors: Mapping[str, str], item: str) -> None:
     if errors:
         details = "; ".join(f"{member} raised {error}" for member, error in errors.items())
-        raise Unavailable(
-            f"the service is running, but {details} on a row of the data. Fix the error, then run: {Command('up')}"
-        )
+        raise Unavailable(f"the service is running, but {details} on {item}. Fix the error, then run: {Command('up')}")
+
+
+def _note_uncompared_log(project: ClassifierProject, plan: Plan, reason: str, notify: Notify) -> None:
+    """Say that a deployed model is not compared with its logged answers, unless that has been done on this machine."""
+    name = plan.workload.reference
+    if name not in plan.cascade.members or not plan.pool.member(name).logged:
+        return
+
+    log = project.stages.students.log if project.has_data else None
+    if log is None or not log.comparison().rows:
+        notify(f"the certificate rests on the log: the deployed {name} is not compared with it, because {reason}")
 
 
 def _compare_with_log(project: ClassifierProject, plan: Plan, application_name: str, notify: Notify) -> None:

@@ -19,6 +19,8 @@ def choose_origin(project: ClassifierProject) -> tuple[Origin, str]:
         return "synthetic", f"{IGNORE} excludes {FOLDER}"
     if data.withheld_reason:
         return "synthetic", data.withheld_reason
+    if data.missing:
+        return "synthetic", f"{data.missing} is not on this machine"
     if are_public(data.row_files):
         return "data", ""
 

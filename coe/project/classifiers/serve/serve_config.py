@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,8 +14,7 @@ from coe.deploy.package_reuse import content_digests
 from coe.errors import InvalidInput, Problem
 from coe.members.checks.self_check import Samples
 from coe.members.remote import is_uri
-from coe.project.classifiers.check.scaling_notes import ceiling_notes
-from coe.project.classifiers.keys.clients import client_settings
+from coe.project.classifiers.check.scaling_notes import ceiling_notes, deployment_notes
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
@@ -25,9 +24,9 @@ from coe.project.offers import named_offers
 from coe.project.on_cluster import LEDGER, remote_ledger
 from coe.project.rollout import not_served, travelling
 from coe.project.running import Where
-from coe.router.audits import with_alert_threshold
 from coe.router.scaling import node_bounds
 from coe.types import Offer, Plan
+from coe.types.loads import LoadCurve
 
 if TYPE_CHECKING:
     from coe.project.classifiers.project import ClassifierProject
@@ -87,10 +86,6 @@ def project_serve_config(
         host = ALL_ADDRESSES  # clients must not lose the service if its routers move onto one node
     ledger_dir = remote_ledger(project) if is_cluster else str(project.cache.path(LEDGER))
 
-    audits = project.audits()
-    if audits is not None:
-        audits = with_alert_threshold(audits, plan, project.predictions())
-
     return serve_config(
         plan,
         package=code if isinstance(code, str) else None,
@@ -104,13 +99,13 @@ def project_serve_config(
         ledger=settings.ledger,
         access=access,
         scaling=scaling,
-        audits=audits,
+        audits=project.served_audits(),
         tracing=settings.tracing,
         host=listens_on(host, access, is_apart=is_apart and has_http),
         port=settings.port,
         grpc_port=settings.grpc_port,
         readiness=settings.readiness,
-        clients=client_settings(project, project.stages.inputs, plan.workload.reference),
+        clients=project.client_settings(),
         machines=_lookalike_offers(project, plan) if is_cluster else (),
     )
 
@@ -142,6 +137,12 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
     with upgrade_notes(project, plan, notes.append):
         notes += write_files(project, plan, references, config, folder, samples, report_settings(project))
     return (*notes, *ceiling_notes(plan, project.file.service.scaling))
+
+
+def fleet_notes(project: ClassifierProject, plan: Plan) -> Iterator[str]:
+    """Yield what a deploying command says about the load and the size of the fleet."""
+    load = project.stages.requirements.load if project.has_data else LoadCurve.constant(plan.workload.rate_per_s)
+    return deployment_notes(plan, project.file.service.scaling, load)
 
 
 def project_digests(project: ClassifierProject, plan: Plan, where: Where, samples: Samples) -> dict[str, str]:
