@@ -11,6 +11,7 @@ import io
 import os
 import sys
 import traceback
+from functools import cache
 from importlib import import_module
 from typing import Annotated, Any
 
@@ -60,18 +61,24 @@ class _Verbs(TyperGroup):
         if cmd_name not in VERBS:
             return None
         module, name = VERBS[cmd_name][0].split(":")
-        found = getattr(import_module(module), name)
-        if not isinstance(found, typer.Typer):
-            from coe.cli.console import with_common_flags
-
-            app = typer.Typer(**OPTIONS)
-            app.command(cmd_name)(with_common_flags(found))
-            found = app
-        return typer.main.get_command(found)
+        return _command(cmd_name, getattr(import_module(module), name))
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ARG002
         with formatter.section("Commands"):
             formatter.write_dl([(name, summary) for name, (_, summary) in VERBS.items()])
+
+
+@cache
+def _command(name: str, definition: Any) -> Any:
+    """Return the command for a function or a Typer application. Typer is slow to read their signatures."""
+    if isinstance(definition, typer.Typer):
+        return typer.main.get_command(definition)
+
+    from coe.cli.console import with_common_flags
+
+    app = typer.Typer(**OPTIONS)
+    app.command(name)(with_common_flags(definition))
+    return typer.main.get_command(app)
 
 
 OPTIONS: dict[str, Any] = {

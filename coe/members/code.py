@@ -19,7 +19,7 @@ from typing import Any
 
 from coe.errors import InvalidInput, Problem, Stale
 from coe.members.hub.source import Source
-from coe.members.own_modules import OwnModules
+from coe.members.own_modules import OwnModules, modules_under
 from coe.members.remote import forget, is_uri, resolved
 from coe.types import Member
 from coe.utils.plugins import import_path
@@ -53,9 +53,9 @@ def make_importable(base_dir: Path) -> None:
     earlier = [f for f in _importable if f != folder]
     own = {path.stem for path in base_dir.iterdir() if path.suffix == ".py" or path.is_dir()} if earlier else set()
     own.discard("coe")  # A second import of the running package would duplicate its classes.
-    for name, module in list(sys.modules.items()):
+    for name, module in modules_under(own).items():
         file = getattr(module, "__file__", None)
-        if file and name.partition(".")[0] in own and _is_in(file, earlier) and not _is_in(file, [folder]):
+        if file and _is_in(file, earlier) and not _is_in(file, [folder]):
             del sys.modules[name]
     _importable[:] = [*earlier, folder]
 
@@ -86,8 +86,7 @@ def _install_finder(base_dir: Path) -> OwnModules:
 
 
 def _is_in(file: str, folders: list[str]) -> bool:
-    path = Path(file).resolve()
-    return any(path.is_relative_to(folder) for folder in folders)
+    return not set(map(str, Path(file).resolve().parents)).isdisjoint(folders)
 
 
 def imported(member: Member, base_dir: Path, path: str | None = None) -> Callable[..., Any]:

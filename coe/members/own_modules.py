@@ -9,7 +9,7 @@ import dis
 import importlib
 import sys
 import sysconfig
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from importlib.machinery import (
     BYTECODE_SUFFIXES,
@@ -103,16 +103,23 @@ class OwnModules(FileFinder):
 
     def _imported_modules(self) -> dict[str, ModuleType]:
         modules = {}
-        for name, module in list(sys.modules.items()):
-            if name.partition(".")[0] not in self._names:
-                continue
-
+        for name, module in modules_under(self._names).items():
             # A namespace package has no file, and an installed package of the same name takes precedence over it.
             file = getattr(module, "__file__", None)
             location = Path(file) if file else Path(self.path, *name.split("."))
             if location.is_relative_to(self.path) and not _is_installed(str(location)):
                 modules[name] = module
         return modules
+
+
+def modules_under(top_names: Collection[str]) -> dict[str, ModuleType]:
+    """Return the imported modules that have one of these top-level names, and their submodules."""
+    modules = sys.modules.copy()  # other threads may import meanwhile
+
+    # There are thousands of modules, and testing a prefix is much cheaper than splitting a name.
+    prefixes = tuple(top_names)
+    names = (name for name in modules if name.startswith(prefixes))
+    return {name: modules[name] for name in names if name.partition(".")[0] in top_names}
 
 
 def _version(path: Path) -> tuple[int, int] | None:
