@@ -35,7 +35,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import yaml
@@ -271,23 +270,32 @@ def run_notebook(notebook: Path, workspace: Path) -> dict[Path, str]:
     return {} if _mask(updated, varies=False) == _mask(text, varies=False) else {notebook: updated}
 
 
-@contextlib.contextmanager
-def _workspace() -> Iterator[Path]:
-    """Create a temporary folder, and hide this user's settings, prices, key, caches and clusters from the examples."""
-    with tempfile.TemporaryDirectory(prefix="coe-examples-") as folder:
-        python_path = os.pathsep.join(filter(None, [str(DOCS.parent), os.environ.get("PYTHONPATH")]))
-        os.environ.update(XDG_CONFIG_HOME=folder, XDG_DATA_HOME=folder, XDG_CACHE_HOME=folder, PYTHONPATH=python_path)
-        os.environ.update(HF_HOME=folder, HF_HUB_CACHE=folder, HF_HUB_OFFLINE="1")
-        os.environ.update(HOME=folder, RAY_TMPDIR=folder, RAY_ADDRESS="", OPENAI_API_KEY="sk-example")
-        os.environ.update(COE_AGREE="1", NO_COLOR="1", OMP_NUM_THREADS="1")
-        sys.stdin = io.StringIO()  # no command may wait for an answer
-        yield Path(folder)
+def isolate(workspace: Path) -> None:
+    """Hide this user's settings, prices, key, caches and clusters from the examples that this process runs."""
+    folder = str(workspace)
+    python_path = os.pathsep.join(filter(None, [str(DOCS.parent), os.environ.get("PYTHONPATH")]))
+    os.environ.update(XDG_CONFIG_HOME=folder, XDG_DATA_HOME=folder, XDG_CACHE_HOME=folder, PYTHONPATH=python_path)
+    os.environ.update(HF_HOME=folder, HF_HUB_CACHE=folder, HF_HUB_OFFLINE="1")
+    os.environ.update(HOME=folder, RAY_TMPDIR=folder, RAY_ADDRESS="", OPENAI_API_KEY="sk-example")
+    os.environ.update(COE_AGREE="1", NO_COLOR="1", OMP_NUM_THREADS="1")
+    sys.stdin = io.StringIO()  # no command may wait for an answer
 
 
-def _print_difference(path: Path, content: str) -> None:
+def difference(path: Path, content: str) -> str:
+    """Return a diff from a file to its current content."""
     stored = path.read_text(encoding="utf-8") if path.exists() else ""
-    for line in difflib.unified_diff(stored.splitlines(), content.splitlines(), path.name, "current", lineterm="", n=1):
-        print(line[:200])
+    lines = difflib.unified_diff(stored.splitlines(), content.splitlines(), path.name, "current", lineterm="", n=1)
+    return "\n".join(line[:200] for line in lines)
+
+
+def example_pages() -> list[Path]:
+    """Return the pages that have examples, and the notebook."""
+    return [*filter(has_examples, sorted(DOCS.glob("*.md"))), DOCS / "notebook.ipynb"]
+
+
+def stale_files(page: Path, workspace: Path) -> dict[Path, str]:
+    """Run a page or a notebook, and return the current content of each stale file."""
+    return run_notebook(page, workspace) if page.suffix == ".ipynb" else run_page(page, workspace)
 
 
 def main() -> int:
@@ -296,22 +304,24 @@ def main() -> int:
     parser.add_argument("pages", nargs="*", type=Path, help="default: all pages with examples")
     parser.add_argument("--check", action="store_true", help="change nothing, and fail if a page is stale")
     arguments = parser.parse_args()
-    all_pages = [*filter(has_examples, sorted(DOCS.glob("*.md"))), DOCS / "notebook.ipynb"]
-    pages = [page.resolve() for page in arguments.pages] or all_pages
+    pages = [page.resolve() for page in arguments.pages] or example_pages()
 
     has_failed = False
-    with _workspace() as workspace:
+    with tempfile.TemporaryDirectory(prefix="coe-examples-") as folder:
+        workspace = Path(folder)
+        isolate(workspace)
+
         for page in pages:
             started_s = time.monotonic()
             try:
-                stale = run_notebook(page, workspace) if page.suffix == ".ipynb" else run_page(page, workspace)
+                stale = stale_files(page, workspace)
             except ExampleError as error:
                 print(f"{page.name}: {error}", flush=True)
                 has_failed = True
                 continue
 
             for path, content in stale.items():
-                _print_difference(path, content)
+                print(difference(path, content))
                 if arguments.check:
                     has_failed = True
                 else:

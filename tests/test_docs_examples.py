@@ -2,23 +2,44 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-from pathlib import Path
+import multiprocessing
+import os
+import signal
+from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
+from docs import examples
 from docs.examples import ExampleError, is_current, run_page, update_output
 
-ROOT = Path(__file__).parent.parent
+PAGE_TIMEOUT_S = 900
 PRINTED = "Saved $391 on 2026-07-20.\n\nTiers\n  first  100%\n  large  14%\n\nTook 900 ms.\n"
 
 
+@pytest.fixture(scope="module")
+def run_example_page(tmp_path_factory):
+    """Run pages in a process of their own, since they change its environment. They share its imports and starter."""
+    workspace = tmp_path_factory.mktemp("examples")
+    context = multiprocessing.get_context("spawn")
+
+    with ProcessPoolExecutor(1, context, initializer=examples.isolate, initargs=(workspace,)) as executor:
+        pid = executor.submit(os.getpid).result()
+
+        def run(page):
+            try:
+                return executor.submit(examples.stale_files, page, workspace).result(PAGE_TIMEOUT_S)
+            except TimeoutError:
+                os.kill(pid, signal.SIGKILL)
+                raise
+
+        yield run
+
+
 @pytest.mark.slow
-def test_the_examples_of_the_guide_are_current():
-    command = [sys.executable, "-m", "docs.examples", "--check"]
-    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2400, check=False)
-    assert process.returncode == 0, f"run: python -m docs.examples\n{process.stdout}{process.stderr}"
+@pytest.mark.parametrize("page", examples.example_pages(), ids=lambda page: page.name)
+def test_the_examples_of_the_guide_are_current(page, run_example_page):
+    differences = [examples.difference(path, content) for path, content in run_example_page(page).items()]
+    assert not differences, "\n".join([f"run: python -m docs.examples docs/{page.name}", *differences])
 
 
 @pytest.mark.parametrize(
