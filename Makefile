@@ -4,6 +4,8 @@ PYTHON ?= python3
 # The number of test processes.
 JOBS ?= 2
 BIN := .venv/bin
+# Each tier records the time of its files and tests.
+TIMES = --times=build/test-times/$@.tsv
 
 .PHONY: setup demo demo-zero-shot demo-text demo-images serve stop test lint format docs bench bench-data bench-digits clean
 
@@ -35,7 +37,7 @@ stop: .venv/demo
 
 # Run the fast tests.
 test: .venv/test
-	$(BIN)/pytest -n $(JOBS) -m 'not slow'
+	$(BIN)/pytest -n $(JOBS) $(TIMES) -m 'not slow'
 
 lint: setup
 	$(BIN)/ruff check .

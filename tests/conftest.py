@@ -17,7 +17,14 @@ import httpx
 import hypothesis
 import pytest
 
-pytest_plugins = ["tests.tiers", "tests.skips", "tests.resume", "tests.skl2onnx_support"]
+pytest_plugins = [
+    "tests.tiers",
+    "tests.skips",
+    "tests.resume",
+    "tests.times",
+    "tests.time_limit",
+    "tests.skl2onnx_support",
+]
 
 GOLDEN = Path(__file__).parent / "golden"
 
@@ -54,6 +61,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(50_000)  # at the default of 700 new objects, collections take a twentieth of the tests' time
         gc.enable()
 
 

@@ -47,8 +47,8 @@ class _Recorder:
         self._phases: dict[str, set[str]] = defaultdict(set)
 
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
-        config.hook.pytest_deselected(items=[item for item in items if _name(item) in self._passed])
-        items[:] = [item for item in items if _name(item) not in self._passed]
+        config.hook.pytest_deselected(items=[item for item in items if name_of(item) in self._passed])
+        items[:] = [item for item in items if name_of(item) not in self._passed]
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if self._is_worker:
@@ -56,20 +56,20 @@ class _Recorder:
 
         if not report.passed:
             with self._path.with_suffix(".log").open("a", encoding="utf-8") as log:
-                log.write(f"=== {report.outcome}: {_name(report)}\n{report.longreprtext}\n\n")
+                log.write(f"=== {report.outcome}: {name_of(report)}\n{report.longreprtext}\n\n")
 
         phases = self._phases[report.nodeid]
         phases.add(report.outcome)
         if report.when == "teardown":
             worst = next(outcome for outcome in ("failed", "skipped", "passed") if outcome in phases)
-            record_outcome(self._path, _name(report), worst)
+            record_outcome(self._path, name_of(report), worst)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and self._passed:
             session.exitstatus = pytest.ExitCode.OK
 
 
-def _name(test: pytest.Item | pytest.TestReport) -> str:
+def name_of(test: pytest.Item | pytest.TestReport) -> str:
     """Return a test's node ID without the group that xdist appends."""
     file = test.nodeid.partition("::")[0]
     return f"{file}::{test.location[2]}"

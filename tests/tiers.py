@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import zlib
 from pathlib import Path
 
 import pytest
@@ -25,9 +26,14 @@ def require_marker(name: str) -> None:
     assert name in _current_markers, f"this test needs `@pytest.mark.{name}`"
 
 
+def is_fast_tier(config: pytest.Config) -> bool:
+    """Return whether this run is that of `make test`."""
+    return config.option.markexpr == "not slow"
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """The fast tier does not import files that are slow as a whole: their libraries take seconds to load."""
-    if config.option.markexpr == "not slow" and collection_path.match("test_*.py"):
+    if is_fast_tier(config) and collection_path.match("test_*.py"):
         return True if SLOW_FILE.search(collection_path.read_text(encoding="utf-8")) else None
     return None
 
@@ -37,7 +43,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Add the implied markers, and give each test exactly one xdist group (xdist would join the names of several).
 
     Tests on Ray come first, in one process, and of these the ones with a cluster of their own, so that the shared one is not
-    up meanwhile. The other processes take the rest, a file or a named group at a time, so that no fixture is made twice.
+    up meanwhile. The other processes take the rest, a group at a time. The guide's examples are the longest group, so they
+    come next: at the end, they would leave the other processes idle.
     """
     for item in items:
         fixtures = set(getattr(item, "fixturenames", ()))
@@ -47,9 +54,33 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if "starter" in fixtures or markers.intersection(SLOW_NEEDS):
             item.add_marker(pytest.mark.slow)
         if "xdist_group" not in markers:
-            group = "cluster" if "serving" in markers else "starter" if "starter" in fixtures else str(item.path)
-            item.add_marker(pytest.mark.xdist_group(group))
-    items.sort(key=lambda item: (item.get_closest_marker("serving") is None, "fleet_cluster" in item.fixturenames))
+            item.add_marker(pytest.mark.xdist_group(_group(item, fixtures, markers)))
+
+    items.sort(key=_position)
+
+
+def _group(item: pytest.Item, fixtures: set[str], markers: set[str]) -> str:
+    """Return the name of the tests that run in one process with this one, so that no fixture is made twice."""
+    if "serving" in markers:
+        return "cluster"
+    if "starter" in fixtures:
+        return "starter"
+    if "long" not in markers:
+        return str(item.path)
+
+    # A long test stays only with those that share an instance of a fixture. Each process has the session's anyway.
+    definitions = item._fixtureinfo.name2fixturedefs
+    shared = sorted(name for name in definitions if definitions[name][-1].scope not in ("function", "session"))
+    if not shared:
+        return f"{item.path}-{zlib.crc32(item.nodeid.encode())}"  # older xdist misreads a name with brackets
+
+    indices = item.callspec.indices if hasattr(item, "callspec") else {}
+    return "-".join([str(item.path), *(str(indices[name]) for name in shared if name in indices)])
+
+
+def _position(item: pytest.Item) -> tuple[bool, bool, bool]:
+    is_serving = item.get_closest_marker("serving") is not None
+    return not is_serving, "fleet_cluster" in item.fixturenames, "run_example_page" not in item.fixturenames
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -10,10 +10,10 @@ from coe.cost.machines import with_cpu_nodes
 from coe.errors import InvalidInput
 from coe.project.file import read_project
 from coe.project.offers import offers_of
-from coe.project.starter import write_starter
 from coe.report.money import monthly
 from coe.types import Prices
 from tests.project.month_case import cloud_plan, november, serve, usd
+from tests.starter_case import write_quick_starter
 
 FRANKFURT = "eu-central-1"
 CATALOG = """\
@@ -149,7 +149,7 @@ def test_wrong_prices_are_rejected(frankfurt, prices, message):
 @pytest.mark.slow
 def test_the_plan_and_its_baseline_follow_the_list_and_the_discount(tmp_path):
     folder = tmp_path / "shop"
-    write_starter(folder)
+    write_quick_starter(folder)
     import_prices(folder, "--region", FRANKFURT, "--accelerator", "CPU")
     keys = yaml.safe_load((folder / "coe.yaml").read_text()) | {"machines": "aws", "monitoring": None}
     keys["promise"] |= {"load": "600/s", "p99": "2 s"}
