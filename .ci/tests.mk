@@ -6,13 +6,13 @@
 test-fast: test
 
 test-slow: setup test-smoke test-timm
-	$(BIN)/pytest -n $(JOBS) -m 'slow and not smoke and not long'
+	$(BIN)/pytest -n $(JOBS) $(TIMES) -m 'slow and not smoke and not long'
 
 test-long: setup
-	$(BIN)/pytest -n $(JOBS) -m long
+	$(BIN)/pytest -n $(JOBS) $(TIMES) -m long
 
 test-smoke: setup
-	$(BIN)/pytest -m smoke tests/serving/test_readme.py
+	$(BIN)/pytest $(TIMES) -m smoke tests/serving/test_readme.py
 
 test-all: setup test-timm test-kubernetes test-focus
 	$(BIN)/pytest -n $(JOBS)
@@ -85,8 +85,12 @@ OVERRIDES = $(if $(UNCAPPED),--overrides .venv/uncapped.txt)
 .venv/uncapped.txt: .ci/tests.mk | setup
 	@printf '%s\n' 'ray[serve]' 'uvicorn[standard]' > $@
 
+# QUICK=1 runs only the checks of the private APIs and one served journey.
+QUICK_RAY_TESTS = tests/utils/test_private_api.py tests/serving/test_served_journeys.py
+
 test-newest: .venv-newest/test
-	.venv-newest/bin/pytest -n $(JOBS) -m 'not network and not smoke$(if $(LONG),, and not long)' $(sort $(RAY_TESTS))
+	.venv-newest/bin/pytest $(TIMES) -m 'not network and not smoke$(if $(LONG),, and not long)' \
+	$(if $(QUICK),$(QUICK_RAY_TESTS),-n $(JOBS) $(sort $(RAY_TESTS)))
 
 .venv-newest/test: pyproject.toml .ci/newest.txt | setup .venv/uncapped.txt
 	@test -x .venv-newest/bin/python || $(PYTHON) -m venv .venv-newest

@@ -1,8 +1,9 @@
-"""`make test-release`: run the tests that CI leaves out, and print what has passed on this commit.
+"""`make test-release`: run the tests that CI leaves out, and print what has passed on the current content.
 
     python -m tests.release [TARGET ...]
 
-Outcomes are kept in build/release-tests/COMMIT, so a second run repeats only what has not passed.
+Outcomes are kept in build/release-tests/DIGEST, by the digest of each target's inputs. A second run repeats only what
+has not passed, also after a commit that changes none of these inputs.
 """
 
 from __future__ import annotations
@@ -16,39 +17,46 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from tests.release_inputs import TEST_FILES, content_digest
 from tests.resume import read_outcomes, record_outcome
 
-TARGETS = ("test-kubernetes", "test-focus", "test-upgrade", "test-long", "test-faults")
+TARGETS = tuple(TEST_FILES)
 RESULTS = Path("build/release-tests")
 TARGETS_FILE = "targets.jsonl"
+COMMITS_FILE = "commits.jsonl"
 
 
 def main(targets: Sequence[str] = TARGETS) -> int:
     """Run the targets that have not passed. Return 0 only if all of `TARGETS` have, without skips."""
     if changes := _git("status", "--porcelain"):
-        print(f"Results are recorded by commit. Commit or stash these changes first:\n{changes}", file=sys.stderr)
+        print(
+            f"Only committed files are tested. Commit or stash these changes first:\n{changes}",
+            file=sys.stderr,
+        )
         return 2
 
-    folder = RESULTS.resolve() / _git("rev-parse", "HEAD")
-    folder.mkdir(parents=True, exist_ok=True)
+    commit = _git("rev-parse", "HEAD")[:8]
+    folders = {target: RESULTS.resolve() / content_digest(target) for target in {*TARGETS, *targets}}
     with suppress(KeyboardInterrupt):
         for target in targets:
-            if _outcome(folder, target) != "passed":
-                _run_target(folder, target)
+            if _outcome(folders[target], target) != "passed":
+                _run_target(folders[target], target, commit)
 
-    print(f"\nCommit {folder.name[:8]}")
+    print(f"\nCommit {commit}")
     for target in TARGETS:
-        _print_outcome(folder, target)
-    return int(any(_outcome(folder, target) != "passed" for target in TARGETS))
+        _print_outcome(folders[target], target, commit)
+    return int(any(_outcome(folders[target], target) != "passed" for target in TARGETS))
 
 
-def _run_target(folder: Path, target: str) -> None:
+def _run_target(folder: Path, target: str, commit: str) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
     tests_file = folder / f"{target}.jsonl"
     record_outcome(folder / TARGETS_FILE, target, "interrupted")
+    record_outcome(folder / COMMITS_FILE, target, commit)
 
     # The user's own options are dropped, because they could select fewer tests.
     environment = os.environ | {"PYTEST_ADDOPTS": shlex.quote(f"--resume={tests_file}")}
-    result = subprocess.run(["make", target, "ONLY=", "OLD=", "NEW="], env=environment, check=False)
+    result = subprocess.run(["make", target, "ONLY=", "OLD=", "NEW=", "QUICK="], env=environment, check=False)
 
     has_skips = "skipped" in read_outcomes(tests_file).values()
     outcome = "failed" if result.returncode else "incomplete" if has_skips else "passed"
@@ -59,10 +67,12 @@ def _outcome(folder: Path, target: str) -> str:
     return read_outcomes(folder / TARGETS_FILE).get(target, "not run")
 
 
-def _print_outcome(folder: Path, target: str) -> None:
+def _print_outcome(folder: Path, target: str, commit: str) -> None:
     tests = read_outcomes(folder / f"{target}.jsonl")
     counts = ", ".join(f"{count} {outcome}" for outcome, count in sorted(Counter(tests.values()).items()))
-    print(f"  {target:<16} {_outcome(folder, target):<12} {counts}".rstrip())
+    tested_commit = read_outcomes(folder / COMMITS_FILE).get(target, commit)
+    origin = "" if tested_commit == commit else f"(on {tested_commit}, with the same inputs)"
+    print(f"  {target:<16} {_outcome(folder, target):<12} {counts} {origin}".rstrip())
 
     for name, outcome in tests.items():
         if outcome != "passed":

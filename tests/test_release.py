@@ -1,12 +1,14 @@
-"""`make test-release` continues after its tests are killed, and keeps the results of commits apart."""
+"""`make test-release` continues after its tests are killed, and keeps a result until one of its inputs changes."""
 
 import subprocess
 import sys
+from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
 
 from tests import release
+from tests.release_inputs import TEST_FILES, input_files
 
 pytestmark = pytest.mark.slow
 
@@ -76,3 +78,43 @@ def test_a_change_must_be_committed_and_tested_again(run):
     commit()
     assert run() == (0, "passed 2 passed")
     assert Path("build/runs").read_text() == "xx"
+
+
+def test_a_result_outlives_changes_to_files_that_its_tests_do_not_name(run):
+    files = {
+        "NEWS.md": "",
+        "docs/guide.md": "",
+        "tests/test_quick.py": "",
+        "tests/case.py": "PAGE = 'docs/guide.md'\n",
+        "tests/test_scenario.py": "def scenario():\n    from tests import case  # pytest.mark.long\n",
+    }
+    for name, text in files.items():
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(text)
+    commit()
+    run()
+
+    def is_tested_again(name):
+        runs = Path("build/runs").read_text()
+        Path(name).write_text(files[name] + "# changed\n")
+        commit()
+
+        code, summary = run()
+        assert code == 0
+        assert ("with the same inputs" in summary) == (Path("build/runs").read_text() == runs)
+        return Path("build/runs").read_text() != runs
+
+    assert set(filter(is_tested_again, files)) == {"docs/guide.md", "tests/case.py", "tests/test_scenario.py"}
+
+
+@pytest.mark.parametrize("target", TEST_FILES)
+def test_each_target_depends_on_its_own_files_and_on_the_package(target, monkeypatch):
+    monkeypatch.chdir(Path(__file__).parents[1])
+    patterns = ("*.md", "coe/*.py", "tests/**/*.py", ".ci/upgrade/*.py")
+    tracked = [str(path) for pattern in patterns for path in Path().glob(pattern)]
+
+    inputs = input_files(target, tracked)
+
+    assert any(fnmatch(path, TEST_FILES[target][0]) for path in inputs)
+    assert {"coe/serve.py", "tests/conftest.py", "tests/tiers.py"} <= inputs
+    assert {path for path in tracked if "/test_" in path} - inputs

@@ -27,7 +27,8 @@ QUICKSTART = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8")
 def test_readme_and_contributing_name_the_commands_of_ci_and_make_knows_them() -> None:
     text = README + (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
     named = set(re.findall(r"`(make [a-z-]+)`", text))
-    ci = {line for line in (ROOT / ".ci" / "run").read_text().splitlines() if line.startswith("make ")}
+    ci = set(re.findall(r"\bmake [a-z-]+", (ROOT / ".ci" / "run").read_text()))
+    assert "make test" in ci
     assert ci <= named
     rules = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob(".ci/*.mk")))
     targets = set(re.findall(r"^([a-z-]+):", rules, flags=re.MULTILINE))

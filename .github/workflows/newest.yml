@@ -1,0 +1,45 @@
+name: Newest Ray
+
+# CI makes only a short run on the newest dependencies. The whole run follows changes to the pins or to code that imports Ray.
+on:
+  push:
+    branches: [main]
+    paths:
+      - pyproject.toml
+      - .ci/newest.txt
+      - coe/cluster/**
+      - coe/deploy/**
+      - coe/gateway/app.py
+      - coe/serve.py
+      - coe/servers/*.py
+      - coe/serving/**
+      - coe/utils/private_api.py
+  pull_request:
+    paths:
+      - pyproject.toml
+      - .ci/newest.txt
+      - coe/cluster/**
+      - coe/deploy/**
+      - coe/gateway/app.py
+      - coe/serve.py
+      - coe/servers/*.py
+      - coe/serving/**
+      - coe/utils/private_api.py
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: python:3.11-bookworm
+      options: --init --shm-size 2g
+    env:
+      CI: "true"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: make test-newest
