@@ -48,6 +48,7 @@ def test_reference_stays_if_small_models_are_expensive() -> None:
     verify_certificate(certified, table)
 
 
+@pytest.mark.slow
 def test_reference_stays_with_few_labels_and_reports_the_shortfall() -> None:
     table = factories.table(n=400)
     certified = certify(search(table, COST, "large", max_loss=0.02), table)

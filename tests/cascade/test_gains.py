@@ -60,6 +60,7 @@ def ladder_of(table):
     return with_ladder(front, [(*front.points, *front.singles)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_a_certified_gain_holds_on_new_rows(variant, tmp_path):
     table = views(**VARIANTS[variant])
@@ -132,6 +133,7 @@ def test_priced_mistakes_add_expensive_candidates_and_keep_the_others():
 # --- Budgets ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_every_step_of_the_ladder_has_a_bound_that_holds_on_new_rows(variant):
     table = views(**VARIANTS[variant])
@@ -154,6 +156,7 @@ def test_the_bounds_are_clopper_pearson_with_the_bonferroni_correction():
     assert bound_all(ladder_of(table), table, certificate.looks)[-1].certificate == certificate
 
 
+@pytest.mark.slow
 def test_the_ladder_ignores_the_certification_labels_and_its_order_the_test_labels():
     table = views()
 

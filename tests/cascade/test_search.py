@@ -57,6 +57,7 @@ def test_explanation_states_both_costs() -> None:
     assert f"${front.chosen.cost_per_1k:.2f} per 1,000 queries instead of $2,000.00 for large alone" in front.explain()
 
 
+@pytest.mark.slow
 def test_reference_is_chosen_if_the_sample_is_too_small() -> None:
     front = search(factories.table(n=80), PRICES, "large", 0.01, 0.05, PLAIN, claim="loss")
     assert front.chosen == front.alone

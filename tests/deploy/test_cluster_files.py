@@ -563,6 +563,7 @@ def test_slugs_are_different_names_that_kubernetes_and_google_take(names: list[s
     assert all(re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name) and len(name) <= 63 for name in found)
 
 
+@pytest.mark.slow
 @given(st.from_regex(r"[A-Za-z0-9][A-Za-z0-9_.+\-/]{0,99}", fullmatch=True))
 def test_any_name_of_a_plan_makes_a_name_of_a_cluster(name: str) -> None:
     found = cluster_name(aws_plan(name=name))

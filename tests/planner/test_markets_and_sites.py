@@ -149,6 +149,7 @@ SITES = Sites(
 )
 
 
+@pytest.mark.slow
 def test_link_adds_latency_and_egress_fees() -> None:
     at_edge = Prices(offers=(factories.prices().offers[0], factories.offer("edge-t4", "T4", 0.5, quota=1), CLOUD_GPU))
     plan = make_plan(factories.cascade(), prices=at_edge, sites=SITES, rate_per_s=200, latency_s=1.0)

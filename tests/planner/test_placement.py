@@ -301,6 +301,7 @@ def test_unknown_router_node_type_is_rejected() -> None:
         make_plan(workload=factories.workload(max_accuracy_loss=0.04, router_node_type="huge"))
 
 
+@pytest.mark.slow
 def test_usage_cost_breaks_ties_in_allocation_cost() -> None:
     table = factories.table(n=4000)
     lower_threshold = factories.cascade(threshold=0.7)

@@ -68,6 +68,7 @@ def logged_project(folder, log, answers="logged", has_labels=False):
     return coe.open(folder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_labels", [False, True])
 @pytest.mark.parametrize(("log", "answers"), [(np.char.upper(ANSWERS), "logged"), (SCORES, {"spam": "logged"})])
 def test_the_model_runs_on_few_rows_and_is_still_planned(tmp_path, log, answers, has_labels):

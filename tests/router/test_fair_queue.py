@@ -169,6 +169,7 @@ def test_bulk_requests_get_equal_work_and_not_equal_items():
     assert texts_s == pytest.approx(2 * 200 * ITEM_S["large"], rel=0.1)
 
 
+@pytest.mark.slow
 def test_a_bulk_request_gets_a_tenth_of_an_overloaded_tier():
     service = TwoTiers()
 

@@ -86,6 +86,7 @@ def slower(factor):
 # --- The plan ---
 
 
+@pytest.mark.slow
 def test_the_plan_names_the_fallback_and_its_price(project):
     plan = project.plan()
 
@@ -201,6 +202,7 @@ def test_a_failed_launch_limits_the_deployments_of_its_group(project, group, obt
 # --- Incidents ---
 
 
+@pytest.mark.slow
 def test_work_moves_to_the_fallback_and_back_and_is_billed(project):
     run = serve(project, sold_out(L4), "3x", starts_quiet=True)
 
@@ -213,6 +215,7 @@ def test_work_moves_to_the_fallback_and_back_and_is_billed(project):
     assert any(f"{A10G} ran as a fallback" in note for note in report.notes)
 
 
+@pytest.mark.slow
 def test_without_a_ceiling_of_its_own_a_fallback_costs_no_more_than_the_plan(project):
     run = serve(project, sold_out(L4), starts_quiet=True)
 
@@ -220,7 +223,8 @@ def test_without_a_ceiling_of_its_own_a_fallback_costs_no_more_than_the_plan(pro
     assert peak_usd_per_hour(run) <= planned_rent_usd_per_hour(project.plan())
 
 
-@pytest.mark.parametrize("spot", [0.7, pytest.param(1.0, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("spot", [0.7, 1.0])
 def test_on_demand_nodes_replace_spot_nodes_until_those_return(tmp_path, spot):
     project = open_project(tmp_path, {"spot": spot}, machines=ON_SPOT["machines"])
     run = serve(project, sold_out(SPOT_L4, lost=3), "3x")
@@ -230,6 +234,7 @@ def test_on_demand_nodes_replace_spot_nodes_until_those_return(tmp_path, spot):
     assert nodes_at(run, L4, END_S - 1) == nodes_at(run, L4, 0) < 3
 
 
+@pytest.mark.slow
 def test_a_slow_model_costs_dollars_up_to_the_ceiling(project):
     assert share_in_time(serve(project, slower(2), "3x"), RECOVERED_S, SLO_S) >= 0.99
     assert 5 < peak_usd_per_hour(serve(project, slower(6), "$6/h")) <= 6
@@ -243,6 +248,7 @@ def test_the_stated_error_is_what_the_fleet_absorbs(project):
     assert share_in_time(serve(project, slower(1.4 * factor)), RECOVERED_S, SLO_S) < 0.99
 
 
+@pytest.mark.slow
 def test_a_calm_service_rents_the_plan_whatever_its_ceiling(project):
     run = serve(project, Failures(), "3x")
 
