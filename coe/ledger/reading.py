@@ -25,7 +25,18 @@ from coe.ledger.sums_file import Position
 from coe.ledger.unwritten import Unwritten, is_disk_full, plan_prefix, read_markers
 from coe.types.billing import DAY_S
 from coe.types.records import NodeSpan, Record
-from coe.types.sums import ALL_TIME, CallSums, LedgerSums, Period, cut, overlap_s, seconds_in, subtract, union
+from coe.types.sums import (
+    ALL_TIME,
+    CallSums,
+    LedgerSums,
+    Period,
+    RouterFacts,
+    cut,
+    overlap_s,
+    seconds_in,
+    subtract,
+    union,
+)
 
 HOLE_S = 1.0
 """Spans of node time follow each other without a gap; a longer one than this is reported."""
@@ -122,6 +133,20 @@ class LedgerReader:
         return max(ledger.header.started_s for ledger in self._ledgers)
 
     @property
+    def last_record_s(self) -> float:
+        """The time of the latest record in the sums, or else `started_s`."""
+        outlines = filter(None, (ledger.latest_outline() for ledger in self._ledgers))
+        return max([self.started_s, *(outline.last_s for outline in outlines if outline.last_s < math.inf)])
+
+    @property
+    def facts(self) -> RouterFacts:
+        """The start-up of the plan's first router, and the deployments that any router found to be simulated."""
+        first = min(self._ledgers, key=lambda ledger: ledger.header.started_s).latest_outline()
+        outlines = filter(None, (ledger.latest_outline() for ledger in self._relevant_ledgers()))
+        simulated = {deployment for outline in outlines for deployment in outline.content.facts.simulated}
+        return RouterFacts(None if first is None else first.content.facts.startup, tuple(sorted(simulated)))
+
+    @property
     def has_records(self) -> bool:
         """False where there are only headers."""
         return any(ledger.sums or any(any(part.records()) for part in ledger.parts()) for ledger in self._ledgers)
@@ -179,7 +204,7 @@ class LedgerReader:
         spans = self._conclude(self._summed, is_summed=True)
         times = [*((h.first_s, h.last_s) for h in total.hours), *((s.start_s, s.end_s) for s in spans)]
         extent_s = min((t[0] for t in times), default=math.inf), max((t[1] for t in times), default=-math.inf)
-        return LedgerSums(tuple(total.hours), tuple(spans), extent_s, self.pauses, self.clusters)
+        return LedgerSums(tuple(total.hours), tuple(spans), extent_s, self.pauses, self.clusters, self.facts)
 
     def records_of_sums(self) -> Iterator[Record]:
         """Yield the records in the files of lines that the last call of `sums` has covered."""

@@ -96,6 +96,10 @@ class StoredLedger:
         """Its last file of sums; None where there is none, or that is damaged."""
         return read_sums(self.sums[max(self.sums)]) if self.sums else None
 
+    def latest_outline(self) -> Outline | None:
+        """Return the outline of its last file of sums; None if there is none, or that is damaged."""
+        return self._outline(max(self.sums)) if self.sums else None
+
     def count_lines(self) -> int:
         """Return the number of records that its files hold, or held before they were deleted."""
         sums = self.latest_sums()
@@ -161,7 +165,7 @@ class StoredLedger:
 
     def end_if_before(self, at_s: float) -> float | None:
         """Return the time of its last record if its sums show that it was closed before an instant, and else None."""
-        outline = self._outline(max(self.sums)) if self.sums and self.header.started_s < at_s else None
+        outline = self.latest_outline() if self.header.started_s < at_s else None
         if outline is None or not (outline.content.reached.is_closed and outline.content.spans):
             return None
         return outline.last_s if outline.last_s < at_s else None
@@ -226,7 +230,8 @@ class StoredLedger:
             return True
         last = max(self.sums, default=1)
         if latest.is_full:  # go on where a living writer would, which then replaces the file
-            last, latest = last + 1, SumsFile(latest.reached.records, latest.reached, latest.auditing)
+            last += 1
+            latest = SumsFile(latest.reached.records, latest.reached, latest.auditing, facts=latest.facts)
         sizes = {path: path.stat().st_size for n, path in self.lines.items() if n >= latest.reached.part}
         reading = Reading(Tally(latest.auditing), latest.reached)
         reading.tally.merge(latest.hours, latest.spans)

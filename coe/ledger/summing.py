@@ -13,8 +13,8 @@ import numpy as np
 
 from coe.ledger.node_time import Spans
 from coe.types import MISSING_VOTE, FloatArray
-from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
-from coe.types.sums import HOUR_S, CallSums, HourSums, add_counts, audit_terms, bucket_counts
+from coe.types.records import STARTING, Answer, Audit, Auditing, BatchRun, NodeSpan, Record
+from coe.types.sums import HOUR_S, TIMED, CallSums, HourSums, add_counts, audit_terms, bucket_counts
 
 _kind_of_call = itemgetter(*map(BatchRun._fields.index, ("tier", "member", "node_type", "share", "status", "audit")))
 
@@ -103,6 +103,7 @@ class Tally:
         hour.estimate_variance += weight * (weight - 1) * len(done_s)
         outcomes: Iterable[Any] = zip(answers.tier, answers.degraded, answers.status, strict=True)
         if MISSING_VOTE in answers.answer:
+            hour.starting += weight * answers.status.count(STARTING)
             is_answered = [answer != MISSING_VOTE for answer in answers.answer]
             outcomes, took_s = compress(outcomes, is_answered), took_s[is_answered]
         for (tier, is_degraded, status), count in Counter(outcomes).items():
@@ -129,6 +130,10 @@ class Tally:
             busy_variance=weight * (one_in - 1) * float(busy_s @ busy_s),  # of the Horvitz-Thompson estimator
             fee_variance=weight * (one_in - 1) * float(fee_usd @ fee_usd),
         )
+        if like.status in TIMED:
+            for items, call_s in zip(calls.items, busy_s.tolist(), strict=True):
+                sums.times.add(int(items), call_s, weight)
+
         hour.cover(float(start_s.min()), float((start_s + busy_s).max()))
         if (known := hour.calls.setdefault(" ".join(map(str, kind)), sums)) is not sums:
             known.merge(sums)

@@ -24,7 +24,7 @@ from coe.ledger.part import sums_path
 from coe.ledger.summing import Tally
 from coe.storage.permissions import private_mode
 from coe.types.records import Auditing, NodeSpan
-from coe.types.sums import HourSums, Work, add_counts, add_work
+from coe.types.sums import HourSums, RouterFacts, Work, add_counts, add_work
 
 HOURS = 6
 """Hours in a file before the next is begun: few files a month, and little to write again."""
@@ -52,6 +52,8 @@ class SumsFile:
     hours: list[HourSums] = field(default_factory=list)
     spans: tuple[NodeSpan, ...] = ()
     lost: LostRecords = field(default_factory=LostRecords)
+    facts: RouterFacts = field(default_factory=RouterFacts)
+    """Those of the whole ledger so far."""
 
     @property
     def is_full(self) -> bool:
@@ -109,6 +111,7 @@ class SumsWriter:
         """Queries by team, which the next `save` adds to the latest hour."""
         self.work: dict[str, Work] = {}
         """Their costs, likewise."""
+        self.facts = RouterFacts()
 
     def following(self) -> Tally:
         """An empty tally for the next records, to `add` once their lines are written."""
@@ -130,7 +133,9 @@ class SumsWriter:
             add_work(latest.work, self.work)
             self.teams = {}
             self.work = {}
-        content = SumsFile(self._records_before, reached, tally.auditing, tally.hours, tally.spans.found, self.lost)
+        content = SumsFile(
+            self._records_before, reached, tally.auditing, tally.hours, tally.spans.found, self.lost, self.facts
+        )
         content.save(sums_path(self._beside, self._number), self._header)
         if content.is_full:
             self._number, self._records_before = self._number + 1, reached.records

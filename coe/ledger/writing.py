@@ -31,7 +31,7 @@ from coe.ledger.unwritten import MarkerFile, Unwritten, plan_prefix
 from coe.storage.permissions import close_file, is_shared, private_folder
 from coe.types import LedgerLimits, Plan
 from coe.types.records import Answer, Record
-from coe.types.sums import HOUR_S, Work, add_counts, add_work
+from coe.types.sums import HOUR_S, RouterFacts, Work, add_counts, add_work
 
 RECORDS_PER_WRITE = 2000
 """The size of one write, which bounds the work that is wasted on a full disk."""
@@ -195,6 +195,10 @@ class Ledger:
         work = self._work_by_team.get(team) or self._work_by_team.setdefault(team, Work())
         work.queries += queries
         work.usd += usd
+
+    def store_facts(self, facts: RouterFacts) -> None:
+        """Have the next write save the router's facts with the sums."""
+        self._sums.facts = facts
 
     def flush(self) -> int:
         """Write as many buffered records as the disk accepts, and return the number of lines written."""

@@ -11,12 +11,14 @@ from coe.report.findings.latency import bucketed_latency, exact_latency, running
 from coe.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings
 from coe.report.findings.notes import client_notes, cluster_notes, report_notes, router_notes
 from coe.report.findings.precision import precision_notes
-from coe.report.findings.promises import check_promises
+from coe.report.findings.promises import check_promises, misses_slo
 from coe.report.findings.quality import Quality, claim_in_words, judge
+from coe.report.findings.replanning import replanning, speed_rows
 from coe.report.money import side_by_side
-from coe.report.pricing.baseline import compare
+from coe.report.pricing.baseline import compare, speeds_in
 from coe.report.pricing.bill import Bill, price_usage
 from coe.report.pricing.timeline import build_timeline
+from coe.report.reach import measure_reach
 from coe.report.savings import saving_breakdown
 from coe.report.sums.audits import audited_by_hour
 from coe.report.sums.ledger_totals import LedgerTotals, added_up, gather
@@ -83,7 +85,7 @@ def summarised(
         audits = gathered.audits.figures(bill.audits_usd)
     else:
         total = added_up(gathered.hours)
-        latency = bucketed_latency(plan, QuantileSketch(total.latency), total.requests)
+        latency = bucketed_latency(plan, QuantileSketch(total.latency), total.requests - total.starting)
         audits = audited_by_hour(plan.cascade, gathered.hours, bill.audits_usd)
         notes += precision_notes(total, bill.nodes)
 
@@ -122,7 +124,9 @@ def _assemble(
     unaccounted: int = 0,
     ledger_notes: Sequence[str] = (),
 ) -> Report:
-    comparison = compare(plan, usage, bill.usd)
+    speeds = speeds_in(plan, usage)
+    advice = replanning(plan, speeds, measure_reach(plan, usage.totals), misses_slo=misses_slo(latency))
+    comparison = compare(plan, usage, bill.usd, speeds)
     served_plan = comparison.plan
 
     served = ServedQueries(
@@ -132,17 +136,22 @@ def _assemble(
         degraded=usage.totals.degraded,
         other=usage.other_answers,
         unaccounted=unaccounted,
-        rate_per_s=usage.rate_per_s,
+        rate_per_s=usage.served_per_s,
         planned_rate_per_s=served_plan.workload.rate_per_s,
+        starting=usage.totals.starting,
+        startup_s=usage.startup_s,
     )
     costs = metered_costs(served_plan, usage, bill, quality)
     tiers = tuple(tier_rows(plan, usage, bill, quality))
 
     sentences: tuple[str, ...] = (NOTHING_ANSWERED,)
     if usage.answers:
-        sentences = verdict(served_plan, comparison.month, usage.rate_per_s, is_bench=usage.window.source == "bench")
+        is_bench = usage.window.source == "bench"
+        sentences = verdict(served_plan, comparison.month, comparison.load_per_s, is_bench=is_bench)
+    if advice is not None:
+        sentences = (*sentences, advice.text)
 
-    notes = list(report_notes(served_plan, usage, bill, served, latency))
+    notes = list(report_notes(comparison, usage, bill, served, latency))
     if quality.audits is None and needs_monitoring(plan):
         notes.append(f"{not_monitored(plan)} To detect drift, add `monitoring: audits` to coe.yaml.")
 
@@ -163,7 +172,9 @@ def _assemble(
         baseline=comparison.baseline,
         month=comparison.month if usage.answers else None,
         against=best_single(comparison, usage, costs, quality),
-        saving_breakdown=saving_breakdown(side_by_side(plan, usage.window.clusters)),
+        saving_breakdown=None
+        if comparison.is_repriced
+        else saving_breakdown(side_by_side(plan, usage.window.clusters)),
         # Accuracy and latency
         promises=tuple(check_promises(plan, served, latency, quality, comparison.month)),
         measure=plan.workload.measure,
@@ -176,6 +187,8 @@ def _assemble(
         classes=quality.classes,
         latency=latency,
         # Deviations from the plan
+        speeds=speed_rows(speeds),
+        replanning=advice,
         tiers=tiers,
         comparisons=tuple(planned_and_metered(plan, costs, quality, tiers, bill.calls)),
         notes=(*notes, *ledger_notes),

@@ -58,9 +58,10 @@ class PromiseResult(FrozenModel):
     """None where it could not be observed."""
 
 
-class ServedQueries(FrozenModel):
+class ServedQueries(ExtendedModel):
     """Numbers of queries by outcome."""
 
+    added: ClassVar[tuple[str, ...]] = ("starting", "startup_s")
     requests: Count
     answered: Count
     failed: Count
@@ -71,8 +72,12 @@ class ServedQueries(FrozenModel):
     unaccounted: Count
     """Answers that the client received and the ledger does not have, or ledger lines known to be lost if more."""
     rate_per_s: NotNegative
-    """Answers per second of the window."""
+    """Answers per second of the window, after the start-up."""
     planned_rate_per_s: Positive
+    starting: Count = 0
+    """Queries that got no answer while the models were loading for the first time. No other number includes them."""
+    startup_s: NotNegative = 0.0
+    """The part of the window in which they were loading. It is billed."""
 
 
 class AccuracyRow(FrozenModel):
@@ -354,9 +359,35 @@ class Timeline(FrozenModel):
     startup: NodeStartup
 
 
-class BaselineCost(FrozenModel):
+class MeasuredSpeed(FrozenModel):
+    """The speed of one model on one instance type, in the largest batches that it had enough of."""
+
+    member: Name
+    node_type: Name
+    calls: Count
+    batch_range: tuple[Count, Count]
+    """The smallest and the largest batch size that was measured."""
+    item_s: Positive
+    slowdown: Positive
+    """The measured time as a multiple of the planned one."""
+    error: NotNegative
+    """Its relative uncertainty: the 95% confidence interval, or that of a shared device if it is wider."""
+
+
+class Replanning(FrozenModel):
+    """The advice to plan again, because the service's speeds or escalations differ from the plan's."""
+
+    is_needed: bool = False
+    """Whether the SLO depends on it."""
+    saved_usd_per_month: NotNegative = 0.0
+    """A rough estimate; `coe check` has the new plan's price."""
+    text: str
+
+
+class BaselineCost(ExtendedModel):
     """The baseline on the traffic of a window, on the nodes that it would have needed. Every view shows this saving."""
 
+    added: ClassVar[tuple[str, ...]] = ("measured_on",)
     name: str
     """In words, such as ``large alone``."""
     usd: NotNegative | None
@@ -366,6 +397,8 @@ class BaselineCost(FrozenModel):
     """`usd` minus the bill and `extra_mistakes_usd`; None if that is unknown, or the plan is the baseline itself."""
     extra_mistakes_usd: float = 0.0
     """What the service's misclassifications cost more than the baseline's, if they have a price."""
+    measured_on: str = ""
+    """The device on which its speed was measured; empty if its cost rests on the plan's timings."""
 
 
 class LiveClass(FrozenModel):
@@ -423,6 +456,8 @@ class Report(ExtendedModel):
         "timeline",
         "baseline",
         "live_accuracy",
+        "speeds",
+        "replanning",
     )
     kind: Literal["report"] = "report"
     version: Literal[1] = 1
@@ -483,6 +518,12 @@ class Report(ExtendedModel):
 
     live_accuracy: LiveAccuracy | None = None
     """None unless the report was given labels."""
+
+    speeds: tuple[MeasuredSpeed, ...] = ()
+    """The deployments that had enough calls on their real hardware."""
+
+    replanning: Replanning | None = None
+    """None unless a new plan would pay, or is needed for the SLO."""
 
     measure: str = "accuracy"
     """`agreement` where the reference's answers stand in for labels: then that is what every accuracy here is."""

@@ -394,6 +394,8 @@ class TierCaller:
         try:
             reply = task.result()
             context.on_reply_from_node(placement.deployment, reply.node)
+            if reply.is_simulated:
+                context.on_simulated_reply(placement.deployment)
 
             # Take the costs first, since an invalid reply is billed too.
             busy_s = reply.busy_s

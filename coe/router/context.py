@@ -136,6 +136,8 @@ class RouterContext:
     """Receives the deployment of each call that returned valid output in time."""
     on_reply_from_node: Callable[[str, str], None] = lambda _deployment, _node: None
     """Receives the deployment and the node of each reply."""
+    on_simulated_reply: Callable[[str], None] = lambda _deployment: None
+    """Receives the deployment of each reply whose replica only imitates its device."""
     on_batch_start: Callable[[int, Sequence[float]], None] = lambda _tier, _waited_s: None
     """Receives the tier of each batch, and the time that each of its queries spent in the queue."""
     listener: QueryListener | None = None

@@ -108,6 +108,8 @@ class MemberReply(NamedTuple):
     """The error of each model of a shared replica that failed."""
     truncated: Sequence[int] = ()
     """The rows of the batch whose text exceeded the token limit of one of the replica's models."""
+    is_simulated: bool = False
+    """Whether the replica only imitates its device, so that `busy_s` says nothing about that."""
 
 
 Call = Callable[[Placement, Batch], Awaitable[MemberReply]]

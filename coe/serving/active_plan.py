@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -45,10 +46,11 @@ from coe.serving.readiness import Readiness
 from coe.serving.recorder import Recorder, drop_dead_nodes
 from coe.serving.replica_discovery import EVERY_S, follow
 from coe.serving.shared_totals import SharedTotals
+from coe.serving.startup import Startup
 from coe.serving.transport import NoReplica
 from coe.types import Plan, Scaling
-from coe.types.records import Answer
-from coe.types.sums import HOUR_S
+from coe.types.records import Answer, Record
+from coe.types.sums import HOUR_S, RouterFacts
 from coe.web.clock import now_s
 
 if TYPE_CHECKING:
@@ -167,6 +169,7 @@ class ActivePlan:
 
         ledger = open_ledger(plan, ledger_dir, limits, clock)
         self._recorder = Recorder(plan, ledger, clock, self.totals.record)
+        self._startup = Startup(self._recorder.started_s, is_starting, clock)
         if node and plan.router.shares_node:
             self._recorder.router_nodes.add(node)
 
@@ -201,7 +204,7 @@ class ActivePlan:
 
     def _router_context(self, call: Call, tracing: QueryTracing | None) -> RouterContext:
         plan = self.plan
-        record = self._recorder.record
+        record = self._record
 
         prices = {p.deployment: usd_per_busy_s(plan.offer(p.node_type), p.billed_share) for p in plan.all_placements}
         free_deployments = [p.deployment for p in plan.all_placements if p.api is not None and plan.api(p.api).is_free]
@@ -238,12 +241,30 @@ class ActivePlan:
             on_call_failure=self._on_call_failure,
             on_call_success=self.readiness.answered,
             on_reply_from_node=self._recorder.note_node,
+            on_simulated_reply=self._note_simulated,
             listener=tracing,
             costs=CostTracker(prices, TRUNCATED_TEXTS),
             free_deployments=free_deployments,
             demand=self.demand,
             cold_tiers=self._cold_tiers,
         )
+
+    def _record(self, record: Record) -> None:
+        self._recorder.record(record if self._startup.is_past else self._startup.mark(record))
+
+    def _note_simulated(self, deployment: str) -> None:
+        facts = self.totals.running.facts
+        if deployment not in facts.simulated:
+            self._store_facts(replace(facts, simulated=(*facts.simulated, deployment)))
+
+    def _note_startup(self) -> None:
+        if not self._startup.is_past:
+            self._startup.update()
+            self._store_facts(replace(self.totals.running.facts, startup=self._startup.period))
+
+    def _store_facts(self, facts: RouterFacts) -> None:
+        self.totals.running.facts = facts
+        self._recorder.store_facts(facts)
 
     def start(self) -> None:
         """Start the queues and the other background tasks, unless they are already running."""
@@ -378,6 +399,7 @@ class ActivePlan:
     async def _flush_periodically(self) -> None:
         while True:
             await asyncio.sleep(FLUSH_INTERVAL_S)
+            self._note_startup()
             self._repeat_audit_settings()
             self._recorder.flush()
             if self._inputs is not None:

@@ -174,6 +174,8 @@ class LiveTotals:
         """The totals of the service, and the states of the routers that answer."""
         if self.shared is None:
             return self.running, [self._state()]
+
+        self.shared.totals.facts = self.running.facts
         return self.shared.totals, [self._state(), *filter(None, self._recent_states())]
 
     def _recent_states(self) -> list[RouterState | None]:

@@ -135,11 +135,14 @@ def answering(
     runner, device = load(), device or CPU
     clock = _BusyClock(device)
     ask = partial(_on_gpu, runner.ask, runner, probe) if device.gpu and probe is not None else runner.ask
+    is_simulated = isinstance(runner, Paced)
 
     def answer(batch: np.ndarray) -> MemberReply:
         with clock:
             reply = _answered(ask, batch)
-        return MemberReply(reply.probs, clock.busy_s, node, answers=reply.answers, truncated=reply.truncated)
+        return MemberReply(
+            reply.probs, clock.busy_s, node, answers=reply.answers, truncated=reply.truncated, is_simulated=is_simulated
+        )
 
     return answer
 
@@ -174,7 +177,7 @@ def build_pipeline(
             reply = run()
             if is_simulated:
                 time.sleep(max(0.0, placement.batch_s(items) - reply.busy_s))
-        return reply._replace(busy_s=clock.busy_s, node=node)
+        return reply._replace(busy_s=clock.busy_s, node=node, is_simulated=is_simulated)
 
     hung_after_s = max(HUNG_S, HUNG_BATCHES * placement.full_s) if placement.shared else math.inf
     workers = [ModelWorker(member, partial(load_model, member), hung_after_s) for member in placement.members]

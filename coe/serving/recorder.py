@@ -12,6 +12,7 @@ from coe.serving.node_meter import NodeMeter
 from coe.serving.replica_discovery import EVERY_S
 from coe.types import Plan, PlannedNodes
 from coe.types.records import NodeSpan, Record
+from coe.types.sums import RouterFacts
 
 log = logging.getLogger("coe.router")
 
@@ -80,6 +81,11 @@ class Recorder:
         """Add queries and their cost to a team's share of the bill."""
         if self._ledger is not None:
             self._ledger.count_queries(team, queries, usd)
+
+    def store_facts(self, facts: RouterFacts) -> None:
+        """Save the router's facts with the ledger's next write."""
+        if self._ledger is not None:
+            self._ledger.store_facts(facts)
 
     def use_meter(self, meter: NodeMeter, lost_since_s: float | None = None) -> None:
         """Bill the lifetimes of the nodes from now on.

@@ -455,6 +455,8 @@ class RouterSocket:
                 head["answers"] = list(map(int, outcome.answers))
             if outcome.truncated:
                 head["truncated"] = outcome.truncated
+            if outcome.is_simulated:
+                head["simulated"] = True
             if outcome.model_shares is not None:
                 head |= {"model_shares": outcome.model_shares, "model_errors": outcome.model_errors}
             self.send_message(head, outcome.probs)

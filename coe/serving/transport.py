@@ -443,6 +443,7 @@ class ReplicaConnection:
                 model_shares=head.get("model_shares"),
                 model_errors=head.get("model_errors"),
                 truncated=head.get("truncated", ()),
+                is_simulated=head.get("simulated", False),
             )
             reply.set_result(member_reply)
 

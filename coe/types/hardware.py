@@ -23,7 +23,7 @@ from coe.types.base import (
 from coe.types.sizes import WorkBySize
 from coe.types.variants import Engine, Precision
 
-TimingOrigin = Literal["measured", "interpolated", "estimated", "given"]
+TimingOrigin = Literal["measured", "interpolated", "extrapolated", "estimated", "given"]
 
 OWN_PRICE = "your own price"
 """The source of a machine's price that the user gave without a date, or the end of that source."""

@@ -23,6 +23,7 @@ from coe.types.base import (
 from coe.types.cascades import Cascade, CascadeStats, ProbabilityScale
 from coe.types.hardware import ApiPrice, Offer, Prices
 from coe.types.loads import Month
+from coe.types.observations import BatchCurve, Observations
 from coe.types.pool import Pool
 from coe.types.sizes import SizeCurve
 from coe.types.workloads import Link, Workload
@@ -272,7 +273,13 @@ class PredictedCost(FrozenModel):
 class Baseline(ExtendedModel):
     """A single model that keeps the same promises, on its best node type."""
 
-    added: ClassVar[tuple[str, ...]] = ("fees_usd_per_hour", "mistakes_usd", "is_uncertified", "engine")
+    added: ClassVar[tuple[str, ...]] = (
+        "fees_usd_per_hour",
+        "mistakes_usd",
+        "is_uncertified",
+        "engine",
+        "measured_on",
+    )
     member: Name
     node_type: Name
     nodes: PositiveCount
@@ -287,6 +294,8 @@ class Baseline(ExtendedModel):
     note: str = ""
     engine: str = ""
     """The engine that it is priced in, if coe serves the same model in a faster one; otherwise empty."""
+    measured_on: str = ""
+    """In a report, the device on which the service measured the speed that it is priced with; otherwise empty."""
 
     @property
     def in_words(self) -> str:
@@ -385,6 +394,8 @@ class PlanFields(ExtendedModel):
         "standbys",
         "audit_tier_usd_per_month",
         "after_shadow",
+        "batch_curves",
+        "observations",
     )
     kind: Literal["plan"] = "plan"
     version: Literal[1] = 1
@@ -420,6 +431,8 @@ class PlanFields(ExtendedModel):
     loads: tuple[LoadPoint, ...] = ()
     tried: tuple[Tried, ...] = ()
     profile_origins: dict[str, str] = Field(default_factory=dict)
+    batch_curves: tuple[BatchCurve, ...] = ()
+    observations: Observations | None = None
     simulated: str | None = None
     inputs: dict[str, str]
 

@@ -54,8 +54,10 @@ class Plan(PlanFields):
         sensitivities: The binding constraints, and the cost if each were relaxed slightly.
         loads: The cost of the cascade and the baseline at other loads, in increasing order of load.
         tried: The models and cascades considered, cheapest first; empty in older plans.
-        profile_origins: By deployment, the origin of its timings (measured, interpolated, estimated or given), with
-            source and date.
+        profile_origins: By deployment, the origin of its timings (measured, interpolated, extrapolated, estimated or
+            given), with source and date.
+        batch_curves: The busy time that each deployment is expected to take, by batch size; empty in older plans.
+        observations: The measurements of earlier services that the plan uses in place of estimates, if there are any.
         simulated: The result of simulating the plan, if it was simulated.
         inputs: The fingerprint of each input, by name.
 

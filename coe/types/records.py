@@ -6,6 +6,11 @@ from pydantic import Field
 
 from coe.types import FrozenModel, NotNegative, Positive
 
+STARTING = "starting"
+"""The status of a query or a call that failed while the service's models were loading for the first time."""
+MAX_STARTUP_S = 900.0
+"""The longest start-up. If a model loads for longer than this, the failures count as those of a running service."""
+
 
 class NodeSpan(NamedTuple):
     """Nodes of one type that were rented from start_s to end_s, busy or not. Spans never overlap for one node."""
@@ -21,7 +26,8 @@ class BatchRun(NamedTuple):
     """One call of one member with a batch. Billed whatever its status: `busy_s` x `share` of the node's price.
 
     status: ok · late (answered after the router gave up) · failed · cancelled (it had begun, and the router no longer needed it)
-    · skipped (it never began, since the answers were settled or overdue before; it cost nothing).
+    · skipped (it never began, since the answers were settled or overdue before; it cost nothing) · starting (it failed
+    during the service's start-up, before a replica could take it; it cost nothing).
     """
 
     tier: int
@@ -48,6 +54,8 @@ class Answer(NamedTuple):
 
     agreed, voted: members that voted for the answer, of those that had voted when it was given; both 0 where that is unknown, as
     in a simulation or an old ledger.
+
+    status: ok · fallback · refused · failed · starting (it got no answer during the service's start-up).
     """
 
     query_id: str

@@ -10,6 +10,7 @@ from typing import TypeVar
 import numpy as np
 
 from coe.types.base import FloatArray
+from coe.types.batch_times import BatchTimes
 from coe.types.records import Audit, Auditing, NodeSpan
 
 HOUR_S = 3600.0
@@ -23,6 +24,8 @@ LEAST, MOST = 1e-5, 1e4
 Period = tuple[float, float]
 """Start and end, in seconds since the Unix epoch."""
 ALL_TIME: Period = (-math.inf, math.inf)
+TIMED = ("ok", "late")
+"""The statuses of calls whose duration is the replica's own report."""
 K = TypeVar("K")
 
 
@@ -50,6 +53,8 @@ class CallSums:
     busy_variance: float
     fee_variance: float
     """Variances of `busy_s` and `fee_usd` as the sampled lines estimate them; 0 where every line is written."""
+    times: BatchTimes = field(default_factory=BatchTimes)
+    """The durations by batch size, if the status is one of `TIMED`. Empty up to release 0.8.0."""
 
     def merge(self, other: CallSums) -> None:
         """Add other calls of the same kind."""
@@ -62,6 +67,7 @@ class CallSums:
         self.unpriced += other.unpriced
         self.busy_variance += other.busy_variance
         self.fee_variance += other.fee_variance
+        self.times.merge(other.times)
 
 
 @dataclass(slots=True)
@@ -120,6 +126,8 @@ class HourSums:
     work: dict[str, Work] = field(default_factory=dict)
     """Name of a token -> those of its queries whose cost was recorded. Empty up to release 0.6.0."""
     audit_weights: AuditWeights = field(default_factory=AuditWeights)
+    starting: int = 0
+    """The queries that failed during the start-up. They are part of `requests`, which is the load."""
 
     def cover(self, first_s: float, last_s: float) -> None:
         """Extend the time of its records."""
@@ -132,8 +140,10 @@ class HourSums:
             if kind in self.calls:
                 self.calls[kind].merge(calls)
             else:
-                self.calls[kind] = replace(calls)
+                self.calls[kind] = replace(calls, times=BatchTimes())
+                self.calls[kind].times.merge(calls.times)
         self.requests += other.requests
+        self.starting += other.starting
         self.estimate_variance += other.estimate_variance
         self.degraded += other.degraded
         add_counts(self.answered, other.answered)
@@ -144,6 +154,19 @@ class HourSums:
         self.audit_weights.merge(other.audit_weights)
         for outcome, counts in other.audits.items():
             add_counts(self.audits.setdefault(outcome, {}), counts)
+
+
+@dataclass(frozen=True)
+class RouterFacts:
+    """What a router knows about its service besides its records.
+
+    Attributes:
+        startup: The time from its start until all models had loaded; None if they were running, or are still loading.
+        simulated: The deployments whose replicas only imitate their device.
+    """
+
+    startup: Period | None = None
+    simulated: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -159,6 +182,7 @@ class LedgerSums:
     """Times in which the plan was not served."""
     clusters: Mapping[str, tuple[Period, ...]]
     """Cluster -> the times in which it served the plan."""
+    facts: RouterFacts = RouterFacts()
 
     @property
     def is_empty(self) -> bool:
@@ -177,6 +201,7 @@ class LedgerSums:
             (max(self.extent_s[0], start_s), min(self.extent_s[1], end_s)),
             cut(self.pauses, start_s, end_s),
             {name: inside for name, served in self.clusters.items() if (inside := cut(served, start_s, end_s))},
+            self.facts,
         )
 
 

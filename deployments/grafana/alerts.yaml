@@ -39,6 +39,13 @@ groups:
         annotations:
           summary: "{{ $value }} replicas of {{ $labels.member }} are waiting for a node of type {{ $labels.node_type }}"
           description: "/live.json names the label that the node needs, and the likely cause. Next: ray status"
+      - alert: CoeReplanningNeeded
+        expr: max by (cluster, namespace, job, service) (coe_replanning_needed) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A model is slower than planned, or more queries escalate
+          description: "/live.json names the measurement under `replanning`. Next: coe check"
       - alert: CoeQueriesFail
         expr: |
           sum by (cluster, namespace, job, service) (

@@ -21,7 +21,7 @@ def calls(*, lost: float = 0, item_s: float = 0.03) -> list[CallsSeen]:
             125,
             calls(item_s=0.06),
             "large on l4-node takes 60.0 ms per item (planned: 30.0 ms)",
-            "correct its `timings`",
+            "coe check",
         ),
         (125, calls(), "bursty traffic or an overloaded node", "coe simulate"),
         (0, [], "bursty traffic or an overloaded node", "coe simulate"),
@@ -48,6 +48,22 @@ def test_an_idle_model_is_not_blamed_for_escalations_that_saturate_another() -> 
     assert "75% of the queries escalate to large on l4 (planned: 25%)" in likely_cause(
         5, 5, [small, large], tiers=tiers
     )
+
+
+def test_late_calls_of_a_slow_model_name_its_speed() -> None:
+    assert "takes 90.0 ms per item" in likely_cause(125, 125, calls(lost=56, item_s=0.09))
+
+
+def test_a_model_that_is_slower_than_the_load_is_higher_comes_first() -> None:
+    assert "takes 90.0 ms per item" in likely_cause(150, 125, calls(item_s=0.09))
+
+
+def test_a_failing_voter_explains_the_escalations() -> None:
+    small = CallsSeen("small", "t4", 400, 200, item_s=0.02, item_planned_s=0.005, queries=400, failed=200)
+    large = CallsSeen("large", "l4", 200, 0, item_s=0.4, item_planned_s=0.4, tier=1, queries=200)
+    tiers = [TierSeen(accepted=100, planned_reach=1.0), TierSeen(accepted=200, planned_reach=0.25)]
+
+    assert "calls to small on t4 failed" in likely_cause(5, 5, [small, large], tiers=tiers)
 
 
 def test_pending_replicas_explain_lost_calls() -> None:

@@ -43,6 +43,12 @@ def said(of: Plan, rate_per_s: float) -> str:
             0.1,
             "Nothing saved at this load: the service costs $3,416 a month, and large alone would cost $730.",
         ),
+        (
+            ((0.05, 1.0, 1.0), (0.5, 3.0, 6.0)),
+            0.1,
+            "The saving at this load is uncertain: the service costs $3,416 a month, and large alone would cost $730 "
+            "to $4,380.",
+        ),
         (((0.1, 4.68, 4.68),), 0.1, "Nothing saved at this load: $3,416 a month either way."),
         (
             ((0.1, 4.0, 6.0),),
@@ -50,7 +56,7 @@ def said(of: Plan, rate_per_s: float) -> str:
             "$964 a month saved at this load: $3,416 instead of $4,380 for large alone (22%).",
         ),
     ],
-    ids=["as planned", "nobody asks", "unknown", "one model would do", "the same", "saves even so"],
+    ids=["as planned", "nobody asks", "unknown", "one model would do", "rounded down", "the same", "saves even so"],
 )
 def test_savings_hold_for_the_load_that_comes(
     loads: tuple[tuple[float, float, float], ...], rate_per_s: float, sentence: str

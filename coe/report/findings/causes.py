@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from coe.errors import Command
 from coe.report import formatting
+from coe.report.types import MeasuredSpeed
 from coe.types.base import significant
 
 TOLERATED_LOAD = 1.1
@@ -42,6 +43,8 @@ class CallsSeen:
     """The mean number of replicas at work."""
     utilization: float | None = None
     """None if the number of replicas is unknown."""
+    failed: float = 0.0
+    """The part of `lost` that failed."""
 
     @property
     def lost_share(self) -> float:
@@ -69,6 +72,7 @@ def likely_cause(
     tiers: Sequence[TierSeen] = (),
     pending: Mapping[str, int] | None = None,
     is_autoscaled: bool = False,
+    speeds: Iterable[MeasuredSpeed] = (),
 ) -> str:
     """Return two sentences: the likely cause, and the next step.
 
@@ -79,8 +83,10 @@ def likely_cause(
         tiers: The tiers in the same period.
         pending: The replicas that wait for a node, by deployment.
         is_autoscaled: Whether nodes follow the load.
+        speeds: The measured speeds. They replace the mean times, which mix batch sizes and include failed calls.
     """
-    rows = tuple(calls)
+    measured = {(speed.member, speed.node_type): speed for speed in speeds}
+    rows = tuple(_with_speed(row, measured.get((row.member, row.node_type))) for row in calls)
     lossy = sorted((row for row in rows if row.lost_share > TOLERATED_LOST), key=lambda row: -row.lost_share)
 
     # The load cannot be the cause of an exception.
@@ -88,7 +94,8 @@ def likely_cause(
         why = f"{broken.member} on {broken.node_type} raised {broken.raised}"
         return _advice(why, f"fix the model, then run {Command('up')}")
 
-    if arriving_per_s > TOLERATED_LOAD * planned_per_s:
+    slowest = max((row.slowdown for row in rows if _is_slow(row, rows)), default=1.0)
+    if arriving_per_s > max(TOLERATED_LOAD, slowest) * planned_per_s:
         why = f"the load is {significant(arriving_per_s)} queries/s (planned for {significant(planned_per_s)})"
         return _advice(why, Command("plan", "--what-if", f"load={math.ceil(arriving_per_s)}/s"))
 
@@ -96,20 +103,29 @@ def likely_cause(
         waiting = ", ".join(f"{replicas} x {deployment}" for deployment, replicas in pending.items())
         return _advice(f"replicas are waiting for a node ({waiting})", "ray status")
 
-    if lossy:
-        worst = lossy[0]
-        share = formatting.percent(worst.lost_share, 0)
-        why = f"{share} of the calls to {worst.member} on {worst.node_type} failed or were late"
-        return _advice(why, Command("doctor"))
+    # A failure is a fault. A missing vote escalates its query, so it also explains the load on later tiers.
+    last_tier = len(tiers) - 1
+    for row in lossy:
+        if row.failed > TOLERATED_LOST * row.calls:
+            return _lost_calls(row)
+        if row.tier < last_tier:
+            return _slow_model(row) if _is_slow(row, rows) else _lost_calls(row)
 
+    # Late calls of the last tier are often the effect of too much work.
     if bottleneck := _bottleneck(rows, tiers):
         return bottleneck
+    if lossy:
+        return _slow_model(lossy[0]) if _is_slow(lossy[0], rows) else _lost_calls(lossy[0])
 
     if is_autoscaled:
         why = "the load rose faster than nodes could start; a higher min_replicas would absorb that"
     else:
         why = "bursty traffic or an overloaded node; no busy model has more work than planned"
     return _advice(why, Command("simulate"))
+
+
+def _with_speed(row: CallsSeen, speed: MeasuredSpeed | None) -> CallsSeen:
+    return row if speed is None else replace(row, item_s=speed.item_s, item_planned_s=speed.item_s / speed.slowdown)
 
 
 def _bottleneck(rows: Sequence[CallsSeen], tiers: Sequence[TierSeen]) -> str:
@@ -129,23 +145,34 @@ def _bottleneck(rows: Sequence[CallsSeen], tiers: Sequence[TierSeen]) -> str:
         return ""
 
     worst = max(suspects, key=lambda row: (_utilization(row, rows) >= SATURATED, work_factor(row)))
-    model = f"{worst.member} on {worst.node_type}"
-
     if worst.slowdown >= escalation_factor(worst):
-        observed = formatting.seconds(worst.item_s)
-        planned = formatting.seconds(worst.item_planned_s)
-        measure = Command("plan", "--measure", "ADDRESS")
-        return _advice(
-            f"{model} takes {observed} per item (planned: {planned})",
-            f"correct its `timings` in coe.yaml, or run {measure}; then deploy the new plan",
-        )
+        return _slow_model(worst)
 
     observed = formatting.percent(reach[worst.tier], 0)
     planned = formatting.percent(tiers[worst.tier].planned_reach, 0)
     return _advice(
-        f"{observed} of the queries escalate to {model} (planned: {planned})",
-        f"replace the data with recent rows, run {Command('check')}, then deploy the new plan",
+        f"{observed} of the queries escalate to {worst.member} on {worst.node_type} (planned: {planned})",
+        f"{Command('check')} plans for that share; replace the data with recent rows to renew the certificate",
     )
+
+
+def _is_slow(row: CallsSeen, rows: Sequence[CallsSeen]) -> bool:
+    """Return whether a model is slower than planned, and so busy or late that it matters."""
+    return row.slowdown > TOLERATED_WORK and (_utilization(row, rows) >= BUSY or row.lost_share > TOLERATED_LOST)
+
+
+def _slow_model(row: CallsSeen) -> str:
+    observed = formatting.seconds(row.item_s)
+    planned = formatting.seconds(row.item_planned_s)
+    return _advice(
+        f"{row.member} on {row.node_type} takes {observed} per item (planned: {planned})",
+        f"{Command('check')} plans with the measured time, and {Command('up')} applies that plan",
+    )
+
+
+def _lost_calls(row: CallsSeen) -> str:
+    share = formatting.percent(row.lost_share, 0)
+    return _advice(f"{share} of the calls to {row.member} on {row.node_type} failed or were late", Command("doctor"))
 
 
 def _utilization(row: CallsSeen, rows: Sequence[CallsSeen]) -> float:

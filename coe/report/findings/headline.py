@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.report.money import SAME, Monthly, dollars, monthly
-from coe.report.pricing.baseline import downsized_month, is_rounded_down, is_underused
+from coe.report.pricing.baseline import downsized_month, is_rounded_down, is_underused, rounded_up_month
 from coe.types import Plan
 from coe.types.base import significant
 
@@ -40,6 +40,10 @@ def headline(plan: Plan, month: Monthly, rate_per_s: float, *, has_failures: boo
         return _in_two_parts(month)
     if month.single_usd is None:
         return Headline(f"The service costs {cost}", ". The cost of a single model at this load is unknown.")
+
+    at_most = rounded_up_month(plan, month, rate_per_s)
+    if (month.is_same or (month.saved or 0.0) < 0) and not at_most.is_same and (at_most.saved or 0.0) > 0:
+        return _uncertain_saving(month, at_most)
     if month.is_same:
         return Headline("Nothing saved at this load", f": {cost} either way.")
 
@@ -51,6 +55,15 @@ def headline(plan: Plan, month: Monthly, rate_per_s: float, *, has_failures: boo
     about = "About " if month.basis else ""
     rest = f" at this load: {dollars(month.usd)} instead of {alone} for {name} ({month.saved:.0%})."
     return Headline(f"{about}{dollars(month.single_usd - month.usd)} a month saved", rest)
+
+
+def _uncertain_saving(at_least: Monthly, at_most: Monthly) -> Headline:
+    """State a saving that depends on how the baseline's nodes are rounded."""
+    low, high = (dollars(month.single_usd or 0.0) for month in (at_least, at_most))
+    costs = (
+        f"the service costs {dollars(at_most.usd)} a month, and {at_most.single_in_words} would cost {low} to {high}"
+    )
+    return Headline("The saving at this load is uncertain", f": {costs}.")
 
 
 def below_headline(plan: Plan, month: Monthly, rate_per_s: float) -> tuple[str, ...]:

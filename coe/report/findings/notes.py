@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from coe.errors import Command
 from coe.report import formatting
-from coe.report.pricing.baseline import is_rounded_down, is_underused
+from coe.report.pricing.baseline import Comparison, is_rounded_down, is_underused
 from coe.report.pricing.bill import Bill
 from coe.report.pricing.timeline import is_autoscaled
 from coe.report.sums.usage import Usage
@@ -23,16 +23,20 @@ UNMETERED = 0.01
 """Share of node time without a span above which a note says so."""
 
 
-def report_notes(plan: Plan, usage: Usage, bill: Bill, served: ServedQueries, latency: Latency | None) -> Iterable[str]:
-    """Yield the notes on the baseline, the queries, the load, the nodes and the calls."""
-    yield from _baseline_notes(plan, usage)
+def report_notes(
+    comparison: Comparison, usage: Usage, bill: Bill, served: ServedQueries, latency: Latency | None
+) -> Iterable[str]:
+    """Yield the notes on the baseline, the start-up, the queries, the load, the nodes and the calls."""
+    plan = comparison.plan
+    yield from _baseline_notes(plan, usage, comparison.load_per_s)
+    yield from startup_notes(usage)
     yield from _query_notes(served)
     yield from _load_notes(plan, served, latency)
     yield from _node_notes(plan, bill.nodes, bill.window)
     yield from _call_notes(bill.calls)
 
 
-def _baseline_notes(plan: Plan, usage: Usage) -> Iterable[str]:
+def _baseline_notes(plan: Plan, usage: Usage, load_per_s: float) -> Iterable[str]:
     if plan.baseline is None:
         return
 
@@ -40,14 +44,25 @@ def _baseline_notes(plan: Plan, usage: Usage) -> Iterable[str]:
     if plan.month is not None and plan.month.single_autoscaled is not None:
         note = f"{subject} is computed with autoscaling on the same traffic; it was not run alone."
         yield " ".join([note, *hourly_load_notes(plan, usage)])
-    else:
+    elif not plan.baseline.measured_on:  # The headline states a measured basis.
         load = f"{significant(plan.workload.rate_per_s, 4)}/s"
-        sized = "on the nodes that this load needs" if is_underused(plan, usage.rate_per_s) else f"at {load}"
-        sized += ", rounded down" if is_rounded_down(plan, usage.rate_per_s) else ""
+        sized = "on the nodes that this load needs" if is_underused(plan, load_per_s) else f"at {load}"
+        sized += ", rounded down" if is_rounded_down(plan, load_per_s) else ""
         yield f"{subject} comes from the plan, {sized}; that model was not run alone."
 
     if plan.baseline.is_uncertified:
         yield f"{plan.baseline.member} alone is not certified: it only met the accuracy target on the sample."
+
+
+def startup_notes(usage: Usage) -> Iterable[str]:
+    """Yield a note on the time in which the models were loading, if it affects the figures."""
+    starting = usage.totals.starting
+    if not starting and usage.startup_s <= UNMETERED * usage.window.seconds:
+        return
+
+    length = f" for {formatting.duration(usage.startup_s)}" if usage.startup_s else ""
+    queries = f", and {starting:,} {'query' if starting == 1 else 'queries'} got no answer" if starting else ""
+    yield f"Start-up: models were loading{length}{queries}. That time is billed, but does not count toward the SLO."
 
 
 def hourly_load_notes(plan: Plan, usage: Usage) -> Iterable[str]:

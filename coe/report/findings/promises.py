@@ -55,11 +55,12 @@ def check_promises(
         is_audited = audits is not None and audits.observed and audits_can_refute(plan.cascade)
         yield _from_audits(result, audits) if audits and is_audited and quality.loss is None else result
 
+    before = f", besides {served.starting:,} during start-up" if served.starting else ""
     is_decided = served.failed or (served.requests and not served.unaccounted)
     yield PromiseResult(
         name="answers",
         promised="every query is answered",
-        observed=f"{served.answered:,} of {served.requests:,}" + (" recorded" if served.unaccounted else ""),
+        observed=f"{served.answered:,} of {served.requests:,}" + (" recorded" if served.unaccounted else "") + before,
         kept=served.failed == 0 if is_decided else None,
     )
     yield PromiseResult(
@@ -68,6 +69,11 @@ def check_promises(
         observed=f"{served.unaccounted:,} unaccounted",
         kept=served.unaccounted == 0,
     )
+
+
+def misses_slo(latency: Latency | None) -> bool:
+    """Return whether too many queries were late or got no answer."""
+    return latency is not None and (latency.observed_s is None or latency.observed_s > latency.promised_s)
 
 
 def _from_audits(result: PromiseResult, audits: Audited) -> PromiseResult:

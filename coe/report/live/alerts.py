@@ -7,11 +7,15 @@ from collections.abc import Callable, Iterator, Mapping
 from coe.report import formatting
 from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
 from coe.report.findings.monitoring import recovery_steps
+from coe.report.findings.replanning import speed_rows
 from coe.report.live.types import Alert, AlertKind, LiveView, LiveWindow
 from coe.report.pricing.timeline import is_autoscaled
+from coe.report.speeds import measure_speeds
+from coe.report.sums.activity import MINUTE_S
 from coe.report.sums.audits import Audited
 from coe.report.sums.running_totals import RunningTotals, Sums
 from coe.types.base import significant
+from coe.types.sums import HOUR_S
 
 MIN_REQUESTS = 100
 """The requests that a window needs before its latency or load raises an alert."""
@@ -44,7 +48,7 @@ def alerts(
         yield Alert(kind="tightened", text=f"{_describe_tightening(view.audits, minute)}Next, if this lasts: {steps}")
 
     for kind, problem in _query_problems(running, hour):
-        yield Alert(kind=kind, text=f"{problem}. {_cause(running, hour, minute, raised, pending)}")
+        yield Alert(kind=kind, text=f"{problem}. {_cause(running, view, raised, pending)}")
 
     if minute.requests >= MIN_REQUESTS and minute.rate_per_s > TOLERATED_LOAD * view.planned_rate_per_s:
         planned = significant(view.planned_rate_per_s)
@@ -126,14 +130,14 @@ def _since(moment_s: float | None) -> str:
     return "" if moment_s is None else f", since {formatting.moment(moment_s)}"
 
 
-def _cause(
-    running: RunningTotals, hour: LiveWindow, minute: LiveWindow, raised: Mapping[str, str], pending: Mapping[str, int]
-) -> str:
+def _cause(running: RunningTotals, view: LiveView, raised: Mapping[str, str], pending: Mapping[str, int]) -> str:
     """Return the likely cause. While a problem lasts, the last minute shows it long before the hour's means do."""
     plan = running.plan
+    hour, minute = view.window("hour"), view.window("minute")
     unanswered = minute.failed + sum(tier.fallback for tier in minute.tiers)
     is_ongoing = unanswered > 0 or (minute.latency_s or 0.0) > plan.workload.latency_s
     window = minute if is_ongoing and minute.requests >= MIN_REQUESTS else hour
+    _, sums = running.window(MINUTE_S if window is minute else HOUR_S, view.now_s)
 
     planned = {
         (name, p.node_type): share * p.expected_busy_s
@@ -146,6 +150,7 @@ def _cause(
             node_type=row.node_type,
             calls=row.calls,
             lost=row.failed + row.late,
+            failed=row.failed,
             item_s=row.busy_s / row.items if row.items else None,
             item_planned_s=planned.get((row.member, row.node_type)),
             raised=raised.get(row.member, ""),
@@ -166,4 +171,5 @@ def _cause(
         tiers=tiers,
         pending=pending if is_ongoing else None,
         is_autoscaled=is_autoscaled(plan),
+        speeds=speed_rows(measure_speeds(plan, sums.calls, running.facts.simulated)),
     )

@@ -8,7 +8,7 @@ from typing import Literal
 from coe.report.money import Monthly
 from coe.report.savings import SavingBreakdown, WaterfallStep
 from coe.report.sums.audits import Audited
-from coe.report.types import BaselineCost, Basis, Timeline
+from coe.report.types import BaselineCost, Basis, MeasuredSpeed, Replanning, Timeline
 from coe.types import Count, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive, Tried
 
 WindowName = Literal["minute", "hour", "all"]
@@ -204,6 +204,10 @@ class LiveView(FrozenModel):
     """The texts of `alerts`."""
     alerts: tuple[Alert, ...] = ()
     startups: tuple[ObservedStartup, ...] = ()
+    speeds: tuple[MeasuredSpeed, ...] = ()
+    """The speed since the start of the deployments that had enough calls on their real hardware."""
+    replanning: Replanning | None = None
+    """None unless a new plan would pay, or is needed for the SLO."""
 
     def with_alerts(self, alerts: Iterable[Alert]) -> LiveView:
         """Return the view with these alerts in place of its own."""

@@ -12,20 +12,24 @@ from coe.report import formatting
 from coe.report.findings.against_plan import rule_in_words
 from coe.report.findings.headline import below_headline, headline
 from coe.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings
-from coe.report.findings.notes import hourly_load_notes
+from coe.report.findings.notes import hourly_load_notes, startup_notes
 from coe.report.findings.quality import claimed
+from coe.report.findings.replanning import replanning, speed_rows
 from coe.report.live.alerts import alerts
 from coe.report.live.types import LiveCalls, LiveCost, LiveMoment, LiveTier, LiveView, LiveWindow, WindowName
 from coe.report.money import SAME
 from coe.report.pricing.baseline import Comparison, compare
 from coe.report.pricing.bill import Bill, per_1k, price_usage, rent_usd
+from coe.report.pricing.measured_baseline import with_measured_baseline
 from coe.report.pricing.timeline import build_timeline, is_autoscaled
+from coe.report.reach import measure_reach
 from coe.report.savings import saving_breakdown
+from coe.report.speeds import Speed, measure_speeds
 from coe.report.sums.activity import MINUTE_S
 from coe.report.sums.audits import Audited
 from coe.report.sums.running_totals import RunningTotals, Sums
 from coe.report.sums.usage import Usage
-from coe.report.types import Basis, CallRow
+from coe.report.types import Basis, CallRow, Replanning
 from coe.types import Plan
 from coe.types.base import significant
 from coe.types.sums import HOUR_S
@@ -64,9 +68,11 @@ def live_view(
         pending: The replicas that wait for a node, by deployment.
     """
     plan = running.plan
-    windows = tuple(_window(running, name, now_s) for name in PERIODS)
-
     total = running.total()
+    speeds = [] if router == SIMULATED_ROUTER else measure_speeds(plan, total.calls, running.facts.simulated)
+    advice = None if router == SIMULATED_ROUTER else _replanning(running, speeds, now_s)
+    windows = tuple(_window(running, name, now_s, speeds, advice) for name in PERIODS)
+
     in_time = total.answers_within()[plan.workload.latency_s]
 
     audits = audits or audits_so_far(running)
@@ -74,7 +80,7 @@ def live_view(
     if audits is None and needs_monitoring(plan) and router != SIMULATED_ROUTER:
         accuracy += f". {not_monitored(plan)}"
 
-    breakdown = saving_breakdown(plan)
+    breakdown = None if with_measured_baseline(plan, speeds, 0.0).is_repriced else saving_breakdown(plan)
     view = LiveView(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
@@ -100,6 +106,8 @@ def live_view(
         least_accuracy=_least_accuracy(plan),
         timeline=build_timeline(plan, running.activity, is_live=True) if running.routers == 1 else None,
         course=_course(running, now_s),
+        speeds=speed_rows(speeds),
+        replanning=advice,
     )
     return view.with_alerts(alerts(running, view, raised or {}, pending or {}, samples_inputs=samples_inputs))
 
@@ -113,10 +121,20 @@ def audits_so_far(running: RunningTotals) -> Audited | None:
     return running.audits.figures(bill.audits_usd, running.routers)
 
 
+def _replanning(running: RunningTotals, speeds: Sequence[Speed], now_s: float) -> Replanning | None:
+    """Return the advice to plan again, from the speeds since the start and the queries of the last hour."""
+    plan = running.plan
+    _, hour = running.window(HOUR_S, now_s)
+    misses_slo = hour.answers_within()[plan.workload.latency_s] < plan.workload.latency_quantile * hour.requests
+    return replanning(plan, speeds, measure_reach(plan, hour), misses_slo=misses_slo)
+
+
 # --- One window ---
 
 
-def _window(running: RunningTotals, name: WindowName, now_s: float) -> LiveWindow:
+def _window(
+    running: RunningTotals, name: WindowName, now_s: float, speeds: Sequence[Speed], advice: Replanning | None
+) -> LiveWindow:
     plan = running.plan
     if name == "all":
         sums = running.total()
@@ -129,8 +147,8 @@ def _window(running: RunningTotals, name: WindowName, now_s: float) -> LiveWindo
 
     bill = price_usage(plan, usage)
     own_usd = own_rent_usd + sums.fee_usd
-    comparison = compare(plan, usage, usage.routers * own_usd)
-    verdict = headline(comparison.plan, comparison.month, usage.rate_per_s, has_failures=sums.failed > 0)
+    comparison = compare(plan, usage, usage.routers * own_usd, speeds)
+    verdict = headline(comparison.plan, comparison.month, comparison.load_per_s, has_failures=sums.failed > 0)
 
     seconds = usage.window.seconds
     latencies = sums.response_times()
@@ -153,7 +171,11 @@ def _window(running: RunningTotals, name: WindowName, now_s: float) -> LiveWindo
         is_saving=sums.answers > 0 and _is_saving(comparison),
         saving=verdict.sentence,
         headline=verdict,
-        notes=(*_shadow_notes(running, now_s), *_notes(comparison, usage, name)),
+        notes=(
+            *_shadow_notes(running, now_s),
+            *_notes(comparison, usage, name),
+            *filter(None, [advice and advice.text]),
+        ),
     )
 
 
@@ -172,7 +194,7 @@ def _shadow_notes(running: RunningTotals, now_s: float) -> Iterator[str]:
 
 def _notes(comparison: Comparison, usage: Usage, name: WindowName) -> Iterator[str]:
     plan = comparison.plan
-    seconds = usage.window.seconds
+    seconds = usage.served_s
     load_per_s = usage.routers * usage.totals.requests / seconds if seconds else 0.0
 
     label = "planned for" if plan.month is None else "planned peak:"
@@ -182,6 +204,7 @@ def _notes(comparison: Comparison, usage: Usage, name: WindowName) -> Iterator[s
     # Failed queries count here, so that an overloaded service is not advised to shrink.
     yield from below_headline(plan, comparison.month, load_per_s)
     yield from hourly_load_notes(plan, usage)
+    yield from startup_notes(usage)
 
 
 def _costs(comparison: Comparison, usage: Usage, usage_usd: float, allocation_usd: float) -> tuple[LiveCost, LiveCost]:

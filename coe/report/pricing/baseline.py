@@ -1,12 +1,13 @@
 """The baseline on the traffic that a service received. Every saving in a report comes from `compare`.
 
-The baseline was never run, so its nodes follow from the plan:
+The baseline was never run. Its speed is the one that the service has measured for the same model, if there is one
+(`coe.report.pricing.measured_baseline`), and otherwise the planned one. Its nodes follow from the plan:
 
 1. If the plan has a `month`, the baseline autoscales. The traffic is replayed as in the forecast (`coe.report.replay`).
    Like the bill, the result includes empty nodes and excludes their start-up.
 2. Otherwise it has its planned nodes.
 3. Below `FULL_LOAD` of the planned load, those would flatter the service. The baseline is then priced at the mean load.
-   The plan has its rent at only a few loads, and between them it is rounded down, so a saving is understated.
+   The plan has its rent at only a few loads. Without a measured speed, it is rounded down between them.
 
 Fees always follow the number of answers.
 """
@@ -32,8 +33,10 @@ from coe.report.money import (
     without_idle_nodes,
 )
 from coe.report.pricing.bill import Bill, per_1k
+from coe.report.pricing.measured_baseline import with_measured_baseline
 from coe.report.pricing.timeline import is_autoscaled
 from coe.report.replay import memory_s, replay_rent
+from coe.report.speeds import Speed, measure_speeds
 from coe.report.sums.usage import Usage
 from coe.report.types import BaselineCost
 from coe.types import Plan
@@ -48,32 +51,52 @@ class Comparison:
     """A window's bill beside its baseline.
 
     Attributes:
-        plan: The plan as it was served; see `as_served`.
+        plan: The plan as it was served; see `as_served`. Its baseline has the measured speed.
         month: Both costs, scaled to a month. The baseline follows rules 1 and 2.
         single_usd_per_hour: The baseline's rent and fees by rules 1 and 2; None if there is no baseline.
         baseline: Its cost by all three rules, and the saving.
+        load_per_s: The load that the baseline is sized for.
+        is_repriced: See `MeasuredBaseline`.
     """
 
     plan: Plan
     month: Monthly
     single_usd_per_hour: float | None
     baseline: BaselineCost | None
+    load_per_s: float
+    is_repriced: bool = False
 
 
-def compare(plan: Plan, usage: Usage, usd: float) -> Comparison:
-    """Compare the dollars that all routers together were billed in a window with the plan's baseline."""
-    plan = as_served(plan, usage)
+def speeds_in(plan: Plan, usage: Usage) -> list[Speed]:
+    """Return the speeds of a plan's deployments in a window."""
+    return measure_speeds(plan, usage.totals.calls, usage.facts.simulated)
+
+
+def compare(plan: Plan, usage: Usage, usd: float, speeds: Sequence[Speed] | None = None) -> Comparison:
+    """Compare the dollars that all routers together were billed in a window with the plan's baseline.
+
+    Args:
+        plan: The served plan.
+        usage: What it used in the window.
+        usd: The bill for that.
+        speeds: The speeds of its deployments. The default is those in the window.
+    """
     hours = usage.window.hours
     rate_per_s = usage.rate_per_s
+    load_per_s = _load_per_s(plan, usage)
+
+    speeds = speeds_in(plan, usage) if speeds is None else speeds
+    plan, basis, is_repriced = with_measured_baseline(as_served(plan, usage), speeds, load_per_s)
 
     single_usd_per_hour = _single_usd_per_hour(plan, usage)
     month = monthly_against(plan, single_usd_per_hour, usd / hours if hours else None, rate_per_s)
+    month = month.model_copy(update={"basis": basis or month.basis})
     if plan.baseline is None:
-        return Comparison(plan, month, None, None)
+        return Comparison(plan, month, None, None, load_per_s)
 
     fair_usd_per_hour = single_usd_per_hour
-    if is_underused(plan, rate_per_s):
-        fair_usd_per_hour = _downsized_usd_per_hour(plan, rate_per_s)
+    if is_underused(plan, load_per_s):
+        fair_usd_per_hour = _downsized_usd_per_hour(plan, load_per_s)
     single_usd = None if fair_usd_per_hour is None else fair_usd_per_hour * hours
 
     monthly_mistakes_usd = (month.mistakes_usd or 0.0) - (month.single_mistakes_usd or 0.0)
@@ -85,8 +108,14 @@ def compare(plan: Plan, usage: Usage, usd: float) -> Comparison:
         usd_per_1k=per_1k(single_usd, usage.routers * usage.answers),
         saved_usd=None if single_usd is None or month.is_single else single_usd - usd - extra_mistakes_usd,
         extra_mistakes_usd=extra_mistakes_usd,
+        measured_on=plan.baseline.measured_on,
     )
-    return Comparison(plan, month, single_usd_per_hour, baseline)
+    return Comparison(plan, month, single_usd_per_hour, baseline, load_per_s, is_repriced)
+
+
+def _load_per_s(plan: Plan, usage: Usage) -> float:
+    """Return the load after the start-up. A baseline with fees is priced on the whole window, like the bill."""
+    return usage.rate_per_s if single_fees_usd_per_hour(plan) else usage.served_per_s
 
 
 def split_saving(plan: Plan, baseline: BaselineCost | None, parts: Sequence[tuple[Usage, Bill]]) -> list[float | None]:
@@ -142,6 +171,15 @@ def downsized_month(plan: Plan, month: Monthly, rate_per_s: float) -> Monthly:
     return month.model_copy(update={"single_usd": single_usd})
 
 
+def rounded_up_month(plan: Plan, month: Monthly, rate_per_s: float) -> Monthly:
+    """Return `downsized_month` with the highest rent that its baseline can have."""
+    month = downsized_month(plan, month, rate_per_s)
+    rents = _rent_range(plan, rate_per_s)
+    if rents is None or month.single_usd is None:
+        return month
+    return month.model_copy(update={"single_usd": month.single_usd + HOURS_PER_MONTH * (rents[1] - rents[0])})
+
+
 def is_rounded_down(plan: Plan, rate_per_s: float) -> bool:
     """Return whether the baseline of rule 3 may need more nodes than it is priced with."""
     rents = _rent_range(plan, rate_per_s) if is_underused(plan, rate_per_s) else None
@@ -162,6 +200,10 @@ def _rent_range(plan: Plan, rate_per_s: float) -> tuple[float, float] | None:
     costs = {point.rate_per_s: point.single_usd_per_hour for point in plan.loads}
     costs[planned_per_s] = plan.baseline.cost.usd_per_hour_allocation
     rents = {load: max(0.0, usd - _single_fees_at(plan, load)) for load, usd in costs.items() if usd is not None}
+
+    if plan.baseline.measured_on:  # The table then has the observed load.
+        nearest = rents[min(rents, key=lambda load: abs(load - rate_per_s))]
+        return nearest, nearest
 
     highest = rents[min(load for load in rents if load >= rate_per_s)]
 

@@ -18,8 +18,12 @@ LIVE_HOURS = 72
 
 def is_autoscaled(plan: Plan) -> bool:
     """Return whether a served plan's nodes follow the load. They do not if one machine stands in for them."""
-    is_stand_in = any(offer.market == "simulated" or offer.node_type.startswith(MODELS_HERE) for offer in plan.offers)
-    return plan.month is not None and plan.month.is_autoscaled and not is_stand_in
+    return plan.month is not None and plan.month.is_autoscaled and not is_stand_in(plan)
+
+
+def is_stand_in(plan: Plan) -> bool:
+    """Return whether one machine stands in for a served plan's nodes."""
+    return any(offer.market == "simulated" or offer.node_type.startswith(MODELS_HERE) for offer in plan.offers)
 
 
 def build_timeline(plan: Plan, activity: Activity, *, is_live: bool = False) -> Timeline | None:

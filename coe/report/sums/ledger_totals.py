@@ -21,8 +21,8 @@ from coe.report.sums.usage import PlanCheck, Usage
 from coe.report.sums.window import cut_span, extent, part_of_run
 from coe.report.types import TimeWindow
 from coe.types import MISSING_VOTE, Plan
-from coe.types.records import Answer, BatchRun, Bench, NodeSpan, Record
-from coe.types.sums import HourSums, LedgerSums, Period, cut, overlap_s
+from coe.types.records import STARTING, Answer, BatchRun, Bench, NodeSpan, Record
+from coe.types.sums import HourSums, LedgerSums, Period, RouterFacts, cut, overlap_s
 from coe.types.tables import PredictionTable
 
 
@@ -40,6 +40,10 @@ class StoredRecords(Protocol):
     @property
     def is_sampled(self) -> bool:
         """Whether only a sample of the queries has a record."""
+
+    @property
+    def facts(self) -> RouterFacts:
+        """The service's start-up, and its simulated deployments."""
 
     def sums(self) -> LedgerSums:
         """Return the hourly sums."""
@@ -63,6 +67,7 @@ class LedgerTotals:
         unnamed_routers: The mean number of concurrent routers whose ledgers name no cluster.
         missing_answers: The benchmark's answers that the ledger lacks.
         other_answers: The ledger's answers that went to other clients than the benchmark.
+        facts: The service's start-up, and its simulated deployments.
     """
 
     window: TimeWindow
@@ -76,13 +81,14 @@ class LedgerTotals:
     unnamed_routers: float = 0.0
     missing_answers: int = 0
     other_answers: int = 0
+    facts: RouterFacts = field(default_factory=RouterFacts)
 
     @classmethod
     def of_sums(cls, plan: Plan, sums: LedgerSums) -> LedgerTotals:
         """Add up hourly sums. Raises `InvalidInput` if they are empty, or do not fit the plan."""
         collector = _Collector(plan, Activity(keep_minutes_s=0))
         collector.add_sums(sums)
-        return replace(collector.finish(), hours=sums.hours, clusters=sums.clusters)
+        return replace(collector.finish(), hours=sums.hours, clusters=sums.clusters, facts=sums.facts)
 
     def usage(self, paused_s: float = 0.0) -> Usage:
         """Return what is billed, given the seconds between the ledgers in which the plan was not served."""
@@ -94,7 +100,7 @@ class LedgerTotals:
         if concurrent_s := overlap_s(served):
             window = window.model_copy(update={"clusters": 1 + concurrent_s / window.seconds})
 
-        return Usage(window, self.totals, self.nodes, self.activity, self.other_answers)
+        return Usage(window, self.totals, self.nodes, self.activity, self.other_answers, facts=self.facts)
 
 
 def gather(
@@ -124,7 +130,7 @@ def gather(
     else:
         totals = _sum_records(plan, records, bench, table)
 
-    return replace(totals, clusters=records.clusters, unnamed_routers=records.unnamed_routers)
+    return replace(totals, clusters=records.clusters, unnamed_routers=records.unnamed_routers, facts=records.facts)
 
 
 def added_up(hours: Iterable[HourSums]) -> HourSums:
@@ -253,6 +259,8 @@ class _Collector:
 
         if self._bench is not None:
             self._received.add(answer)
+        elif answer.status == STARTING:
+            self._totals.starting += 1
         elif not is_answered or (self._check.accepts_tier(answer.tier) and self._check.accepts_class(answer.answer)):
             self._columns.add(answer)
 

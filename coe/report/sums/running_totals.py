@@ -20,8 +20,8 @@ from coe.report.sums.totals import NodeTime, Totals
 from coe.report.sums.usage import PlanCheck, Usage
 from coe.report.types import TimeWindow
 from coe.types import MISSING_VOTE, Plan
-from coe.types.records import Answer, BatchRun, NodeSpan, Record
-from coe.types.sums import HOUR_S
+from coe.types.records import STARTING, Answer, BatchRun, NodeSpan, Record
+from coe.types.sums import HOUR_S, RouterFacts
 
 BOUNDS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0)
 """The bounds of the latency histogram. The plan's SLO is added to them."""
@@ -156,6 +156,7 @@ class RunningTotals:
     Attributes:
         audits: The counts of the audits.
         activity: The queries and fees over time, with the nodes of the whole service.
+        facts: The service's start-up, and its simulated deployments.
         on_sums: If set, it receives each batch of sums.
         no_sums: Returns empty sums for this plan.
     """
@@ -166,6 +167,7 @@ class RunningTotals:
         self.routers = routers or plan.router.replicas
         self.audits = AuditSums(plan.cascade)
         self.activity = Activity(KEEP_MINUTES_S, KEEP_HOURS_S)
+        self.facts = RouterFacts()
         self.on_sums: Callable[[Sums], None] | None = None
 
         bounds_s = tuple(sorted({*BOUNDS_S, plan.workload.latency_s}))
@@ -196,7 +198,10 @@ class RunningTotals:
         if self._minute.is_due(now_s) or len(self._buffered_answers) >= MAX_BUFFERED_ANSWERS:
             self._advance(now_s)
 
-        if isinstance(record, Answer):
+        if isinstance(record, Answer) and record.status == STARTING:
+            self._buffered.starting += 1
+
+        elif isinstance(record, Answer):
             if record.answer != MISSING_VOTE and not self._check.accepts_tier(record.tier):
                 self._check.raise_problems()
             self._buffered_answers.append(record)
@@ -300,13 +305,14 @@ class RunningTotals:
     def usage(self, until_s: float) -> Usage:
         """Return what is billed since the start."""
         window = TimeWindow(start_s=self.started_s, end_s=until_s, source="ledger")
-        return Usage(window, self.total(), self._node_time(until_s), self.activity, routers=self.routers)
+        nodes = self._node_time(until_s)
+        return Usage(window, self.total(), nodes, self.activity, routers=self.routers, facts=self.facts)
 
     def recent_usage(self, since_s: float, until_s: float, sums: Sums) -> Usage:
         """Return what is billed in a part of the last hour, given the sums of that period."""
         nodes = self._recent_node_time(since_s, until_s)
         window = TimeWindow(start_s=since_s, end_s=until_s, source="ledger")
-        return Usage(window, sums, nodes, self.activity, routers=self.routers)
+        return Usage(window, sums, nodes, self.activity, routers=self.routers, facts=self.facts)
 
     def _node_time(self, until_s: float) -> dict[str, NodeTime]:
         """Return the node time since the start, by instance type."""

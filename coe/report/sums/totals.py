@@ -12,8 +12,9 @@ from dataclasses import dataclass, field, fields
 import numpy as np
 
 from coe.types import BoolArray, IntArray
-from coe.types.records import BatchRun, NodeSpan
-from coe.types.sums import HOUR_S, CallSums, HourSums
+from coe.types.batch_times import BatchTimes
+from coe.types.records import STARTING, BatchRun, NodeSpan
+from coe.types.sums import HOUR_S, TIMED, CallSums, HourSums
 
 CallKey = tuple[int, str, str]
 """The tier, the model and the instance type of a call."""
@@ -38,6 +39,8 @@ class CallTotals:
         unpriced: The requests that a provider may have billed at an unknown price, which `fee_usd` excludes.
         audit_device_s: The part of `device_s` for audits.
         audit_fee_usd: The part of `fee_usd` for audits.
+        times: The durations that replicas reported, by batch size.
+        audit_times: The same for audits, which `times` excludes.
     """
 
     calls: float = 0.0
@@ -54,12 +57,18 @@ class CallTotals:
     unpriced: float = 0.0
     audit_device_s: float = 0.0
     audit_fee_usd: float = 0.0
+    times: BatchTimes = field(default_factory=BatchTimes)
+    audit_times: BatchTimes = field(default_factory=BatchTimes)
 
     def add(self, run: BatchRun | CallSums, part: float = 1.0) -> None:
         """Count a call or the hourly sums of calls, or only a part of them."""
         if run.status == "skipped":
             self.saved_items += run.items
             return
+        if run.status == STARTING:
+            return
+        if run.status in TIMED:
+            self._add_time(run)
 
         calls = part * run.calls if isinstance(run, CallSums) else part
         items = part * run.items
@@ -89,10 +98,23 @@ class CallTotals:
         elif run.status == "cancelled":
             self.cancelled += calls
 
+    def _add_time(self, run: BatchRun | CallSums) -> None:
+        times = self.audit_times if run.audit else self.times
+        if not isinstance(run, CallSums):
+            times.add(run.items, run.busy_s)
+        elif run.times.cells:
+            times.merge(run.times)
+        elif run.calls:  # The sums of earlier releases have only each hour's means.
+            times.add(run.items / run.calls, run.busy_s / run.calls, run.calls)
+
     def merge(self, other: CallTotals) -> None:
         """Add other sums."""
         for figure in fields(self):
-            setattr(self, figure.name, getattr(self, figure.name) + getattr(other, figure.name))
+            own, added = getattr(self, figure.name), getattr(other, figure.name)
+            if isinstance(own, BatchTimes):
+                own.merge(added)
+            else:
+                setattr(self, figure.name, own + added)
 
 
 class Totals:
@@ -101,6 +123,7 @@ class Totals:
     Attributes:
         answered: The queries that each tier answered.
         failed: The queries without an answer.
+        starting: Those of the service's start-up, which no other figure includes.
         degraded: The answers that lacked a vote.
         calls: The calls, by tier, model and instance type.
     """
@@ -108,6 +131,7 @@ class Totals:
     def __init__(self, tiers: int) -> None:
         self.answered = [0] * tiers
         self.failed = 0
+        self.starting = 0
         self.degraded = 0
         self.calls: dict[CallKey, CallTotals] = defaultdict(CallTotals)
 
@@ -143,7 +167,8 @@ class Totals:
 
     def add_hour(self, hour: HourSums) -> None:
         """Count the queries and calls in a ledger's hourly sums."""
-        self.failed += hour.requests - sum(hour.answered.values())
+        self.failed += hour.requests - hour.starting - sum(hour.answered.values())
+        self.starting += hour.starting
         self.degraded += hour.degraded
         for tier, count in hour.answered.items():
             self.answered[tier] += count
@@ -154,6 +179,7 @@ class Totals:
     def add_totals(self, other: Totals) -> None:
         """Count the queries and calls of another period or router."""
         self.failed += other.failed
+        self.starting += other.starting
         self.degraded += other.degraded
         for tier, count in enumerate(other.answered):
             self.answered[tier] += count

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from coe.errors import InvalidInput, Problem
 from coe.report.sums.activity import Activity
@@ -11,7 +11,9 @@ from coe.report.sums.totals import NodeTime, Totals
 from coe.report.types import TimeWindow
 from coe.types import ABSTAINED, Plan
 from coe.types.records import BatchRun
-from coe.types.sums import CallSums
+from coe.types.sums import CallSums, RouterFacts, cut, seconds_in
+
+MIN_SERVED_SHARE = 0.05
 
 
 @dataclass(frozen=True)
@@ -25,6 +27,7 @@ class Usage:
         activity: The load over time, which may extend beyond the window.
         other_answers: In a benchmark, the answers to other clients. They share the bill, but are not in `totals`.
         routers: The number of routers, if the queries and calls are those of only one. Nodes are those of all.
+        facts: The service's start-up, and its simulated deployments.
     """
 
     window: TimeWindow
@@ -33,6 +36,7 @@ class Usage:
     activity: Activity
     other_answers: int = 0
     routers: int = 1
+    facts: RouterFacts = field(default_factory=RouterFacts)
 
     @property
     def answers(self) -> int:
@@ -44,6 +48,24 @@ class Usage:
         """The answers per second of the whole service."""
         seconds = self.window.seconds
         return self.routers * self.answers / seconds if seconds else 0.0
+
+    @property
+    def startup_s(self) -> float:
+        """The part of the window in which the service's models were loading for the first time."""
+        startups = filter(None, [self.facts.startup])
+        return seconds_in(cut(startups, self.window.start_s, self.window.end_s))
+
+    @property
+    def served_s(self) -> float:
+        """The window without the start-up, unless so little remains that a rate would be distorted."""
+        seconds = self.window.seconds
+        served_s = seconds - self.startup_s
+        return served_s if served_s > MIN_SERVED_SHARE * seconds else seconds
+
+    @property
+    def served_per_s(self) -> float:
+        """`rate_per_s` without the start-up."""
+        return self.routers * self.answers / self.served_s if self.served_s else 0.0
 
 
 class PlanCheck:

@@ -67,6 +67,7 @@ def sections(report: Report) -> tuple[Section, ...]:
         _tiers(report),
         _classes(report),
         _members(report),
+        _speeds(report),
         _predicted(report),
         _accuracy(report),
         _audits(report),
@@ -89,6 +90,8 @@ def traffic(report: Report) -> str:
     """Window and rate in one line."""
     served, window = report.served, report.window
     count = f"{served.answered:,} answers in {formatting.seconds(window.seconds)}"
+    if served.startup_s >= 1:
+        count += f", with {formatting.duration(served.startup_s)} of start-up"
     rate = f"{served.rate_per_s:.1f}/s, planned {served.planned_rate_per_s:g}/s"
     return f"{formatting.span(window.start_s, window.end_s)}: {count} ({rate})"
 
@@ -145,6 +148,7 @@ def _cause(report: Report) -> str:
             node_type=row.node_type,
             calls=row.calls,
             lost=row.late + row.failed,
+            failed=row.failed,
             item_s=row.busy_per_item_s,
             item_planned_s=row.busy_per_item_predicted_s,
             tier=row.tier,
@@ -157,7 +161,9 @@ def _cause(report: Report) -> str:
 
     arriving_per_s = served.rate_per_s * served.requests / max(1, served.answered)
     is_autoscaled = report.timeline is not None
-    return likely_cause(arriving_per_s, served.planned_rate_per_s, calls, tiers=tiers, is_autoscaled=is_autoscaled)
+    return likely_cause(
+        arriving_per_s, served.planned_rate_per_s, calls, tiers=tiers, is_autoscaled=is_autoscaled, speeds=report.speeds
+    )
 
 
 def _bill(report: Report) -> Section:
@@ -300,6 +306,23 @@ def _members(report: Report) -> Section:
         rows.append(TableRow(cells))
     titles = ("model", "calls", "items", "batch", "plan", "busy/item", "plan", "per 1,000", "plan", "errors")
     return Section("members", "Models", Table(titles, "lrrrrrrrrr", tuple(rows)))
+
+
+def _speeds(report: Report) -> Section:
+    rows = tuple(
+        TableRow(
+            (
+                f"{speed.member} on {speed.node_type}",
+                f"{speed.calls:,}",
+                " to ".join(map(str, dict.fromkeys(speed.batch_range))),
+                formatting.seconds(speed.item_s),
+                f"{speed.slowdown:.2f}x ± {speed.error:.0%}",
+            )
+        )
+        for speed in report.speeds
+    )
+    titles = ("model", "calls", "batch sizes", "time per item", "of the planned time")
+    return Section("speeds", "Measured speed", Table(titles, "lrrrr", rows))
 
 
 def _predicted(report: Report) -> Section:

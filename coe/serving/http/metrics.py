@@ -39,6 +39,9 @@ METRICS = {
     "coe_planned_routers": gauge("Planned number of routers."),
     "coe_alarms": gauge("Active alerts. /live.json has the details."),
     "coe_alerts": gauge("Active alerts of the whole service, by kind and by model or deployment.", "kind", "subject"),
+    "coe_startup_requests_total": counter(
+        "Queries that got no answer while the models were loading for the first time."
+    ),
     # Tiers
     "coe_tier_arrivals_total": counter("Answered queries that reached a tier.", "tier"),
     "coe_escalations_total": counter("Queries that a tier escalated.", "tier"),
@@ -67,6 +70,14 @@ METRICS = {
     "coe_long_texts_total": counter("Texts longer than the certificate covers, by reference model.", "member"),
     "coe_busy_seconds_total": counter("Time that replicas were busy, in seconds.", *OF_CALLS),
     "coe_member_cost_usd_total": counter("Usage cost in USD by model: busy time and API fees.", *OF_CALLS),
+    "coe_model_slowdown_ratio": gauge(
+        "Measured time of a model as a multiple of the planned one. Absent until it has had enough calls.",
+        "member",
+        "node_type",
+    ),
+    # Replanning
+    "coe_replanning_needed": gauge("1 if the measured speeds or escalations need a new plan for the SLO."),
+    "coe_replanning_monthly_savings_usd": gauge("Rough savings in USD per month that a new plan would bring."),
     # Nodes
     "coe_nodes": gauge("Nodes that are being billed, for the whole service.", "node_type"),
     "coe_overdue_replicas": gauge(
@@ -136,6 +147,7 @@ METRICS = {
 def exposition(running: RunningTotals, view: LiveView) -> bytes:
     """The text that Prometheus scrapes; `view` is that of `running`."""
     readings = [*_requests(running, view), *_tiers(view), *_members(view), *_dollars(view), *_audits(view)]
+    readings += _replanning(view)
     return as_text([_latencies(running, view.router), *families(METRICS, readings, router=view.router)])
 
 
@@ -179,6 +191,7 @@ def _requests(running: RunningTotals, view: LiveView) -> Readings:
         "failed": everything.failed,
     }
     yield "coe_requests_total", by_status
+    yield "coe_startup_requests_total", total.starting
     yield "coe_request_latency_promise_seconds", view.promised_s
     yield "coe_request_latency_promise_quantile", view.quantile
     yield "coe_plan_info", {(view.plan, view.plan_fingerprint): 1}
@@ -230,6 +243,13 @@ def _dollars(view: LiveView) -> Readings:
         saved = {(view.baseline, c.basis): c.saved_usd for c in everything}
         yield "coe_cost_saved_usd", saved
         yield "coe_cost_saved_usd_total", saved
+
+
+def _replanning(view: LiveView) -> Readings:
+    advice = view.replanning
+    yield "coe_model_slowdown_ratio", {(speed.member, speed.node_type): speed.slowdown for speed in view.speeds}
+    yield "coe_replanning_needed", advice is not None and advice.is_needed
+    yield "coe_replanning_monthly_savings_usd", 0.0 if advice is None else advice.saved_usd_per_month
 
 
 def _audits(view: LiveView) -> Readings:

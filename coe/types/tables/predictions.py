@@ -227,9 +227,17 @@ class PredictionTable:
             The positions of the sampled items, and a table of the same size that holds them under new ids.
         """
         positions = np.arange(len(self)) if self.strata is None else self.strata.as_in_service()
-        resample = replace(
+        return positions, self.resampled(positions)
+
+    def resampled(self, positions: IntArray) -> PredictionTable:
+        """Return a table that holds some items under new ids, each with the weight 1.
+
+        Args:
+            positions: The position of each item, which may repeat.
+        """
+        return replace(
             self,
-            items=np.arange(len(self)).astype(np.str_),
+            items=np.arange(len(positions)).astype(np.str_),
             labels=self.labels[positions],
             splits=self.splits[positions],
             answers=self.answers[positions],
@@ -244,7 +252,6 @@ class PredictionTable:
             sizes=None if self.sizes is None else self.sizes.rows(positions),
             true_sets=None if self.true_sets is None else self.true_sets[positions],
         )
-        return positions, resample
 
     def distinct(self) -> PredictionTable:
         """Return the table without duplicate inputs, as `CountedOnce` defines; unchanged if `content` is None."""

@@ -1,0 +1,89 @@
+"""The times that a plan expects of its replicas, and what earlier services have shown of the real ones."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from coe.types.base import Day, Fraction, FrozenModel, Name, NotNegative, Positive, PositiveCount
+from coe.types.cascades import Cascade
+
+
+class BatchCurve(FrozenModel):
+    """The busy time that a plan expects of one replica, by batch size.
+
+    Attributes:
+        deployment: The name of the replica's deployment.
+        batch_sizes: Increasing batch sizes.
+        busy_s: The time for each of them.
+        max_busy_s: On a shared device, the longest time that the same work may be recorded with; otherwise empty. A
+            replica on a share of a vCPU runs at full speed until its neighbors are busy. One on a share of a GPU is
+            billed for all of it beside idle neighbors, even while it uses only a vCPU.
+        is_baseline: Whether the baseline runs the same model on the same kind of device.
+    """
+
+    deployment: str
+    batch_sizes: tuple[Positive, ...]
+    busy_s: tuple[Positive, ...]
+    max_busy_s: tuple[Positive, ...] = ()
+    is_baseline: bool = False
+
+
+class ObservedTiming(FrozenModel):
+    """A model's time on one kind of device, as a service has measured it.
+
+    Attributes:
+        member: The model's name.
+        accelerator: The device's name in profiles.
+        model_version: The fingerprint of the model that was measured, with the options that affect its speed.
+        batch_sizes: Increasing batch sizes, each the mean of a group of calls.
+        seconds: The time of a whole device for each of them.
+        batch_range: The smallest and the largest batch size that was measured.
+        tail_factor: The 99th percentile of a call's time, as a multiple of the median.
+        calls: The number of calls behind it.
+        error: The relative uncertainty at the largest batches: the 95% confidence interval, or that of a shared device.
+        date: The day of the last of those calls.
+    """
+
+    member: Name
+    accelerator: Name
+    model_version: str
+    batch_sizes: Annotated[tuple[Positive, ...], Field(min_length=1)]
+    seconds: tuple[Positive, ...]
+    batch_range: tuple[PositiveCount, PositiveCount]
+    tail_factor: Positive
+    calls: PositiveCount
+    error: NotNegative
+    date: Day
+
+
+class ObservedReach(FrozenModel):
+    """The share of a service's queries that reached each tier of its cascade.
+
+    Attributes:
+        cascade: The cascade. Its certificate identifies the rows and predictions whose shares this replaces.
+        reach: The share for each tier; the first is 1.
+        queries: The number of queries behind it.
+    """
+
+    cascade: Cascade
+    reach: tuple[Fraction, ...]
+    queries: PositiveCount
+
+
+class Observations(FrozenModel):
+    """The measurements of a project's services that its plans use in place of estimates.
+
+    Attributes:
+        timings: At most one for each model and kind of device.
+        reaches: Those of the cascades whose escalations differed from the data's, the latest last.
+    """
+
+    kind: Literal["observations"] = "observations"
+    version: Literal[1] = 1
+    timings: tuple[ObservedTiming, ...] = ()
+    reaches: tuple[ObservedReach, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.timings or self.reaches)
