@@ -149,6 +149,14 @@ def verify_certificate(cascade: Cascade, table: PredictionTable | None = None) -
     return certificate
 
 
+def is_certified_on(cascade: Cascade, sample: PredictionTable) -> bool:
+    """Return whether a cascade has a certificate for exactly these rows and predictions."""
+    certificate = cascade.certificate
+    if certificate is None or not {*cascade.members, certificate.reference} <= set(sample.members):
+        return False
+    return _data_fingerprint(cascade, sample, certificate.reference) == certificate.data_fingerprint
+
+
 def _check_tests_pass(cascade: Cascade, certificate: Certificate) -> None:
     """Repeat the overall test and every class test on the counts that the certificate states."""
     bounds = [(_stated_counts(certificate), certificate.epsilon, "")]

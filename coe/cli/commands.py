@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from coe.cli.consent import ask_first
+from coe.cli.consent import ask_first, is_attended
 from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, set_project, show, steps
 from coe.errors import InvalidInput, Problem, is_cluster_folder
 from coe.project.file import FILE
@@ -503,5 +503,10 @@ def _number(option: str, text: str, read: Callable[[object], float]) -> float:
 
 def _agrees(quote: str, yes: bool) -> bool:
     """Ask the user to agree to requests that cost money; True if so, or with `yes`."""
+    from coe.project.folder import Question
+
+    if isinstance(quote, Question):
+        return yes or (is_attended() and typer.confirm(f"{quote} {quote.prompt}", err=True))
+
     say(quote)
     return yes or typer.confirm("Send these requests?", err=True)

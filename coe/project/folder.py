@@ -24,6 +24,18 @@ A name that ends with a period is a message for the user, such as an early resul
 Confirm = Callable[[str], bool]
 """A callback that gets the estimated cost of a step, and returns True to approve it."""
 
+
+class Question(str):
+    """The cost of a step other than paid requests, for a `Confirm`. A terminal asks `prompt` after it."""
+
+    prompt: str
+
+    def __new__(cls, cost: str, prompt: str) -> Question:
+        question = super().__new__(cls, cost)
+        question.prompt = prompt
+        return question
+
+
 Notify = Callable[[str], None]
 """A callback that shows a message to the user immediately."""
 

@@ -118,6 +118,8 @@ def _plan_charges(
 
     notes = [*_bill_notes(report, export), *_startup_notes(plan, history, period, export), *_price_notes(plan, report)]
     if None not in savings:
+        if report.baseline is not None and report.baseline.measured_on and report.month is not None:
+            notes.append(report.month.basis)
         whole = totals.usage()
         notes += hourly_load_notes(as_served(plan, whole), whole)
     elif len(plan.cascade.members) > 1:

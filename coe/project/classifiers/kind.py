@@ -61,7 +61,7 @@ class Classifiers(ProjectKind):
         return consent.of_members(self.project.folder, self.project.file)
 
     def check(self, *, svg: Path | None = None, as_json: bool = False) -> Output:
-        check = self.results.estimate()
+        check = self.estimate(load=None, what_if=None)
 
         notes = []
         if svg is not None:
@@ -182,11 +182,13 @@ class Classifiers(ProjectKind):
 
     def _trial(self, scenario: Scenario | None) -> Trial:
         """Set up a simulation of the plan on the test rows, or on the certification rows if there are none."""
+        from coe.scheduler.corrections import reweighted
         from coe.simulator.trial import Trial
 
         plan = self.results.plan()
         table = self.results.predictions()
         rows = table.split("test" if (table.splits == "test").any() else "certification")
+        rows = reweighted(rows, self.results.stages.plans.observed_reaches())
         profiles = self.results.profiles()
         return Trial(plan, profiles, rows, scenario)
 
@@ -254,7 +256,11 @@ class Classifiers(ProjectKind):
         return Output(render_text(bill), notes=notes)
 
     def estimate(self, load: Load, what_if: WhatIf) -> Check:
-        return self.results.estimate(load=load, what_if=what_if)
+        from coe.project.classifiers.live.observing import observe_service
+
+        warnings = observe_service(self.results, self.results.stages)
+        check = self.results.estimate(load=load, what_if=what_if)
+        return replace(check, notes=(*warnings, *check.notes))
 
     def find_plan(self, load: Load, what_if: WhatIf) -> Plan:
         return self.results.stages.plans.plan(load=load, what_if=what_if)
@@ -275,6 +281,8 @@ def _next_step(check: Check) -> str:
         return "\nnext: choose in coe.yaml, as described above. Until then, coe up serves the more expensive plan"
 
     label = "then" if check.best_tip else "\nnext"  # a tip ends the text as its next step
+    if check.plan_change is not None and check.plan_change.changes_fleet:
+        return f"{label}: {Command('up')}   (applies the new plan), or {Command('plan')}   (details)"
     return f"{label}: {Command('up', '--local')}   (runs every model on this machine), or {Command('plan')}   (details)"
 
 

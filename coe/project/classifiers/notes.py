@@ -59,5 +59,27 @@ class Flags(Remark):
     """The labels that flag a text for moderation clients. `coe check` shows them below the nodes."""
 
 
+@dataclass(frozen=True)
+class Measured(Remark):
+    """The timings that the service has measured, and those that it has not. `coe check` shows them below the nodes."""
+
+
+@dataclass(frozen=True)
+class PlanChange(Remark):
+    """The running plan beside the one for the service's measurements. `coe check` shows it below the saving.
+
+    Attributes:
+        running_usd: The monthly cost of the running plan.
+        usd: That of the new plan.
+        reasons: The measurements that differ from the running plan's figures.
+        changes_fleet: Whether the cascade, the replicas or the cost differ.
+    """
+
+    running_usd: float
+    usd: float
+    reasons: tuple[str, ...]
+    changes_fleet: bool
+
+
 Note = str | Remark
 """A plain string is a warning that needs action."""

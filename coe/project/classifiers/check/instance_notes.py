@@ -19,6 +19,7 @@ from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.pricing import Hardware
 from coe.project.offers import allows_spot, catalog_of, is_cluster
 from coe.report.money import dollars, monthly
+from coe.scheduler.corrections import corrected_profiles
 from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import PlanRequest
@@ -132,8 +133,8 @@ class _TypeSearch:
         timings = self.plans.timings
         hardware = Hardware(prices, profiled=machines.with_reference_cpu(prices))
         estimates = replace(timings.node_profiles(), hardware=hardware).merge()
-        by_device = {(p.member, p.accelerator): p for p in (*estimates, *timings.profiles().profiles)}
-        profiles = Profiles(profiles=tuple(by_device.values()))
+        by_device = {(p.member, p.accelerator): p for p in (*estimates, *timings.uncorrected_profiles().profiles)}
+        profiles = corrected_profiles(Profiles(profiles=tuple(by_device.values())), timings.applied_timings())
 
         pins = parse_placement(self.plans.project.file.placement, prices, profiles, "placement")
         return replace(self.request, prices=prices, profiles=profiles, pins=pins)

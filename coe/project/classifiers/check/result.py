@@ -24,7 +24,17 @@ from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
 from coe.project.classifiers.check.simpler_option import SimplerOption
-from coe.project.classifiers.notes import Ceiling, Flags, NoStandby, Note, Opportunity, Tip, UnusedGpu
+from coe.project.classifiers.notes import (
+    Ceiling,
+    Flags,
+    Measured,
+    NoStandby,
+    Note,
+    Opportunity,
+    PlanChange,
+    Tip,
+    UnusedGpu,
+)
 from coe.report.money import against_cheapest_single, monthly, usd_range
 from coe.report.savings import saving_breakdown
 from coe.report.views.month import (
@@ -116,6 +126,7 @@ class Check:
 
         return _join_paragraphs(
             [*self._headline(), cost.basis],
+            [] if self.plan_change is None else [self.plan_change.text],
             self.tiers(),
             [
                 self.accuracy(),
@@ -162,6 +173,7 @@ class Check:
         single = monthly(against_cheapest_single(plan))
         breakdown = saving_breakdown(plan)
         simpler = self.simpler_option
+        change = self.plan_change
         return {
             "usd_per_month": cost.usd,
             "usd_per_month_range": usd_range(plan),
@@ -200,6 +212,14 @@ class Check:
             "refutation": self.refutation,
             "single_model_certified": None if single.single is None else not single.is_single_uncertified,
             "cheapest_placement_usd_per_month": None if self.cheapest is None else monthly(self.cheapest).usd,
+            "replanning": None
+            if change is None
+            else {
+                "running_usd_per_month": change.running_usd,
+                "usd_per_month": change.usd,
+                "changes_fleet": change.changes_fleet,
+                "reasons": list(change.reasons),
+            },
             "warnings": list(self.warnings),
             "classes": [recall.model_dump() for recall in self.classes],
             "recall_losses": [loss.model_dump() for loss in self.recall_losses],
@@ -210,6 +230,11 @@ class Check:
     def warnings(self) -> tuple[str, ...]:
         """The text of all notes, after the warning about rare classes if there is one."""
         return tuple(filter(None, [recall_warning(self.plan.workload, self.recall_losses), *map(str, self.notes)]))
+
+    @property
+    def plan_change(self) -> PlanChange | None:
+        """The running plan beside this one, if the service has measured something that the running plan lacks."""
+        return next((note for note in self.notes if isinstance(note, PlanChange)), None)
 
     @property
     def best_tip(self) -> Tip | None:
@@ -293,7 +318,7 @@ class Check:
             yield f"Nodes, running 24/7: {node_list(plan)}."
         if needs_load_balancer(self.plan):
             yield f"One node's proxy cannot carry this load, so clients need a load balancer. See {Command('plan')}."
-        yield from (note.text for note in self.notes if isinstance(note, Ceiling | NoStandby | Flags))
+        yield from (note.text for note in self.notes if isinstance(note, Measured | Ceiling | NoStandby | Flags))
 
         if self.cheaper_types is not None and (tip := self.cheaper_types.tip(plan)) != self.best_tip:
             yield str(tip)

@@ -16,13 +16,14 @@ from coe.errors import Infeasible
 from coe.planner.cpu_time import planned_cpu_time
 from coe.project.classifiers.check.bottlenecks import bottleneck_notes
 from coe.project.classifiers.check.cheaper_model import CheaperModel
-from coe.project.classifiers.check.fleet_notes import fleet_notes, standby_notes
+from coe.project.classifiers.check.fleet_notes import fleet_notes, late_replica_notes, standby_notes
 from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.check.owned_gpus import find_owned_fleet
 from coe.project.classifiers.check.paid_notes import paid_key_notes
 from coe.project.classifiers.check.recall_text import plan_recall_losses
+from coe.project.classifiers.check.replanning import replanning_notes
 from coe.project.classifiers.check.result import Check, LabeledAccuracy
 from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.project.classifiers.check.simpler_option import find_simpler_option
@@ -95,6 +96,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, what_if: W
         notes=(
             *filter(None, [live.warning]),
             *_notes(project, stages, plan, request, has_audits=forecast is not None),
+            *replanning_notes(project, stages, plan, request),
             *bottleneck_notes(plan, request),
             *image_notes(stages.plans, plan, request),
             *client_notes(file, plan),
@@ -136,6 +138,7 @@ def _notes(
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)
     yield from size_notes(plan)
+    yield from late_replica_notes(plan, request)
     yield from gain_notes(stages, plan, request)
     yield from int8_notes(stages.plans, plan)
 

@@ -262,11 +262,14 @@ class Cascades:
     def _call_costs(
         self, table: PredictionTable, workload: Workload, batch: float | None = SMALL_BATCH_SIZE
     ) -> CallCosts:
-        """Return the approximate cost of one call of each model. Without a batch size, each has its cheapest."""
+        """Return the approximate cost of one call of each model. Without a batch size, each has its cheapest.
+
+        It ignores what the service has measured, since a new search would spend error budget on the same rows.
+        """
         return call_prices(
             table,
             pool=self._students.pool,
-            profiles=self._timings.profiles(),
+            profiles=self._timings.uncorrected_profiles(),
             prices=self._pricing.hardware.profiled,
             workload=workload,
             batch=batch,

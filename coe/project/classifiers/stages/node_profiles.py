@@ -2,7 +2,7 @@
 
 Timings that `coe.yaml` gives take precedence over measurements on a cluster, and those over estimates from this
 machine's CPU. *Given* timings come from the `timings` setting: they are either *stated* inline or *imported* from
-the file that it names.
+the file that it names. What the running service measures is applied later, by `coe.scheduler.corrections`.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ only when its inputs change. Only `Timings.measure` needs a cluster.
     Pricing        the prices of instance types and hosted models
     Distillation   the students, and the reference model's answers as labels
     Predictions    every model's outputs for every row
-    Timings        every model's profile on every instance type
+    Timings        every model's profile on every instance type, corrected by the service's measurements
     Requirements   the load, the SLO and the accuracy guarantee
     Cascades       the Pareto front, and the certified cascades
     Plans          the cheapest placement

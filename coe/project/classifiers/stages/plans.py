@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coe.cascade.accuracy_bounds import most_accurate_first
+from coe.cascade.certificates import is_certified_on
 from coe.data.column_examples import with_public_examples
 from coe.errors import Command, Infeasible
 from coe.project.cache import digest, file_digest
@@ -14,6 +15,7 @@ from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.stages.cascades import Cascades
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.missing_gpus import missing_gpu_conflicts
+from coe.project.classifiers.stages.observations import stored_observations
 from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.classifiers.stages.pricing import PROFILES_FILE, Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
@@ -25,7 +27,9 @@ from coe.project.offers import is_cluster
 from coe.project.quantities import in_numbers
 from coe.report.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.scheduler.api import validate_certificates, validate_members
+from coe.scheduler.corrections import batch_curves, reweighted
 from coe.scheduler.effort import ADVICE_PROGRAMS, Effort, WorkBudget
+from coe.scheduler.evidence import REVISION
 from coe.scheduler.floors import can_choose_floor
 from coe.scheduler.month import has_nodes_to_release, with_daily_cycle
 from coe.scheduler.plot_candidates import candidates_to_plot
@@ -34,6 +38,7 @@ from coe.scheduler.schedule import PINNED_UTILIZATIONS, peak_plan, schedule
 from coe.scheduler.what_if import UTILIZATION_KEYS, apply_changes
 from coe.storage import files
 from coe.types import Cascade, Plan, Pool, Prices
+from coe.types.observations import Observations, ObservedReach
 
 PLAN_FILE = "plan.yaml"
 UNPINNED_PLAN_FILE = "cheapest-plan.yaml"
@@ -78,7 +83,8 @@ class Plans:
 
     def unmonitored_plan(self) -> Plan:
         """Return `plan` without an audit tier or shadow mode, which only a service needs."""
-        request = replace(self.request(self.cascades.certified()), has_audits=False, is_shadow=False)
+        request = self.request(self.cascades.certified())
+        request = replace(request, has_audits=False, has_free_audits=False, is_shadow=False)
         return self._cached_plan(UNMONITORED_PLAN_FILE, request)
 
     def request(self, cascades: Sequence[Cascade], load: Load = None, what_if: WhatIf = None) -> PlanRequest:
@@ -100,7 +106,7 @@ class Plans:
         table = self.predictions.table()
         return PlanRequest(
             self._published_pool(),
-            table.split(SPLIT),
+            reweighted(table.split(SPLIT), self.observed_reaches()),
             self.timings.profiles(),
             prices,
             workload,
@@ -111,6 +117,7 @@ class Plans:
             load=None if curve.kind == "constant" else curve,
             scaling=scaling,
             has_audits=project.file.asks_for_audits,
+            has_free_audits=project.file.allows_free_audits,
             is_shadow=project.file.monitoring == "shadow",
             may_add_router_nodes=not is_cluster(project.file),  # a running cluster has only the nodes that it has
             is_hypothetical=load is not None or bool(what_if),
@@ -118,6 +125,19 @@ class Plans:
             name=project.name,
             progress=lambda done, total: project.progress("optimizing the placement", done, total),
         )
+
+    def observed_reaches(self) -> tuple[ObservedReach, ...]:
+        """Return the service's stored escalation shares, unless the rows or the models have changed since."""
+        observations = stored_observations(self.project.cache)
+        if observations is None or not observations.reaches:
+            return ()
+
+        sample = self.predictions.table().split(SPLIT)
+        return tuple(observed for observed in observations.reaches if is_certified_on(observed.cascade, sample))
+
+    def _observations(self) -> Observations | None:
+        """Return the measurements that plans use, or None if there are none."""
+        return Observations(timings=self.timings.applied_timings(), reaches=self.observed_reaches()) or None
 
     def plan_for(self, request: PlanRequest) -> Plan:
         """Return the cheapest plan for a request, whose cascades may be uncertified.
@@ -177,6 +197,8 @@ class Plans:
         key = dict(inputs)
         if request.has_audits or request.is_shadow:
             key["monitoring"] = digest(request.has_audits, request.is_shadow)
+        if request.has_free_audits:
+            key["free_audits"] = "allowed"
         if request.load is not None:
             key["load"] = digest(request.load, request.load.bin_s, request.load.rate_per_s.tobytes().hex())
         if request.scaling is not None:
@@ -208,6 +230,11 @@ class Plans:
             inputs["timings of the baseline"] = baseline_profiles.fingerprint()
         if request.pins:
             inputs["placement"] = digest(self.project.file.placement)
+        if (observations := self._observations()) is not None:
+            inputs["observations"] = observations.fingerprint()
+        for member in request.pool.members:
+            if revision := self.predictions.revision(member.name):
+                inputs[REVISION.format(member.name)] = revision
         return inputs
 
     def _undated_fingerprints(self, request: PlanRequest) -> dict[str, str]:
@@ -244,7 +271,10 @@ class Plans:
         # Beside an explicit cascade, no other was tested.
         certified = () if self.project.file.cascade else request.cascades
         candidates = candidates_to_plot(self.cascades.candidate_front(), plan.cascade.unmonitored, certified)
-        return plan.model_copy(update={"tried": candidates})
+        curves = batch_curves(plan, request.profiles, request.prices)
+        return plan.model_copy(
+            update={"tried": candidates, "batch_curves": curves, "observations": self._observations()}
+        )
 
     # --- Explaining an infeasible plan --------------------------------------------------------------------------------
 

@@ -39,13 +39,17 @@ from coe.project.classifiers.stages.baseline_engine import in_torch, is_accelera
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.gpu_reruns import GpuReruns
 from coe.project.classifiers.stages.node_profiles import NodeProfiles
+from coe.project.classifiers.stages.observations import stored_observations
 from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.classifiers.stages.pricing import PROFILES_FILE, Hardware, Pricing
 from coe.project.classifiers.stages.unused_gpus import how_to_time
 from coe.project.file import CORE
 from coe.project.folder import ProjectFolder, announce, location
+from coe.scheduler.corrections import corrected_profiles, is_written
+from coe.scheduler.evidence import model_version
 from coe.storage import files
 from coe.types import Member, Pool, Profile, Profiles
+from coe.types.observations import ObservedTiming
 
 TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
 """The number of requests that timing a hosted model takes."""
@@ -218,14 +222,44 @@ class Timings:
         self._predictions = predictions
 
     def profiles(self) -> Profiles:
-        """Return every model's profile on every instance type.
+        """Return every model's profile on every instance type, corrected by what the service has measured.
 
         Raises:
             InvalidInput: A required model could run only on GPUs whose speed is unknown.
         """
+        return corrected_profiles(self.uncorrected_profiles(), self.applied_timings())
+
+    def uncorrected_profiles(self) -> Profiles:
+        """Return `profiles` without the service's measurements."""
         profiles = self._cached_profiles()
         self._require_timings(profiles)
         return profiles
+
+    def observed_timings(self) -> tuple[ObservedTiming, ...]:
+        """Return the service's stored measurements of the current models, on the devices that the project has."""
+        observations = stored_observations(self._project.cache)
+        if observations is None or not observations.timings:
+            return ()
+
+        versions = self.versions_for_speed()
+        profiles = self._cached_profiles()
+        return tuple(
+            timing
+            for timing in observations.timings
+            if timing.model_version == versions.get(timing.member) and profiles.find(timing.member, timing.accelerator)
+        )
+
+    def applied_timings(self) -> tuple[ObservedTiming, ...]:
+        """Return the `observed_timings` that no written timing overrules."""
+        observed = self.observed_timings()
+        profiles = self._cached_profiles().profiles if observed else ()
+        written = {(profile.member, profile.accelerator) for profile in profiles if is_written(profile)}
+        return tuple(timing for timing in observed if (timing.member, timing.accelerator) not in written)
+
+    def versions_for_speed(self) -> dict[str, str]:
+        """Return the `model_version` of each model."""
+        versions = self._model_versions()
+        return {member.name: model_version(member, versions[member.name]) for member in self._students.pool.members}
 
     def baseline_profiles(self) -> Profiles | None:
         """Return the profiles of the models as their owner runs them, or None if coe serves all of them that way."""

@@ -1,0 +1,190 @@
+"""What `coe check` says about the running service: its plan beside the new one, and what was measured."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from coe.cost.machines import is_part_of_here
+from coe.errors import Command, Infeasible
+from coe.project.classifiers.check.plan_text import node_list
+from coe.project.classifiers.notes import Measured, Note, PlanChange
+from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.folder import ProjectFolder
+from coe.project.load.settings import LEDGER
+from coe.project.on_cluster import last_served
+from coe.report import formatting
+from coe.report.money import SAME, dollars, monthly
+from coe.report.pricing.timeline import is_autoscaled, is_stand_in
+from coe.report.speeds import is_deviation
+from coe.scheduler.corrections import batch_curves, corrected_profiles, describe_range, is_written, slowdown_at
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import schedule
+from coe.types import Placement, Plan, Profiles
+from coe.types.base import significant
+from coe.types.observations import BatchCurve, ObservedTiming
+
+
+def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
+    """Yield the change from the running plan, the measurements, and the written timings that they contradict."""
+    follows_ledger = (
+        settings := project.file.promise and project.file.promise.varying_load
+    ) and settings.file == LEDGER
+    served = last_served(project.cache) if plan.observations or follows_ledger else None
+
+    if served is not None and not is_stand_in(served) and not request.is_hypothetical:
+        reasons = [*_timing_reasons(served, plan, request.profiles), *_reach_reasons(served, plan)]
+        reasons += _load_reasons(served, plan) if follows_ledger else ()
+        if reasons or served.observations != plan.observations:
+            yield _plan_change(served, plan, reasons)
+
+    if plan.observations is not None:
+        yield from _measured_notes(plan, plan.observations.timings)
+    yield from _contradictions(stages, plan, request)
+
+
+# --- The running plan and the new one ---
+
+
+def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str]) -> PlanChange:
+    running_usd, usd = monthly(served).usd, monthly(plan).usd
+    is_same_cost = abs(usd - running_usd) <= SAME * running_usd
+    running = f"Running plan: {dollars(running_usd)} a month, on {node_list(served)}."
+    reason = f"Reason: {'; '.join(reasons or ['the service has confirmed the estimates, which now need no margin'])}."
+
+    if is_same_cost and _layout(served) == _layout(plan):
+        measured = f" Measured: {'; '.join(reasons)}." if reasons else ""
+        return PlanChange(f"{running} It is still the cheapest.{measured}", running_usd, usd, tuple(reasons), False)
+
+    difference = f"{dollars(abs(usd - running_usd))} {'less' if usd < running_usd else 'more'}"
+    cascade = "" if plan.cascade.tiers == served.cascade.tiers else ", with the cascade below"
+    difference = "the same" if is_same_cost else difference
+    new = f"New plan: {dollars(usd)} a month ({difference}), on {node_list(plan)}{cascade}."
+    lines = [running, new, reason, *_resizing_steps(served, plan)]
+    return PlanChange("\n".join(lines), running_usd, usd, tuple(reasons), True)
+
+
+def _resizing_steps(served: Plan, plan: Plan) -> Iterator[str]:
+    """Name the nodes of a fixed fleet that its owner has to add or release."""
+    if is_autoscaled(plan) or any(map(is_part_of_here, plan.offers)):
+        return
+
+    before, after = (Counter({node.node_type: node.count for node in each.nodes}) for each in (served, plan))
+    for counts, step in ((after - before, "Before {}, add"), (before - after, "After {}, release")):
+        if counts:
+            nodes = ", ".join(f"{count} x {node_type}" for node_type, count in counts.items())
+            yield f"{step.format(Command('up'))} {nodes}."
+
+
+def _layout(plan: Plan) -> tuple[object, ...]:
+    replicas = {(p.deployment, p.replicas, p.share, p.batch_size) for p in plan.placements}
+    return plan.cascade.tiers, replicas
+
+
+def _timing_reasons(served: Plan, plan: Plan, profiles: Profiles) -> Iterator[str]:
+    """Yield the deployments of the running plan whose measured time is not the one that it expects, busiest first."""
+    timings = {(t.member, t.accelerator): t for t in (plan.observations.timings if plan.observations else ())}
+    expected = {curve.deployment: curve for curve in served.batch_curves}
+    measured = {curve.deployment: curve for curve in batch_curves(served, profiles)}
+
+    for placement in sorted(served.all_placements, key=lambda p: -p.utilisation * p.replicas * p.share):
+        timing = timings.get((placement.member, served.device(placement).accelerator))
+        if timing is None or (curve := measured.get(placement.deployment)) is None:
+            continue
+
+        size = min(timing.batch_sizes[-1], placement.batch_size)
+        planned = expected.get(placement.deployment)
+        planned_s = placement.batch_s(size) if planned is None else _at_its_share_s(served, placement, planned, size)
+        measured_s = _at_its_share_s(served, placement, curve, size)
+        if planned_s and is_deviation(measured_s / planned_s, 0.0):
+            times = (
+                f"{formatting.seconds(measured_s / size)} per item (planned: {formatting.seconds(planned_s / size)})"
+            )
+            yield f"{placement.label} on {placement.node_type} takes {times}"
+
+
+def _at_its_share_s(plan: Plan, placement: Placement, curve: BatchCurve, batch_size: float) -> float:
+    """Return a replica's time for a batch if it gets exactly its share of a device."""
+    on_gpu = plan.device(placement).accelerators_per_node
+    return float(np.interp(batch_size, curve.batch_sizes, curve.busy_s if on_gpu else curve.max_busy_s or curve.busy_s))
+
+
+def _reach_reasons(served: Plan, plan: Plan) -> Iterator[str]:
+    known = served.observations.reaches if served.observations else ()
+    for observed in plan.observations.reaches if plan.observations else ():
+        if observed.cascade.tiers == served.cascade.unmonitored.tiers and observed not in known:
+            for tier, share, planned in zip(observed.cascade.tiers, observed.reach, served.stats.reach, strict=False):
+                if (shown := formatting.percent(share, 0)) != (expected := formatting.percent(planned, 0)):
+                    yield f"{shown} of the queries reach {' + '.join(tier.members)} (planned: {expected})"
+
+
+def _load_reasons(served: Plan, plan: Plan) -> Iterator[str]:
+    for name, load_per_s, planned_per_s in (
+        ("peak", plan.workload.rate_per_s, served.workload.rate_per_s),
+        ("mean", plan.mean_rate_per_s, served.mean_rate_per_s),
+    ):
+        if (shown := significant(load_per_s)) != (expected := significant(planned_per_s)):
+            yield f"the {name} load is {shown} queries/s (planned: {expected})"
+
+
+# --- Measurements ---
+
+
+def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[Measured]:
+    """Say which of the plan's timings the service has measured, which are extrapolated, and which remain estimates."""
+    by_device = {(timing.member, timing.accelerator): timing for timing in timings}
+    measured = []
+    unmeasured = []
+    for placement in plan.placements:
+        name = f"{placement.label} on {placement.node_type}"
+        timing = by_device.get((placement.member, plan.device(placement).accelerator))
+        if timing is not None:
+            beyond = f", extrapolated to {placement.batch_size}" if placement.batch_size > timing.batch_range[1] else ""
+            measured.append(f"{name} ({describe_range(timing)}, ±{timing.error:.0%}{beyond})")
+        elif placement.api is None:
+            unmeasured.append(name)
+
+    baseline = plan.baseline
+    curves = {curve.deployment for curve in plan.batch_curves if curve.is_baseline}
+    like_baseline = [(p.member, plan.device(p).accelerator) for p in plan.all_placements if p.deployment in curves]
+    if baseline is not None and by_device.keys().isdisjoint(like_baseline):
+        unmeasured.append(f"{baseline.in_words} on {baseline.node_type}")
+
+    if timings:
+        others = "; ".join([*unmeasured, "other instance types"])
+        yield Measured(
+            f"Measured by the service: {'; '.join(measured) or 'none of this plan'}. Not measured: {others}."
+        )
+
+
+def _contradictions(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[str]:
+    """Warn about written timings that the service contradicts, with the price of the plan for the measured ones."""
+    observed = stages.timings.observed_timings()
+    profiles = stages.timings.uncorrected_profiles()
+
+    contradicted = []
+    for timing in observed:
+        profile = profiles.find(timing.member, timing.accelerator)
+        if profile is not None and is_written(profile):
+            factor = float(slowdown_at(timing, profile, timing.batch_sizes[-1]))
+            if is_deviation(factor, 0.0):
+                contradicted.append(
+                    f"{timing.member} on {timing.accelerator} takes {significant(factor, 2)}x that time"
+                )
+    if not contradicted:
+        return
+
+    measured = replace(request.for_price_only(), profiles=corrected_profiles(profiles, observed), progress=None)
+    try:
+        outcome = (
+            f"a plan costs {dollars(monthly(schedule(measured)).usd)} a month instead of {dollars(monthly(plan).usd)}"
+        )
+    except Infeasible:
+        outcome = "no plan meets the requirements"
+    yield (
+        f"The plan obeys `timings`, but the service measured that {', and '.join(contradicted)}. With the measured "
+        f"times, {outcome}. To use them, remove those entries from `timings`, and run {Command('check')}."
+    )

@@ -1,0 +1,161 @@
+"""Reads a project's ledger for `coe check`, and stores the measurements that its plans should use."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from coe.cascade.certificates import is_certified_on
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.errors import CoeError, Command
+from coe.ledger import LedgerReader
+from coe.ledger.reading import readers_by_plan
+from coe.project.classifiers.serve.plan_files import find_plan_file
+from coe.project.classifiers.stages.observations import store_observations, stored_observations
+from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.folder import ProjectFolder
+from coe.project.ledgers import fetch_from_store
+from coe.project.on_cluster import LEDGER, SERVED, collect, last_served, remote_ledger
+from coe.report.findings.causes import TOLERATED_LOAD
+from coe.report.pricing.timeline import is_stand_in
+from coe.report.reach import Reach, measure_reach
+from coe.report.sums.totals import Totals
+from coe.scheduler.evidence import ServedTraffic, updated_reaches, updated_timings
+from coe.storage import files
+from coe.types import Plan
+from coe.types.base import significant
+from coe.types.billing import DAY_S
+from coe.types.observations import Observations
+from coe.types.sums import HourSums
+
+WINDOW_S = DAY_S
+"""The end of each plan's ledger that is read. A whole day keeps the time of the check from changing its result."""
+MIN_TRAFFIC_S = 30.0
+"""Shorter traffic is a trial of the service, and no measurement."""
+MIN_LOAD_S = 600.0
+"""The part of an hour from which its load is compared with the planned one."""
+MAX_PLANS = 20
+
+
+class _Recent(NamedTuple):
+    """A plan's recent traffic, and the load of its busiest hour."""
+
+    traffic: ServedTraffic
+    peak_per_s: float
+
+
+def observe_service(project: ProjectFolder, stages: Stages) -> list[str]:
+    """Fetch the project's ledger, and store what its plans should take from it.
+
+    Returns:
+        Warnings about a ledger that is out of reach, and about a load above the planned one.
+    """
+    warnings = list(_fetch_ledger(project))
+    try:
+        recent = list(_recent_traffic(project))
+    except (CoeError, OSError):
+        return [*warnings, f"The ledger cannot be read, so the plan ignores its latest timings: {Command('report')}"]
+
+    stored = stored_observations(project.cache)
+    if stored is None and (served := last_served(project.cache)) is not None and served.observations:
+        store_observations(project.cache, served.observations)  # The service was deployed from another folder.
+    if not recent:
+        return warnings
+
+    updated = _updated(stages, [entry.traffic for entry in recent])
+    if updated != (stored or Observations()):
+        store_observations(project.cache, updated)
+    return [*warnings, *_load_warnings(stages, recent[0].peak_per_s)]
+
+
+def _updated(stages: Stages, traffic: Sequence[ServedTraffic]) -> Observations:
+    timings = stages.timings
+    observed_timings = updated_timings(
+        timings.observed_timings(), traffic, timings.uncorrected_profiles(), timings.versions_for_speed()
+    )
+
+    reaches = stages.plans.observed_reaches()
+    sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
+    if is_certified_on(traffic[0].plan.cascade.unmonitored, sample):
+        reaches = updated_reaches(reaches, traffic[0], sample)
+    return Observations(timings=observed_timings, reaches=reaches)
+
+
+def _load_warnings(stages: Stages, peak_per_s: float) -> Iterator[str]:
+    planned_per_s = stages.requirements.load.peak_per_s
+    if peak_per_s > TOLERATED_LOAD * planned_per_s:
+        yield (
+            f"The service's busiest recent hour had {significant(peak_per_s)} queries/s, but the plan is for "
+            f"{significant(planned_per_s)}. To plan for the real load, write `load: ledger` in `promise`."
+        )
+
+
+# --- Reading ---
+
+
+def _fetch_ledger(project: ProjectFolder) -> Iterator[str]:
+    """Copy the ledger from the cluster and from the project's store. Yield a warning if one is out of reach."""
+    is_on_this_machine = Path(remote_ledger(project)).expanduser().exists()
+    may_be_deployed = project.cache.path(SERVED).exists() or is_on_this_machine or "RAY_ADDRESS" in os.environ
+
+    try:
+        if may_be_deployed:
+            collect(project)
+        fetch_from_store(project, project.cache.path(LEDGER))
+    except (CoeError, OSError) as error:
+        yield f"The latest part of the ledger is out of reach, so the plan ignores it: {error}"
+
+
+def _recent_traffic(project: ProjectFolder) -> Iterator[_Recent]:
+    """Yield the recent traffic of the latest plans that ran on their planned nodes, starting with the latest."""
+    folder = project.cache.path(LEDGER)
+    ledgers = readers_by_plan(folder) if folder.exists() else []
+
+    for ledger in sorted(ledgers, key=lambda ledger: ledger.started_s, reverse=True)[:MAX_PLANS]:
+        plan = files.read(find_plan_file(project, folder, ledger.plan_fingerprint), Plan)
+        if not is_stand_in(plan) and (recent := _last_day(plan, ledger)) is not None:
+            yield recent
+
+
+def _last_day(plan: Plan, ledger: LedgerReader) -> _Recent | None:
+    ledger.limit_sums_to((ledger.last_record_s - WINDOW_S, math.inf))
+    sums = ledger.sums()
+
+    hours = [hour for hour in sums.hours if hour.requests and hour.last_s > sums.extent_s[1] - WINDOW_S]
+    if sum(hour.last_s - hour.first_s for hour in hours) < MIN_TRAFFIC_S:
+        return None
+
+    end_s = max(hour.last_s for hour in hours)
+    traffic = ServedTraffic(plan, _totals(plan, hours), end_s, _peak_reach(plan, hours), sums.facts.simulated)
+
+    loads_per_s = (_load_per_s(hour) for hour in hours if hour.last_s - hour.first_s >= MIN_LOAD_S)
+    return _Recent(traffic, max(loads_per_s, default=0.0))
+
+
+def _totals(plan: Plan, hours: Sequence[HourSums]) -> Totals:
+    totals = Totals(len(plan.cascade.tiers))
+    for hour in hours:
+        totals.add_hour(hour)
+    return totals
+
+
+def _peak_reach(plan: Plan, hours: Sequence[HourSums]) -> Reach | None:
+    """Return the reach in the hour with the most escalations, which the fleet must carry, or else in all hours."""
+    # `tighten` escalates answers that the cascade has accepted.
+    hours = [
+        hour for hour in hours if not (hour.auditing and (hour.auditing.withheld_percent or hour.auditing.strictness))
+    ]
+
+    by_hour = [(reach, hour) for hour in hours if (reach := measure_reach(plan, _totals(plan, [hour])))]
+    if not by_hour:
+        return measure_reach(plan, _totals(plan, hours))
+
+    reach, _ = max(by_hour, key=lambda entry: entry[0].shares[-1] * _load_per_s(entry[1]))
+    return reach
+
+
+def _load_per_s(hour: HourSums) -> float:
+    return hour.requests / max(MIN_LOAD_S, hour.last_s - hour.first_s)
