@@ -12,6 +12,7 @@ from typing import Literal
 
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.storage import files
+from coe.students.derived import FromLabels
 from coe.students.first_trees import FirstTrees
 from coe.students.image_encoder import ImageEncoder
 from coe.students.int8_images import Int8Images
@@ -85,19 +86,26 @@ def applicable_recipes(reference: Member, pool: Pool) -> list[Recipe]:
 def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> list[Recipe]:
     """Return the recipes with these names, or else those that apply and are tried whatever the reference costs.
 
+    The name of a student of the true labels, such as ``ngrams-labels``, selects the recipe that it is derived from.
+
     Raises:
         InvalidInput: A name is not that of a recipe that applies.
     """
     applicable = applicable_recipes(reference, pool)
+    bases = {recipe.name: recipe for recipe in applicable}
+    for recipe in applicable:
+        if recipe.learns_true_labels and (variant := FromLabels(recipe)).applies(reference, pool):
+            bases[variant.name] = recipe
+
     choices = [recipe.name for recipe in applicable]
     for name in names:
-        if name not in choices:
+        if name not in bases:
             rule = f"is not a recipe that applies to {reference.name}"
             remedy = f"choose from: {', '.join(choices)}" if choices else "write `students: false`"
             raise InvalidInput(Problem("coe.yaml: students", rule, name, remedy))
 
     if names:
-        return [recipe for recipe in applicable if recipe.name in names]
+        return [recipe for recipe in applicable if any(bases[name] is recipe for name in names)]
     return [recipe for recipe in applicable if recipe.is_default(reference)]
 
 

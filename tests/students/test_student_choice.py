@@ -119,12 +119,35 @@ def accuracy(project, model):
         ({"timings": {}, "function": "slow"}, ["ngrams", "e5", "e5.float16"]),
         ({"cascade": ["student-ngrams", "large"]}, ["ngrams"]),
         ({"cascade": ["student-e5.float16", "large"], "timings": {}}, ["ngrams", "e5", "e5.float16"]),
-        (WITH_LABELS | {"students": ["e5"]}, ["e5", "e5-labels", "e5.float16", "e5-labels.float16"]),
+        (WITH_LABELS | {"students": ["e5-labels"]}, ["e5", "e5-labels", "e5.float16", "e5-labels.float16"]),
     ],
     ids=["expensive", "no-gpus", "cheap-on-a-gpu", "measured-fast", "measured-slow", "written", "named", "labels"],
 )
 def test_recipes_follow_the_cost_the_gpus_and_the_labels(project, keys, expected):
     assert [recipe.name for recipe in project(**keys).stages.students._choice.recipes] == expected
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        pytest.param({"students": True, "timings": {}}, ["ngrams", "ngrams-labels"], id="no-list"),
+        pytest.param({"students": ["ngrams"]}, ["ngrams"], id="list"),
+        pytest.param({"students": ["e5"]}, ["e5", "e5.float16"], id="list-on-gpus"),
+        pytest.param(
+            {"placement": {"student-ngrams-labels": "aws/c7i.xlarge"}}, ["ngrams", "ngrams-labels"], id="named"
+        ),
+        pytest.param({"promise": {"accuracy": "1 point above large", **LOAD}}, ["ngrams", "ngrams-labels"], id="gain"),
+    ],
+)
+def test_a_list_of_recipes_gets_a_student_of_the_labels_only_if_it_is_needed(project, keys, expected):
+    opened = project(**WITH_LABELS | {"students": ["ngrams"]} | keys)
+
+    assert [recipe.name for recipe in opened.stages.students._choice.recipes] == expected
+
+
+def test_a_stored_student_of_the_labels_stays_although_it_is_not_listed(project):
+    assert students(project(**WITH_LABELS, students=["ngrams-labels"])) == ["ngrams", "ngrams-labels"]
+    assert students(project(**WITH_LABELS, students=["ngrams"])) == ["ngrams", "ngrams-labels"]
 
 
 @pytest.mark.parametrize("function", ["large", "biased"], ids=["linear-head", "kernel-head"])
@@ -148,7 +171,7 @@ def test_a_variant_is_deployed_with_its_own_files_only(project, tmp_path):
 
 
 def test_a_student_of_the_labels_avoids_the_references_mistakes_and_sees_no_held_out_label(project):
-    keys = WITH_LABELS | {"students": ["ngrams"]}
+    keys = WITH_LABELS | {"students": ["ngrams", "ngrams-labels"]}
     opened = project("biased", **keys)
     assert accuracy(opened, "student-ngrams") < 0.85
     assert accuracy(opened, "student-ngrams-labels") > 0.99
@@ -165,11 +188,13 @@ def test_a_student_of_the_labels_avoids_the_references_mistakes_and_sees_no_held
 def test_students_of_labels_need_a_guarantee_on_accuracy(project):
     with pytest.raises(InvalidInput, match="learn the true labels only for `accuracy`"):
         project(cascade=["student-ngrams-labels", "large"]).cascades()
+    with pytest.raises(InvalidInput, match=r"must not learn the true labels.*write `students: \[ngrams\]`"):
+        project(students=["ngrams-labels"]).cascades()
 
 
 @pytest.mark.parametrize("selection", [True, ["ngrams"]])
 def test_students_of_an_earlier_release_get_no_new_ones_beside_them(project, selection):
-    opened = project(**WITH_LABELS, students=["ngrams"])
+    opened = project(**WITH_LABELS, students=["ngrams-labels"])
     assert students(opened) == ["ngrams", "ngrams-labels"]
     shutil.rmtree(opened.folder / "coe-students/ngrams-labels")
     record = opened.folder / "coe-students/ngrams/student.json"

@@ -11,6 +11,7 @@ from typing import Any
 from numpy.typing import NDArray
 
 from coe.cost import accelerators
+from coe.errors import InvalidInput, Problem
 from coe.members.base import as_inputs, make_runner
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import CPU, placed_on
@@ -23,13 +24,14 @@ from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
 from coe.project.classifiers.stages.inputs import Inputs
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.file import CORE
-from coe.project.folder import ProjectFolder
-from coe.storage import files
+from coe.project.folder import ProjectFolder, location
+from coe.storage.parsing import flow_yaml
+from coe.storage.versioned import read_number, write_number
 from coe.students.derived import Float16, family_of
 from coe.students.recipe import PretrainedRecipe, Recipe
 from coe.students.training import RECORD, applicable_recipes, recipes_for
 from coe.types import Member
-from coe.types.pool import STUDENT, STUDENTS
+from coe.types.pool import FROM_LABELS, STUDENT, STUDENTS
 
 REFERENCE_TIME_FILE = "reference-time.txt"
 MAX_COST_SHARE = 0.2
@@ -51,7 +53,15 @@ class StudentChoice:
     @cached_property
     def basic(self) -> list[Recipe]:
         """The recipes that `students` names, or else those that every reference model of this kind gets."""
-        return recipes_for(self.teacher, self.inputs.pool, self.project.file.recipes)
+        file = self.project.file
+        recipes = recipes_for(self.teacher, self.inputs.pool, file.recipes)
+
+        from_labels = [name for name in file.recipes if name.endswith(FROM_LABELS)]
+        if from_labels and file.is_label_free:
+            rule = "must not learn the true labels under `differs`, where correcting the reference counts as a loss"
+            remedy = f"write `students: {flow_yaml([recipe.name for recipe in recipes])}`"
+            raise InvalidInput(Problem(location(self.project, "students"), rule, from_labels[0], remedy))
+        return recipes
 
     @cached_property
     def recipes(self) -> list[Recipe]:
@@ -91,9 +101,18 @@ class StudentChoice:
             return False
         if self._is_required(recipe):
             return True
-        if file.cascade:
+        if file.cascade or self._is_left_out(recipe.original if isinstance(recipe, Float16) else recipe):
             return False
         return not isinstance(recipe, Float16) or any(map(accelerators.has_datasheet_rates, self._gpus))
+
+    def _is_left_out(self, recipe: Recipe) -> bool:
+        """Return whether `students` lists its recipes without this student of the true labels.
+
+        A required gain gets it anyway, because a student of the reference's answers would hardly ever achieve one.
+        """
+        file = self.project.file
+        needs_gain = file.promise is not None and file.promise.accuracy.max_loss < 0
+        return bool(file.recipes) and recipe.reads_labels and not needs_gain and not self._is_required(recipe)
 
     # --- The cost of the reference model ------------------------------------------------------------------------------
 
@@ -117,8 +136,8 @@ class StudentChoice:
             REFERENCE_TIME_FILE,
             {"model": fingerprint(self.teacher, self.project.folder), "rows": sample_fingerprint(self._timed_rows)},
             compute=self._measure_row_s,
-            read=lambda path: float(files.read_text(path)),
-            write=lambda path, row_s: files.write_text(path, repr(row_s)),
+            read=read_number,
+            write=write_number,
             survives_upgrade=True,
         )
 
