@@ -26,7 +26,7 @@ pytestmark = pytest.mark.serving
 
 EXAMPLE = Path(__file__).parents[2] / "deployments/own-ingress"
 DRIVER = """
-import sys, ray, coe
+import shutil, ray, coe
 from ray import serve
 from coe.deploy.connection import start_here
 
@@ -47,7 +47,9 @@ serve.start(proxy_location="Disabled")
 rows = project.data.x[:200]
 assert serve.run(application).remote(rows).result() == project.predict(rows).tolist()
 
-# A notebook's cell runs again.
+# The application is built again, where the data is absent.
+shutil.rmtree("shop/saved-data")
+project = coe.open("shop")
 assert serve.run(Caller.bind(project.bind())).remote(rows).result() == project.predict(rows).tolist()
 serve.shutdown()
 """
@@ -88,6 +90,7 @@ def test_the_example_is_built_deployed_and_reported(tmp_path):
     runpy.run_path(str(tmp_path / "train.py"), run_name="__main__")
     project = coe.open(tmp_path / "digits-api")
     rows = project.data.x[:60]
+    shutil.rmtree(project.folder / "saved-data")
 
     with stock_cluster("T4", "L4") as cluster:
         cluster.output("serve", "build", "api:app", "-o", "config.yaml", cwd=tmp_path)
