@@ -81,7 +81,9 @@ class ProjectData:
             return "never" if self.withheld_reason else "if named"
 
         is_in_source = any(target.is_relative_to(source) for source in self._resolved_sources)
-        if is_in_source or (has_image_ending(path.name) and target in self.images):
+
+        # A table that is absent may have named any image.
+        if is_in_source or (has_image_ending(path.name) and (self.missing or target in self.images)):
             return "if named"
         return None
 

@@ -23,6 +23,7 @@ import coe
 from coe.deploy.local_cluster import free_port
 from coe.ledger.input_sample import InputSampler
 from coe.project import rollout
+from coe.project.classifiers.planned_project import deployable
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import file_references, project_serve_config
@@ -399,6 +400,30 @@ def test_a_tables_images_are_uploaded_only_on_request(tmp_path, ignored, code, n
     (tmp_path / "models.py").write_text(MODELS + code)
 
     assert uploaded_images(coe.open(tmp_path)) == {"logo.jpg", *(f"scans/{number}.jpg" for number in numbers)}
+
+
+def test_the_images_of_an_absent_table_stay_home(tmp_path):
+    write_project(tmp_path, "images", ignored="")
+    coe.open(tmp_path).plan()
+
+    (tmp_path / "rows.csv").unlink()
+
+    assert uploaded_images(deployable(coe.open(tmp_path))) == set()
+
+
+def test_the_categories_in_a_recorded_plan_are_not_served_once_the_data_is_ignored(tmp_path):
+    write_project(tmp_path, "records", ignored="")
+    coe.open(tmp_path).plan()
+    assert marks_in((tmp_path / ".coe/deployment.json").read_bytes()) == {STORED}
+
+    (tmp_path / ".coeignore").write_text("rows.csv")
+    (tmp_path / "rows.csv").rename(tmp_path / "moved")
+    with pytest.raises(coe.InvalidInput, match="coeignore: has changed since the plan was made"):
+        coe.open(tmp_path).bind()
+
+    (tmp_path / "moved").rename(tmp_path / "rows.csv")
+    run(tmp_path, "check")
+    assert marks_in((tmp_path / ".coe/deployment.json").read_bytes()) == set()
 
 
 def test_a_model_that_gets_paths_as_text_keeps_the_files(tmp_path):

@@ -156,7 +156,7 @@ def up(monkeypatch):
 
     stand_ins = {
         "connected": lambda _: contextlib.nullcontext(),
-        "match_cluster": lambda _, plan: SimpleNamespace(plan=plan, missing=list),
+        "match_cluster": lambda _, plan, *__: SimpleNamespace(plan=plan, missing=list),
         "node_notes": SimpleNamespace(assumptions=lambda _: ()),
         "service": SimpleNamespace(routers_may_be_apart=lambda _: False),
         "find_place": lambda *_, **__: "shop",
