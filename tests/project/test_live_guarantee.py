@@ -266,28 +266,45 @@ def test_positives_alone_give_recall_and_precision_across_plans(tmp_path: Path) 
     assert f"'fraud': recall {found / 30:.1%} ({found} of 30;" in run(tmp_path, "report", "--labels", "labels.csv").text
 
 
+RARE_FRAUD = f"{DIFFERS}, each_class: {{fraud: within 10 points}}"
+
+
+def recertify_on_payments(folder: Path, count: int, age_s: float, gate: str = "confidence"):
+    """Serve payments of which 4% are fraud. The classes overlap, so a cascade misses some of it."""
+    settings = f"service: {{ledger: {{input_rows: {count}}}}}\n"
+    service = VirtualService(write_project(folder, scores(8000) - 2.5, RARE_FRAUD, settings), age_s, speedup=ROOMY)
+    service.send(scores(count) - 2.5)
+    service.stop()
+
+    file = folder / "coe.yaml"
+    file.write_text(file.read_text().replace("answer_if: confidence", f"answer_if: {gate}"))
+    return attempt(folder, "sample", "--recertify")
+
+
 def test_a_small_sample_keeps_the_data_and_the_advised_size_replaces_it(tmp_path: Path) -> None:
-    def payments(count: int) -> np.ndarray:
-        rows = scores(count, spread=0.3) - 2
-        rows[::25] += 5  # Both models find every fraud, so only the number of rows decides.
-        return rows
-
-    def recertify_on(count: int, age_s: float):
-        settings = f"service: {{ledger: {{input_rows: {count}}}}}\n"
-        guarantee = f"{DIFFERS}, each_class: {{fraud: within 10 points}}"
-        service = VirtualService(write_project(tmp_path, payments(8000), guarantee, settings), age_s, speedup=ROOMY)
-        service.send(payments(count))
-        service.stop()
-        return run(tmp_path, "sample", "--recertify")
-
-    advice = re.search(
-        r"recall of 'fraud' within 10 points: it needs about ([\d,]+) rows", recertify_on(800, 3600).text
-    )
+    small = recertify_on_payments(tmp_path, 800, 3600)
+    advice = re.search(r"recall of 'fraud' within 10 points: it needs about ([\d,]+) rows", small.text)
+    assert small.exit_code == 0
     assert coe.open(tmp_path).file.data.file == "rows.csv"
     assert len(coe.read(tmp_path / ".coe/looks.yaml").questions) == 1
 
-    assert "Also certified" in recertify_on(int(advice[1].replace(",", "")), 600).text
+    advised = recertify_on_payments(tmp_path, int(advice[1].replace(",", "")), 600)
+    assert advised.exit_code == 0
+    assert "Also certified" in advised.text
     assert coe.open(tmp_path).file.data.file != "rows.csv"
+
+
+@pytest.mark.parametrize(
+    ("gate", "exit_code"), [("confidence", 0), ("confidence >= 0.51", 5)], ids=["too few rows", "too many losses"]
+)
+def test_an_explicit_cascade_fails_on_a_sample_only_if_more_rows_would_not_help(
+    tmp_path: Path, gate: str, exit_code: int
+) -> None:
+    result = recertify_on_payments(tmp_path, 3900, 600, gate)
+
+    assert result.exit_code == exit_code
+    assert ("service.ledger.input_rows" in result.stderr) == (exit_code == 0)
+    assert coe.open(tmp_path).file.data.file == "rows.csv"
 
 
 def test_a_drift_alert_lets_a_small_sample_replace_the_data(tmp_path: Path) -> None:

@@ -82,10 +82,10 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
         changed = _replace_data(project, _data_keys(project, sample, path) | columns)
 
         output = changed.check()
-        if output.failure is not None:
-            return replace(output, notes=[f"{FILE} is unchanged. The sample is in {path}"])
         if may_keep_data and (shortfall := observed_shortfall(changed.results.stages, len(sample.rows))):
             return _kept_data(sample, shortfall, path)
+        if output.failure is not None:
+            return replace(output, notes=[f"{FILE} is unchanged. The sample is in {path}"])
         rollback.pop_all()
 
     return replace(output, notes=_finish_replacement(project, sample, former))
