@@ -73,7 +73,12 @@ class Project(ClassifierProject):
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Unpickle a project. One of an earlier release lacks some attributes, and has `file` instead of `_file`."""
-        vars(self).update(_reloads=False, _stages=None, _local_cascade=None, _file=state.get("file"))
+        self._reloads = False
+        self._stages = None
+        self._local_cascade = None
+        if "file" in state:
+            self._file = state["file"]
+
         vars(self).update(state)
 
     @classmethod
