@@ -71,6 +71,7 @@ nav:
       - deploy.md
       - monitoring.md
       - cost-reports.md
+      - replanning.md
       - score.md
       - gateway.md
   - Reference:

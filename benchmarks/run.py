@@ -51,6 +51,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "placement": _PLACEMENT,
     "roofline": ("throughput_timm", "throughput_mlperf"),
     "score_certificate": ("vision_imagenet",),
+    "self_correction": ("text_teachers",),
     "students": ("text_banking77", "text_teachers", "tabular_letter", "tables"),
     "text_costs": ("text_teachers", "text_headlines"),
 }
@@ -64,6 +65,7 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),
     "rare_classes": ("transformers",),
+    "self_correction": ("transformers",),
     "several_labels": ("sentence_transformers",),
     "students": ("lightgbm",),
     "text_costs": ("sentence_transformers",),

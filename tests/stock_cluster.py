@@ -83,7 +83,7 @@ class StockCluster:
 
 
 @contextmanager
-def stock_cluster(*gpus: str, head_options: Sequence[str] = ()) -> Iterator[StockCluster]:
+def stock_cluster(*gpus: str, head_options: Sequence[str] = (), is_simulated: bool = True) -> Iterator[StockCluster]:
     """A head without GPUs, and a node for each GPU type."""
     root = Path(tempfile.mkdtemp(prefix="stock-"))  # short: it holds sockets
     (root / "home").mkdir()
@@ -92,7 +92,8 @@ def stock_cluster(*gpus: str, head_options: Sequence[str] = ()) -> Iterator[Stoc
     own = {"HOME": str(root / "home"), "RAY_USAGE_STATS_REPORT_URL": "", "RAY_USAGE_STATS_ENABLED": "0"}
     port, dashboard = free_port(), free_port()
     own |= {"RAY_TMPDIR": str(root), "RAY_DASHBOARD_ADDRESS": f"http://127.0.0.1:{dashboard}"}
-    own |= {CPU_SHARE_ENV: "1"}  # the GPUs are only declared, so they are simulated
+    if is_simulated:
+        own |= {CPU_SHARE_ENV: "1"}  # the GPUs are only declared, so they are simulated
     own |= BUSY_MACHINE
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
     cluster = StockCluster(inherited | own)

@@ -77,7 +77,7 @@ class Project(ClassifierProject):
         self._stages = None
         self._local_cascade = None
         if "file" in state:
-            self._file = state["file"]
+            self._file: ProjectFile = state["file"]
 
         vars(self).update(state)
 

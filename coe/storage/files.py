@@ -91,6 +91,7 @@ KINDS: dict[str, type[FrozenModel]] = {
 }
 """The class for each value of a file's `kind` key."""
 LAZY_KINDS = {
+    "observations": "coe.types.observations:Observations",
     "used_samples": "coe.types.seen:UsedSamples",
     "server_speeds": "coe.types.servers:ServerSpeeds",
     "server_plan": "coe.types.servers:ServerPlan",

@@ -258,6 +258,24 @@ def test_the_ledger_gives_the_load_of_all_plans_by_the_hour(tmp_path):
     assert project_load(project_with(tmp_path, "ledger")).rate_per_s == pytest.approx([0.1, 0.5])
 
 
+@pytest.mark.parametrize(("gap_s", "rates_per_s"), [(11, [0.1]), (5, [0.1, 0.2])])
+def test_a_further_hour_changes_the_planned_load_only_if_it_differs(tmp_path, gap_s, rates_per_s):
+    def serve_hour(plan, start_s, gap_s):
+        answers = [Answer(str(t), start_s + t, start_s + t + 0.1, 0, 0, 1.0, False) for t in range(0, 3600, gap_s)]
+        span = NodeSpan("cpu", 1, 1.0, start_s, start_s + 3600)
+        write_ledger(tmp_path / ".coe" / "ledger" / f"{plan}.jsonl", plan * 64, start_s, [*answers, span])
+
+    serve_hour("a", START.timestamp() + 1800, 10)
+    serve_hour("b", START.timestamp() + 5400, 10)
+    first = project_load(project_with(tmp_path, "ledger"))
+
+    serve_hour("c", START.timestamp() + 9000, gap_s)
+    second = project_load(project_with(tmp_path, "ledger"))
+
+    assert first.rate_per_s == pytest.approx([0.1, 0.1])
+    assert second.rate_per_s == pytest.approx([0.1, *rates_per_s])
+
+
 @pytest.mark.parametrize("ratio", [1.01, 3, 100])
 def test_a_mean_and_a_peak_give_a_day_with_both(tmp_path, ratio):
     project = project_with(tmp_path, f"{{mean: 60/min, peak: {ratio}/s}}")

@@ -147,5 +147,40 @@ def test_with_a_whole_cloud_unlabeled_nodes_are_taken_for_the_planned_types(choo
 
 
 def test_with_a_whole_cloud_a_larger_gpu_node_is_not_billed_as_the_planned_one(choose):
-    with pytest.raises(Unavailable, match=r"identified as aws/g4dn\.4xlarge"):
-        choose([node("head", "T4", cpus=16)], machines="aws", placement={"small": "T4", "large": "T4"})
+    target, notes = choose([node("head", "T4", cpus=16)], machines="aws", placement={"small": "T4", "large": "T4"})
+
+    assert [(planned.node_type, planned.usd_per_hour) for planned in target.plan.nodes] == [("g4dn.4xlarge", 1.204)]
+    assert "larger nodes than planned" in notes
+
+
+def labeled(name, node_type, cpus):
+    return node(name, cpus=cpus, labels={NODE_TYPE_LABEL: node_type})
+
+
+ON_CPUS = {"machines": ["aws/c7i.large"], "placement": {"small": {"share": 1}, "large": {"replicas": 4}}}
+
+
+@pytest.mark.parametrize(
+    ("types", "billed"),
+    [
+        pytest.param(["c7i.xlarge", "c7i.large"], {"c7i.xlarge": 1, "c7i.large": 1}, id="a larger head"),
+        pytest.param(["c7i.2xlarge"], {"c7i.2xlarge": 1}, id="one node for all"),
+    ],
+)
+def test_larger_nodes_replace_missing_ones_at_their_own_price(choose, tmp_path, types, billed):
+    offers = coe.machines([f"aws/{name}" for name in types]).offers
+    nodes = [labeled("worker" if n else "head", o.node_type, int(o.vcpus)) for n, o in enumerate(offers)]
+    target, _ = choose(nodes, **ON_CPUS)
+
+    plan, planned = target.plan, coe.open(tmp_path / "shop").plan()
+    assert [(planned_nodes.node_type, planned_nodes.count) for planned_nodes in planned.nodes] == [("c7i.large", 3)]
+    assert {planned_nodes.node_type: planned_nodes.count for planned_nodes in plan.nodes} == billed
+    assert plan.cost.usd_per_hour_allocation == pytest.approx(sum(offer.usd_per_hour for offer in offers))
+    assert sum(p.replicas for p in plan.placements if p.member == "large") == 4
+    assert (plan.baseline, plan.cascade) == (planned.baseline, planned.cascade)
+    assert not target.places.missing()
+
+
+def test_a_larger_node_on_which_the_replicas_do_not_fit_is_refused(choose):
+    with pytest.raises(Unavailable, match=r"missing nodes that the plan needs: 3 x c7i.large"):
+        choose([labeled("head", "c7i.xlarge", 4)], **ON_CPUS)

@@ -14,7 +14,7 @@ from coe.errors import InvalidInput, Problem
 from coe.project.folder import ProjectFolder
 from coe.project.load.exports import Series, read_series
 from coe.project.load.intervals import MAX_BINS, MIN_BIN_S, intervals_of
-from coe.project.load.ledger import is_ledger_path, read_ledger_series
+from coe.project.load.ledger import is_ledger_path, read_ledger_series, steady_series
 from coe.project.load.settings import LEDGER, LoadSettings
 from coe.project.load.summing import Part, add_up, covered_seconds
 from coe.project.load.units import ARRIVALS, COUNT, COUNTER, Unit, fits_values, is_rising, parse_unit, unit_in_name
@@ -50,8 +50,11 @@ def project_load(project: ProjectFolder) -> LoadCurve:
         assert settings.peak is not None
         return LoadCurve.daily(settings.mean, settings.peak)
 
-    path = project.cache.path(LEDGER) if settings.file == LEDGER else project.folder / settings.file
-    return read_load(path, settings)
+    if settings.file != LEDGER:
+        return read_load(project.folder / settings.file, settings)
+
+    path = project.cache.path(LEDGER)
+    return _curve_of(path, [steady_series(project.cache, read_ledger_series(path))], settings, is_ledger=True)
 
 
 def read_load(path: Path, settings: LoadSettings) -> LoadCurve:
@@ -62,6 +65,10 @@ def read_load(path: Path, settings: LoadSettings) -> LoadCurve:
     """
     is_ledger = settings.file == LEDGER or is_ledger_path(path)
     recorded = [read_ledger_series(path)] if is_ledger else read_series(path, settings)
+    return _curve_of(path, recorded, settings, is_ledger=is_ledger)
+
+
+def _curve_of(path: Path, recorded: list[Series], settings: LoadSettings, *, is_ledger: bool) -> LoadCurve:
     recorded = [_in_order(path, series, settings) for series in recorded]
     recorded = [series for series in recorded if not np.isnan(series.values).all()]
     parts, units = _convert(path, recorded, settings)

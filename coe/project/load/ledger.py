@@ -3,23 +3,47 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
 
 from coe.errors import Command, InvalidInput, Problem
 from coe.ledger import LedgerReader, plans_in
+from coe.project.cache import ProjectCache
 from coe.project.load.exports import Series
 from coe.project.load.units import PER_SECOND
+from coe.report.speeds import is_deviation
+from coe.storage.versioned import read_fields, write_fields
 from coe.types.sums import HOUR_S, Period, cut, seconds_in, union
 
 MIN_SERVED_S = 600.0
 """An hour in which the service ran for less time counts as a gap."""
+PLANNED_SERIES_FILE = "ledger-load.json"
 
 
 def is_ledger_path(path: Path) -> bool:
     """Return whether a path is a folder of ledgers, or one of their files."""
     return path.is_dir() or ".jsonl" in path.suffixes
+
+
+def steady_series(cache: ProjectCache, series: Series) -> Series:
+    """Return the series that plans have used, until the ledger's peak or mean differs from it by more than noise.
+
+    Otherwise every further hour of traffic would change the plan.
+    """
+    path = cache.path(PLANNED_SERIES_FILE)
+    with suppress(OSError, ValueError, TypeError, KeyError):
+        fields = read_fields(path)
+        hours_s, rate_per_s = (np.array(fields[key], dtype=np.float64) for key in ("hours_s", "rate_per_s"))
+        pairs = [(float(summary(series.values)), float(summary(rate_per_s))) for summary in (np.nanmax, np.nanmean)]
+        if all(new > 0 and old > 0 and not is_deviation(new / old, 0.0) for new, old in pairs):
+            return Series(series.name, hours_s, rate_per_s, PER_SECOND)
+
+    with suppress(OSError):  # the folder may be read-only
+        rates_per_s = [None if np.isnan(rate) else rate for rate in series.values.tolist()]
+        write_fields(path, {"hours_s": series.times_s.tolist(), "rate_per_s": rates_per_s})
+    return series
 
 
 def read_ledger_series(path: Path) -> Series:

@@ -24,6 +24,7 @@ from coe.members.checks.synthetic_rows import synthetic_rows
 from coe.project.classifiers.check.plan_text import plan_summary
 from coe.project.classifiers.planned_project import deployable
 from coe.project.classifiers.serve.check_samples import sample_files
+from coe.project.classifiers.serve.replanned import approved_plan
 from coe.project.classifiers.serve.serve_config import (
     file_references,
     fleet_notes,
@@ -124,7 +125,8 @@ def _deploy(
     cache = project.cache
     with connected(address):
         # Match the plan to the cluster's nodes.
-        matching = match_cluster(project, plan) if where == "cluster" else service.matching(plan)
+        plan = approved_plan(project, plan, notify) if where == "cluster" and project.has_data else plan
+        matching = match_cluster(project, plan, notify) if where == "cluster" else service.matching(plan)
         plan = matching.plan
         if matching.missing():
             raise Unavailable(f"{node_notes.shortage(matching)} {missing_nodes_remedy()}.{replanning_advice(matching)}")

@@ -14,6 +14,7 @@ from coe.deploy import service
 from coe.deploy.local_cluster import default_address
 from coe.errors import Unavailable
 from coe.project.classifiers.check.plan_text import plan_summary
+from coe.project.classifiers.serve.larger_nodes import describe_replacement, plan_with_larger_nodes
 from coe.project.classifiers.serve.local_plan import one_node_of
 from coe.project.classifiers.serve.this_machine import plan_for_running_nodes
 from coe.project.folder import Notify
@@ -58,7 +59,7 @@ def choose_target(project: ClassifierProject, *, is_local: bool, needs_nodes: bo
     if is_local or machines.is_here(project.file.machines):
         return _local_target(project, notify)
 
-    matching = match_cluster(project, project.plan())
+    matching = match_cluster(project, project.plan(), notify)
     notify(plan_summary(matching.plan, None))
 
     if matching.missing() and needs_nodes:
@@ -85,12 +86,20 @@ def _local_target(project: ClassifierProject, notify: Notify) -> Target:
     return Target(plan, places, is_local=True)
 
 
-def match_cluster(project: ClassifierProject, plan: Plan) -> Matching:
-    """Match a plan to the connected cluster. The result's plan includes the head node if that runs the router."""
+def match_cluster(project: ClassifierProject, plan: Plan, notify: Notify = lambda _: None) -> Matching:
+    """Match a plan to the connected cluster.
+
+    The result's plan has larger nodes in place of missing ones, and includes the head node if that runs the router.
+    """
     nodes = connected_nodes(plan.name)
     scaling = project.file.service.scaling
     listed = _types_in_cluster(project, nodes)
     matching = match_connected(plan, nodes, listed, scaling)
+
+    if matching.missing() and project.has_data and (fitted := plan_with_larger_nodes(project.stages.plans, matching)):
+        notify(describe_replacement(plan, fitted))
+        plan = fitted
+        matching = match_connected(plan, nodes, listed, scaling)
 
     head = matching.unplanned_head
     if head is None or matching.missing():
