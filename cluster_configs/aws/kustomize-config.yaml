@@ -1,4 +1,4 @@
-# Written by coe from plan c6ac5bf3e47d (digits): the fields of a RayService that overlays must change
+# Written by coe from plan dc773016d6db (digits): the fields of a RayService that overlays must change
 nameReference:
 - kind: Secret
   fieldSpecs:

@@ -1,4 +1,4 @@
-# Written by coe from plan c6ac5bf3e47d (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan dc773016d6db (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Deploy it with this command, which also creates the Secret digits-tokens and a disruption budget:
@@ -131,7 +131,7 @@ spec:
               weights: logistic.skops
               options: {}
               description: ''
-              sha256: 7f583987d7ab8552e2dd3f26cbad0e6c9f87823d313033fc872ffae71b1feba1
+              sha256: 764b29043ada8238583e6a09664886accac0e268977f987108bcbccc30cb542f
             - name: conv
               runner: torch
               model: models:conv
@@ -387,13 +387,34 @@ spec:
               as 50 such cores and 2 ms per call
             large@g6.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one L4 counts
               as 93.6 such cores and 2 ms per call
+          batch_curves:
+          - deployment: logistic@g6.xlarge
+            batch_sizes: [1.0]
+            busy_s: [0.00015]
+            max_busy_s: []
+            is_baseline: false
+          - deployment: conv@g4dn.xlarge
+            batch_sizes: [1.0]
+            busy_s: [0.004012]
+            max_busy_s: []
+            is_baseline: false
+          - deployment: recurrent@g4dn.xlarge
+            batch_sizes: [1.0]
+            busy_s: [0.004028]
+            max_busy_s: []
+            is_baseline: false
+          - deployment: large@g6.xlarge
+            batch_sizes: [1.0, 4.0, 64.0]
+            busy_s: [0.002053, 0.00215, 0.00435]
+            max_busy_s: []
+            is_baseline: false
           simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0219 s at worst, with the busiest deployment
             at 27% utilization'
           inputs:
             models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
             cascades: e187726894a030bda27bbc7dbeda2eb12102f8310e4e42795e5a9799308a3f6e
-            profiles.yaml: 6d438d4ebb621d41f437ad3ac8a6fb2facf3beea3e22d40870ce37411739a995
-            predictions.npz: 3a3380d8277663d862f76dd53302de9f964c97ccccff5d040698f80fdfa260dc
+            profiles.yaml: bfbab1a4e160850ac34a0df9d4d35d31bdee31b1a7fa958d6920bc88d5addb0c
+            predictions.npz: ae7e02254d5578ea040f7df6ddcc88561a54240bc81eb155aa95610053eff7ab
             prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
             promise: 069fa60a1046ae3b3e174684a7352c28d0d4189209f6ce33549291c7bc7bb17e
             placement: 0d336121fb61fa3203642de9c2c1f2b2ac67ad9e90c639d6d210a4145b3a9a3a
@@ -436,11 +457,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: rb230ea48140f
+            coe.dev/revision: rd6d3885b0985
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:64a524b32e6b
+            image: coe-digits:8bae402a41cc
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -523,7 +544,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:64a524b32e6b
+            image: coe-digits:8bae402a41cc
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
