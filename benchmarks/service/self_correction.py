@@ -1,6 +1,6 @@
 """Serve real networks on a Ray cluster from a wrong estimate, and let the commands correct the plan.
 
-    python -m benchmarks.service.self_correction DATA [--folder FOLDER] [--seconds 60] [--json OUT]
+    python -m benchmarks.service.self_correction DATA [--folder FOLDER] [--seconds 90] [--json OUT]
 
 DistilBERT and its student run on real CPUs. The cluster's nodes are Ray nodes on this machine, labeled as c7i.large.
 `timings` overstates DistilBERT's time several times, so the first plan has too many nodes.
@@ -33,7 +33,7 @@ from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.local_cluster import free_port
 from tests.stock_cluster import START_NODE, StockCluster, stock_cluster
 
-LOAD_PER_S = 30
+LOAD_PER_S = 20
 PLANNING_ROWS = 2000
 NODE_TYPE = "c7i.large"
 SETTINGS = {
@@ -135,7 +135,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("data", type=Path)
     parser.add_argument("--folder", type=Path, help="keep the project, so that the next run skips its training")
-    parser.add_argument("--seconds", type=float, default=60.0)
+    parser.add_argument("--seconds", type=float, default=90.0)
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
@@ -164,14 +164,14 @@ def correct(service: Service, seconds: float) -> Iterator[dict[str, object]]:
 
     service.show("coe", "check")
     with service.traffic() as statuses:
-        service.show("coe", "up")
+        service.show("coe", "up", "--address", "auto")
     yield {"step": "during coe up", **_counts(statuses)}
     yield service.serve_for("corrected plan", seconds)
     service.show("coe", "check")
 
     service.write_settings(cascade=["large"])
     service.add_planned_nodes()
-    service.show("coe", "up")
+    service.show("coe", "up", "--address", "auto")
     yield service.serve_for("large alone", seconds)
     service.show("coe", "check")
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from coe.deploy.local_cluster import default_address
-from coe.errors import InvalidInput, Unavailable
+from coe.errors import Command, InvalidInput, Unavailable
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.input_sample import delete_expired
 from coe.ledger.part import PLAN
@@ -68,6 +68,19 @@ def last_served(cache: ProjectCache) -> Plan | None:
         return files.read(cache.path(SERVED), Plan)
     except (InvalidInput, OSError):
         return None
+
+
+def update_command(project: ProjectFolder) -> Command:
+    """Return the command that updates the running service, with the address of the cluster that `collect` reads."""
+    if os.environ.get("RAY_ADDRESS"):
+        return Command("up")
+
+    state = running(project)
+    if state is not None and state.where != "cluster":
+        return Command("up")
+
+    address = default_address() if state is None else state.address
+    return Command("up") if address is None else Command("up", "--address", address)
 
 
 def delete_expired_inputs(project: ProjectFolder) -> None:

@@ -17,7 +17,7 @@ from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, w
 from coe.errors import InvalidInput
 from coe.project.classifiers.notes import Measured
 from coe.project.classifiers.serve.replanned import plan_for_update
-from coe.project.on_cluster import remember, remote_ledger
+from coe.project.on_cluster import remember, remote_ledger, update_command
 from coe.project.opening import kind_of
 from coe.project.statement import statement
 from coe.report.money import monthly
@@ -269,6 +269,15 @@ def test_an_autoscaled_service_rents_more_only_with_consent(project, is_approved
     assert deployed.fingerprint() == (new if is_approved else served).fingerprint()
     assert any("coe up --yes" in note for note in notes) is not is_approved
     assert project.check().plan.nodes == new.nodes, "the offer stands"
+
+
+def test_the_proposed_update_names_the_cluster_that_serve_run_used(project, tmp_path, monkeypatch):
+    (tmp_path / "ray").mkdir()
+    (tmp_path / "ray/ray_current_cluster").write_text("head:6379\n")
+    assert str(update_command(project)) == "coe up --address head:6379"
+
+    monkeypatch.setenv("RAY_ADDRESS", "head:6379")
+    assert str(update_command(project)) == "coe up"
 
 
 def test_damaged_observations_are_reported_and_kept(project):

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from coe.deploy.blueprint import Blueprint
     from coe.project.classifiers.check.result import Check
     from coe.project.classifiers.project import ClassifierProject
-    from coe.project.folder import Notify
+    from coe.project.folder import Notify, ProjectFolder
     from coe.project.kind import Load, WhatIf
     from coe.project.running import RunningService
     from coe.report.types import Report
@@ -78,7 +78,7 @@ class Classifiers(ProjectKind):
         if as_json:
             return Output(verbatim=json_text(check.as_dict()), notes=notes, failure=failure)
         if failure is None:
-            notes += [_next_step(check), *price_age_notes(check.plan.offers)]
+            notes += [_next_step(check, self.results), *price_age_notes(check.plan.offers)]
         return Output(str(check), notes=notes, failure=failure)
 
     def plan(self, options: PlanOptions, notify: Notify) -> Output:
@@ -276,13 +276,15 @@ class Classifiers(ProjectKind):
         return charges_of(self.results, export, period)
 
 
-def _next_step(check: Check) -> str:
+def _next_step(check: Check, project: ProjectFolder) -> str:
     if check.is_choice_open:
         return "\nnext: choose in coe.yaml, as described above. Until then, coe up serves the more expensive plan"
 
     label = "then" if check.best_tip else "\nnext"  # a tip ends the text as its next step
     if check.plan_change is not None and check.plan_change.changes_fleet:
-        return f"{label}: {Command('up')}   (applies the new plan), or {Command('plan')}   (details)"
+        from coe.project.on_cluster import update_command
+
+        return f"{label}: {update_command(project)}   (applies the new plan), or {Command('plan')}   (details)"
     return f"{label}: {Command('up', '--local')}   (runs every model on this machine), or {Command('plan')}   (details)"
 
 
