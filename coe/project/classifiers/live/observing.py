@@ -13,6 +13,7 @@ from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.errors import CoeError, Command
 from coe.ledger import LedgerReader
 from coe.ledger.reading import readers_by_plan
+from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.classifiers.stages.observations import store_observations, stored_observations
 from coe.project.classifiers.stages.pipeline import Stages
@@ -66,7 +67,7 @@ def observe_service(project: ProjectFolder, stages: Stages) -> list[str]:
         return warnings
 
     updated = _updated(stages, [entry.traffic for entry in recent])
-    if updated != (stored or Observations()):
+    if updated != (stored or Observations()) and not _awaits_new_rows(project, stages, recent[0].traffic.plan):
         store_observations(project.cache, updated)
     return [*warnings, *_load_warnings(stages, recent[0].peak_per_s)]
 
@@ -82,6 +83,15 @@ def _updated(stages: Stages, traffic: Sequence[ServedTraffic]) -> Observations:
     if is_certified_on(traffic[0].plan.cascade.unmonitored, sample):
         reaches = updated_reaches(reaches, traffic[0], sample)
     return Observations(timings=observed_timings, reaches=reaches)
+
+
+def _awaits_new_rows(project: ProjectFolder, stages: Stages, served: Plan) -> bool:
+    """Return whether audits refute the served certificate, and the project still has the rows behind it.
+
+    A new plan could then move to another cascade of those rows, whose certificate no audit has refuted yet.
+    """
+    sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
+    return is_certified_on(served.cascade.unmonitored, sample) and bool(live_evidence(project, served).refutation)
 
 
 def _load_warnings(stages: Stages, peak_per_s: float) -> Iterator[str]:
