@@ -207,6 +207,11 @@ def check_headline(text, current):
 
     if saved_usd > 0.005 * current.expected(oracle.baseline_usd):
         assert_states(text, "$ a month saved", to_month * saved_usd)
+    elif "The saving at this load is uncertain" in text:  # The baseline saves nothing only if it is rounded down.
+        costs = re.search(r"costs \$(\S+) a month, and .*? would cost \$(\S+) to \$([\d,]+)", " ".join(text.split()))
+        usd, low_usd, high_usd = (float(cost.replace(",", "")) for cost in costs.groups())
+        assert low_usd - usd == pytest.approx(to_month * saved_usd, abs=1.5)
+        assert high_usd > usd
     else:
         assert re.search("Nothing saved|One model is cheaper", text)
 
