@@ -43,7 +43,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class _Reads:
-    """What a pickle's code may read from a namespace that it passes around as a value.
+    """The names that a pickle's code may read from a namespace that it passes around as a value.
 
     Attributes:
         attributes: The names of the attributes of modules, or None for all of them.

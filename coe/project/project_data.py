@@ -51,7 +51,7 @@ class ProjectData:
 
     @cached_property
     def withheld_reason(self) -> str:
-        """Why no value of the rows may be deployed, or an empty string."""
+        """The reason that the rows are withheld from deployments, or an empty string."""
         exports = (self.folder / FOLDER / EXPORTS).resolve()
         if any(source.resolve().is_relative_to(exports) for source in self.sources):
             return "the data is a sample of live queries"

@@ -158,7 +158,7 @@ class HourSums:
 
 @dataclass(frozen=True)
 class RouterFacts:
-    """What a router knows about its service besides its records.
+    """The state of a service that its router stores beside the records.
 
     Attributes:
         startup: The time from its start until all models had loaded; None if they were running, or are still loading.

@@ -19,7 +19,7 @@ _PLANNED_SERVICE_KEYS = ("scaling", "degraded", "audits", "request_format", "rou
 
 
 class DeploymentRecord(FrozenModel):
-    """What a deployment needs from a project's data.
+    """The plan and the data-derived settings that a deployment needs.
 
     Attributes:
         settings: The digest of each key of `coe.yaml` that the record depends on.
