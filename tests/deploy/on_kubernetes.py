@@ -84,7 +84,8 @@ PLATFORMS = {
 def node(name, offer, spot_labels):
     """Return a node as its cloud registers it, with the resources that the system leaves to pods."""
     size = offer.instance_type or offer.node_type
-    labels = spot_labels | {INSTANCE_LABEL: AKS_SIZES.get(size, size), "kubernetes.io/hostname": name}
+    from_kubelet = {"kubernetes.io/hostname": name, "kubernetes.io/os": "linux"}
+    labels = from_kubelet | spot_labels | {INSTANCE_LABEL: AKS_SIZES.get(size, size)}
     taints = dict(spot_labels) if offer.provider != "aws" else {}
 
     gpus = offer.accelerators_per_node
